@@ -1,8 +1,8 @@
-//! Where a tail reader stands.
+//! The progress of a tail reader.
 
 use crate::{Frame, HistoryId, Position, Revision, Term, terms};
 
-/// Everything up to here has been read. A reader with this cursor continues from any source of the same past.
+/// Marks how far a reader has read. The reader can resume at any source whose log is identical up to this point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// The history that `revision` and `position` belong to.
@@ -11,16 +11,16 @@ pub struct Cursor {
     pub revision: Revision,
     /// The position reached.
     pub position: Position,
-    /// The term of the entry at `position`; 0: not known. A history whose members were put back to an earlier state has
-    /// other entries at the same positions since then, and these have other terms.
+    /// The term of the entry at `position`, or 0 if unknown. If the members' disks are rolled back, new entries reuse
+    /// old positions, but with different terms.
     pub term: Term,
 }
 
 impl Cursor {
-    /// Where the reader stands when it has read this frame, too.
+    /// Returns the cursor after reading `frame`.
     #[must_use]
     pub fn after(self, frame: &Frame) -> Self {
-        // A frame may keep the position, and its source may not know the term there.
+        // A frame may leave the position unchanged, and its source may not know the term at that position.
         let keeps_term = frame.position == self.position && frame.term == Term(0);
         Self {
             history: self.history,
@@ -30,7 +30,7 @@ impl Cursor {
         }
     }
 
-    /// Whether the two are surely of different pasts.
+    /// Whether the two cursors prove that their logs differ.
     #[must_use]
     pub fn contradicts(self, other: Self) -> bool {
         self.history != other.history || terms::contradict((self.position, self.term), (other.position, other.term))

@@ -17,9 +17,9 @@
 //!   18+n      4  CRC-32C (Castagnoli) of everything before it, little endian
 //! ```
 //!
-//! Everything else that the envelope tells (key, revision, create revision, version, lease, value) stands in the event
-//! bytes at places that follow from their one encoding, so it is not stored twice. A reader refuses a row whose bytes
-//! are not exactly what [`Event::put`] or [`Event::delete`] writes.
+//! The other fields (key, revision, create revision, version, lease, value) can be found in the event bytes, which have
+//! a canonical encoding, so they are not stored twice. A reader rejects a row whose bytes are not exactly what
+//! [`Event::put`] or [`Event::delete`] writes.
 
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ use layout::Layout;
 const ROW_FORMAT: u8 = 1;
 /// Bytes of a row before the event bytes.
 const ROW_HEAD_BYTES: usize = 18;
-/// Bytes of a row behind the event bytes.
+/// Bytes of a row after the event bytes.
 const ROW_CHECKSUM_BYTES: usize = 4;
 
 /// Field numbers of `mvccpb.Event`.
@@ -55,46 +55,46 @@ const KV_LEASE: u32 = 6;
 pub enum EventKind {
     /// The key has a new value.
     Put,
-    /// The key is gone.
+    /// The key was deleted.
     Delete,
 }
 
-/// The facts about an event that don't need its bytes decoded.
+/// An event's metadata: everything except the key and the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// Put or delete.
     pub kind: EventKind,
-    /// The revision it belongs to; the event's mod_revision.
+    /// The revision of the event (its mod_revision).
     pub revision: Revision,
-    /// Its place among the events of that revision, from 0; below 2^31.
+    /// The event's index within its revision. Starts at 0 and is below 2^31.
     pub sub: u32,
     /// Revision at which the key was created; 0 for a delete.
     pub create_revision: Revision,
-    /// 1 at creation, then counting puts; 0 for a delete.
+    /// The key's version: 1 at creation, incremented by each put. 0 for a delete.
     pub version: i64,
     /// The lease that the key is attached to; 0 for none and for a delete.
     pub lease: LeaseId,
-    /// Where the newest version of the key *below this revision* is stored, if the key was live then: what prev_kv
-    /// is read from. An earlier event of the same revision is never meant, and a put that creates the key has none.
+    /// The (revision, sub) of the key's newest version *below this revision*, if the key was live then. Used to read
+    /// prev_kv. Never points to an earlier event of the same revision. `None` for a put that creates the key.
     pub prev: Option<(Revision, u32)>,
 }
 
 /// One change of one key. Clones share the bytes.
 ///
-/// The struct is kept small because readers hold one per live key: 56 bytes, which with reference counts make 80 of an
-/// allocator. What stands in the bytes is read from there.
+/// The struct is kept small because readers hold one per live key: 56 bytes, or an 80-byte allocation with the
+/// reference counts. Most fields are therefore decoded from the bytes on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     bytes: Bytes,
     revision: Revision,
-    /// 0: none.
+    /// 0 if there is no previous version.
     prev_revision: Revision,
     prev_sub: u32,
-    /// Its highest bit says that the value is left out, see [`Event::without_value`].
+    /// The sub-revision. The highest bit is set if the value is omitted; see [`Event::without_value`].
     sub: u32,
 }
 
-/// The bit of an event without its value; no revision has this many events.
+/// The bit of `sub` that marks an omitted value. No revision has this many events.
 const WITHOUT_VALUE: u32 = 1 << 31;
 
 const _: () = assert!(size_of::<Event>() <= 56, "an event is held for each live key");
@@ -102,7 +102,7 @@ const _: () = assert!(size_of::<Event>() <= 56, "an event is held for each live 
 /// A stored row that can't be read.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RowError {
-    /// The checksum does not fit the bytes.
+    /// The checksum does not match the bytes.
     #[error("checksum mismatch: stored {stored:08x}, computed {computed:08x}")]
     Checksum {
         /// The checksum in the row.
@@ -110,10 +110,10 @@ pub enum RowError {
         /// The checksum of the bytes.
         computed: u32,
     },
-    /// The row was written by a version of the format that is not known here.
+    /// The row has a format version that this build does not know.
     #[error("unknown row format {0}")]
     Format(u8),
-    /// The row's parts don't fit its length.
+    /// The row's length or structure is invalid.
     #[error("malformed row: {0}")]
     Malformed(&'static str),
 }
@@ -122,7 +122,7 @@ impl Event {
     /// Encodes a put. The envelope's `kind` must be [`EventKind::Put`].
     ///
     /// # Panics
-    /// When the envelope is that of a delete, when its `sub` is out of range, or when key and value are together above 4 GiB.
+    /// If the envelope describes a delete, if its `sub` is out of range, or if key and value together exceed 4 GiB.
     #[must_use]
     pub fn put(envelope: Envelope, key: &[u8], value: &[u8]) -> Self {
         assert_eq!(envelope.kind, EventKind::Put, "a put is encoded from a put's envelope");
@@ -147,7 +147,7 @@ impl Event {
     /// Encodes a delete; the message holds the key and its mod_revision.
     ///
     /// # Panics
-    /// When the key is above 4 GiB or `sub` out of range.
+    /// If the key exceeds 4 GiB or `sub` is out of range.
     #[must_use]
     pub fn delete(revision: Revision, sub: u32, key: &[u8], prev: Option<(Revision, u32)>) -> Self {
         let key_value_len =
@@ -161,10 +161,10 @@ impl Event {
         Self::from_parts(out.freeze(), revision, sub, prev)
     }
 
-    /// Takes over bytes that came from [`Event::bytes`] of another process, with what stands beside them.
+    /// Rebuilds an event from another process's [`Event::bytes`] and the fields that are sent with them.
     ///
     /// # Errors
-    /// [`RowError::Malformed`] when the bytes are not what this type encodes.
+    /// [`RowError::Malformed`] if the bytes are not in the canonical encoding.
     pub fn from_encoded(bytes: Bytes, sub: u32, prev: Option<(Revision, u32)>) -> Result<Self, RowError> {
         if sub & WITHOUT_VALUE != 0 {
             return Err(RowError::Malformed("sub-revision out of range"));
@@ -173,8 +173,8 @@ impl Event {
         Ok(Self::from_parts(bytes, Revision(mod_revision), sub, prev))
     }
 
-    /// Returns a put without its value. Everything else can be asked as before, and its bytes are those of a put of an empty value.
-    /// [`Event::is_whole`] tells the two apart.
+    /// Returns a copy of this put with the value omitted and all other fields unchanged. It is encoded like a put of an
+    /// empty value; [`Event::is_whole`] distinguishes the two.
     #[must_use]
     pub fn without_value(&self) -> Self {
         Self::put_without_value(self.envelope(), self.key()).expect("its place was checked")
@@ -192,7 +192,7 @@ impl Event {
         Ok(Self { sub: envelope.sub | WITHOUT_VALUE, ..rest })
     }
 
-    /// Whether [`Event::bytes`] are those of the event as it was stored.
+    /// Whether [`Event::bytes`] holds the complete event. False if the value is omitted.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.sub & WITHOUT_VALUE == 0
@@ -204,13 +204,13 @@ impl Event {
         Self { bytes, revision, prev_revision, prev_sub, sub }
     }
 
-    /// With bytes of its own: what came in a large buffer of many would hold all of it in memory.
+    /// Copies the bytes into a separate allocation, so that the event doesn't keep a large shared buffer alive.
     #[must_use]
     pub fn detached(self) -> Self {
         Self { bytes: Bytes::copy_from_slice(&self.bytes), ..self }
     }
 
-    /// Returns everything that needs no decoding. It is put together from fields and bytes, so the single getters are cheaper.
+    /// Returns all of the event's metadata. This parses the bytes, so the individual getters are cheaper.
     #[must_use]
     pub fn envelope(&self) -> Envelope {
         let fields = Layout::of(&self.bytes);
@@ -231,13 +231,13 @@ impl Event {
         layout::kind(&self.bytes)
     }
 
-    /// The revision it belongs to.
+    /// The revision of the event.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Its place among the events of its revision.
+    /// The event's index within its revision.
     #[must_use]
     pub fn sub(&self) -> u32 {
         self.sub & !WITHOUT_VALUE
@@ -268,7 +268,7 @@ impl Event {
         self.bytes.slice(layout::key_value_start(&self.bytes)..)
     }
 
-    /// The encoded `mvccpb.KeyValue` without its value: these two parts, one behind the other.
+    /// Returns the encoded `mvccpb.KeyValue` without its value, as two slices to concatenate.
     #[must_use]
     pub fn key_value_without_value(&self) -> [&[u8]; 2] {
         let (before, behind) = layout::around_value(&self.bytes);
@@ -312,15 +312,15 @@ impl Event {
     /// Reads the stored form. The event shares the row's memory.
     ///
     /// # Errors
-    /// See [`RowError`]; nothing is returned of a row that is not whole.
+    /// See [`RowError`]. A damaged row never yields partial data.
     pub fn from_row(row: Bytes) -> Result<Self, RowError> {
         Self::from_row_with(&row, |body| row.slice(body))
     }
 
-    /// Like [`Event::from_row`], for a row that is about to go: the event has bytes of its own.
+    /// Like [`Event::from_row`], but copies the bytes. For rows in short-lived buffers.
     ///
     /// # Errors
-    /// The same.
+    /// See [`RowError`].
     pub(crate) fn copied_from_row(row: &[u8]) -> Result<Self, RowError> {
         Self::from_row_with(row, |body| Bytes::copy_from_slice(&row[body]))
     }
@@ -356,7 +356,7 @@ fn array_at<const N: usize>(row: &[u8], at: usize) -> [u8; N] {
     row[at..at + N].try_into().expect("the slice has N bytes")
 }
 
-/// Bytes of a length-delimited field that proto3 leaves out when it is empty.
+/// Encoded size of a length-delimited field. 0 if it is empty, because proto3 then omits it.
 fn bytes_field_len_or_none(field: u32, len: usize) -> usize {
     if len == 0 { 0 } else { wire::bytes_field_len(field, len) }
 }

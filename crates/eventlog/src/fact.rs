@@ -7,24 +7,24 @@ use crate::{MemberId, Revision, Term};
 /// A change that tail readers must see in order, besides the events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
-    /// History below this revision is gone for readers.
+    /// History below this revision can no longer be read.
     Compacted(Revision),
     /// Users, roles and permissions changed.
     Auth(AuthFacts),
-    /// All alarms that are raised now.
+    /// All active alarms.
     Alarms(Vec<Alarm>),
-    /// All members of the group now, sorted by id.
+    /// All current members of the cell, sorted by id.
     Members(Vec<Member>),
     /// The leader as this source knows it, `None` when none is known.
     Leader(Option<MemberId>, Term),
     /// The cluster version, "major.minor.0".
     ClusterVersion(String),
-    /// The older version that members are about to be replaced by, as "major.minor.0"; empty: none.
+    /// The target version of a downgrade in progress, as "major.minor.0". Empty if there is no downgrade.
     Downgrade(String),
 }
 
 impl Fact {
-    /// Bytes of memory that the fact holds, about.
+    /// Approximate memory use of the fact, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let held = match self {
@@ -41,12 +41,12 @@ impl Fact {
 /// The newest fact of each kind.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatestFacts {
-    /// One place per variant of [`Fact`], in the order of their declaration.
+    /// One slot per variant of [`Fact`], in declaration order.
     places: [Option<Fact>; 7],
 }
 
 impl LatestFacts {
-    /// Takes in newer facts, in order.
+    /// Applies newer facts, in order.
     pub(crate) fn apply(&mut self, facts: &[Fact]) {
         for fact in facts {
             let place = match fact {
@@ -62,13 +62,13 @@ impl LatestFacts {
         }
     }
 
-    /// All that are known.
+    /// Returns all known facts.
     pub(crate) fn to_vec(&self) -> Vec<Fact> {
         self.places.iter().flatten().cloned().collect()
     }
 }
 
-/// Auth state as the gateway's checks need it; users and roles are encoded authpb messages.
+/// The auth state that the gateway needs for its checks. Users and roles are encoded authpb messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthFacts {
     /// Whether auth is on.
@@ -79,17 +79,17 @@ pub struct AuthFacts {
     pub users: Vec<Bytes>,
     /// Encoded `authpb.Role`s, sorted by name.
     pub roles: Vec<Bytes>,
-    /// The secret that tokens are made and checked with, anywhere in the cluster; empty if none was chosen.
+    /// The cluster-wide secret for signing and verifying tokens. Empty if none has been chosen.
     pub token_secret: Bytes,
-    /// Whether marks stand in place of the hashes of passwords and of the token secret. They change with them and don't tell
-    /// them.
+    /// Whether the password hashes and the token secret are replaced by marks. A mark is a placeholder that changes
+    /// with the secret but doesn't reveal it.
     pub has_marks: bool,
 }
 
 /// A raised alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {
-    /// The member that it concerns.
+    /// The member that the alarm applies to.
     pub member: MemberId,
     /// The kind of alarm.
     pub kind: AlarmKind,
@@ -104,18 +104,18 @@ pub enum AlarmKind {
     Corrupt,
 }
 
-/// A member of the group.
+/// A member of the cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// The member's ID, computed as in etcd.
     pub id: MemberId,
-    /// Empty until it has published itself.
+    /// The member's name. Empty until the member has published its attributes.
     pub name: String,
-    /// Where the other members reach it.
+    /// URLs that other members connect to.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until it has published itself.
+    /// URLs that clients connect to. Empty until the member has published its attributes.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote yet.
+    /// Whether the member is a learner, which can't vote.
     pub is_learner: bool,
 }
 

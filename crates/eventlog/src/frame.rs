@@ -12,23 +12,23 @@ const EVENT_OVERHEAD_BYTES: usize = 160;
 /// The changes at one position, or at several that were applied together.
 #[derive(Clone, Debug, Default)]
 pub struct Frame {
-    /// The applied position that is reached with this frame.
+    /// The applied position after this frame.
     pub position: Position,
-    /// The term of the entry at that position; 0: not known.
+    /// The term of the entry at that position, or 0 if unknown.
     pub term: Term,
-    /// The revision that is reached with this frame.
+    /// The revision after this frame.
     pub revision: Revision,
-    /// Events in (revision, sub) order, whole records.
+    /// Events in (revision, sub) order. A record is never split across frames.
     pub events: Vec<Arc<Event>>,
-    /// Facts, in order, that hold from this position on.
+    /// The facts that take effect at this position, in order.
     pub facts: Vec<Fact>,
-    /// When the source applied it, by its own wall clock, in milliseconds since 1970; 0: not known. A hint to measure
-    /// delays by, never to decide by.
+    /// When the source applied the frame, in Unix milliseconds on the source's clock, or 0 if unknown. Only for
+    /// measuring delays; no decision may depend on it.
     pub applied_at_ms: u64,
 }
 
 impl Frame {
-    /// Bytes of memory that the frame holds, about.
+    /// Approximate memory use of the frame, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let events: usize = self.events.iter().map(|event| event.bytes().len() + EVENT_OVERHEAD_BYTES).sum();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{Event, KeyRange, Revision, StorageError};
 
-/// A place between two events: the next event to read is the first at or after it.
+/// A point in the history. Reading continues with the first event at or after this point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HistoryPoint {
     /// Revision of the next event.
@@ -15,59 +15,59 @@ pub struct HistoryPoint {
     pub sub: u32,
 }
 
-/// An event and, when asked for, the version before its revision.
+/// An event and, if requested, the previous version of its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryEvent {
     /// The event.
     pub event: Arc<Event>,
-    /// The key's version below the event's revision. `None` when not asked for, when the key was not live, and when
-    /// that version lies below the compacted revision and is gone.
+    /// The key's version before the event's revision. `None` if it wasn't requested, if the key was not live, or if
+    /// that version has been compacted.
     pub prev: Option<Arc<Event>>,
 }
 
-/// A piece of history, in revision order.
+/// A chunk of history, in revision order.
 #[derive(Clone, Debug)]
 pub struct HistoryChunk {
     /// The matching events.
     pub events: Vec<HistoryEvent>,
-    /// Where to go on; `None` when everything up to `to` was read.
+    /// Where the next read continues. `None` once everything up to `to` has been read.
     pub next: Option<HistoryPoint>,
-    /// The source's compacted revision *after* the read: what was read is whole only if `from` is not below it.
+    /// The source's compacted revision *after* the read. The chunk is complete only if `from` is at or above it.
     pub compacted: Revision,
 }
 
-/// Which part of an older state is wanted.
+/// A request for a part of the state at an earlier revision.
 #[derive(Clone, Debug)]
 pub struct StateQuery {
-    /// The keys.
+    /// The range of keys to read.
     pub range: KeyRange,
-    /// Only keys behind this one.
+    /// If set, the read starts after this key.
     pub after: Option<Bytes>,
-    /// The state is that of this revision.
+    /// The revision to read at.
     pub at: Revision,
-    /// At most this many keys.
+    /// Maximum number of keys to return.
     pub keys_max: usize,
-    /// About this many bytes of events; at least one key comes, however large.
+    /// Approximate limit on the bytes of events returned. The first key is returned even if it is larger.
     pub bytes_max: usize,
-    /// Whether to count the keys behind those that come.
+    /// Whether to count the remaining keys after this chunk.
     pub count: bool,
 }
 
-/// A piece of the state at a revision, in key order.
+/// A chunk of the state at a revision, in key order.
 #[derive(Clone, Debug, Default)]
 pub struct StateChunk {
     /// The versions that were live at the revision: one put per key.
     pub events: Vec<Arc<Event>>,
-    /// There are more keys behind this one; `None` when there are none.
+    /// The next read continues after this key. `None` if no keys remain.
     pub resume_after: Option<Bytes>,
-    /// How many more; 0 when not asked for.
+    /// Number of remaining keys, or 0 if no count was requested.
     pub rest: usize,
 }
 
 /// History can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// `from` lies below the compacted revision.
+    /// `from` is below the compacted revision.
     #[error("required revision has been compacted (compacted at {0})")]
     Compacted(Revision),
     /// The storage failed.
@@ -78,11 +78,11 @@ pub enum HistoryError {
     Unavailable(String),
 }
 
-/// A source of history. Calls block; they run on threads where that is allowed.
+/// A source of history. Its methods block, so they must run on threads that may block.
 pub trait History: Send + Sync {
-    /// Events from `from` on, up to and including revision `to`, whose key lies in one of `ranges` (none: every
-    /// key). Returns when about `bytes_max` bytes of events were found or scanned enough; a record may be split
-    /// between two chunks, and [`HistoryChunk::next`] then points into it.
+    /// Returns the events from `from` through revision `to` whose key is in one of `ranges` (empty means all keys).
+    /// Stops after about `bytes_max` bytes of events, or at a limit on scanning. A record may be split across two
+    /// chunks; [`HistoryChunk::next`] then points into the record.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] when `from.revision` is below the compacted revision before or after the read.
@@ -95,8 +95,8 @@ pub trait History: Send + Sync {
         bytes_max: usize,
     ) -> Result<HistoryChunk, HistoryError>;
 
-    /// Returns what was live at `query.at`, which the source has reached. The cost depends on the keys returned (and counted),
-    /// however many events lie above the revision.
+    /// Returns the keys that were live at `query.at`. The source must have reached that revision. The cost depends on
+    /// the number of keys returned (and counted), not on the number of later events.
     ///
     /// # Errors
     /// [`HistoryError::Compacted`] when the revision is below the compacted revision before or after the read.

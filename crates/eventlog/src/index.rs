@@ -1,11 +1,10 @@
-//! Key → its revisions, in memory, for the apply thread.
+//! The apply thread's in-memory index from each key to its revisions.
 //!
-//! The tree stands behind a mutex that the apply thread takes for each call, without contention, so that a transfer
-//! on another thread can take a snapshot (one reference) whenever it needs one. Only while a snapshot is held does a
-//! write copy tree nodes.
+//! A mutex guards the tree, so that a transfer on another thread can take a snapshot (one reference) at any time. The
+//! apply thread locks it for each call, normally uncontended. Writes copy tree nodes only while a snapshot is held.
 //!
-//! Invariants: the versions of a key grow by (revision, sub); an entry of the tree is live when the key's newest
-//! version is a put.
+//! Invariants: the versions of a key are sorted by (revision, sub); a tree entry is live if the key's newest version is
+//! a put.
 
 use std::sync::Arc;
 
@@ -25,11 +24,11 @@ pub struct KeyMeta {
     pub key: Bytes,
     /// Revision of this version.
     pub mod_revision: Revision,
-    /// Its sub-revision.
+    /// Sub-revision of this version.
     pub sub: u32,
     /// Revision at which the key was created.
     pub create_revision: Revision,
-    /// Puts since creation.
+    /// Number of puts since the key was created, including the first.
     pub version: i64,
     /// Attached lease, 0 for none.
     pub lease: LeaseId,
@@ -38,7 +37,7 @@ pub struct KeyMeta {
 /// The index as other threads see it.
 pub(crate) type SharedTree = Arc<Mutex<CountedTree<KeyHistory>>>;
 
-/// All keys with their uncompacted revisions, ordered, with counts. One owner: the apply thread.
+/// An ordered index of all keys and their uncompacted revisions, with range counts. Owned by the apply thread.
 #[derive(Debug, Default)]
 pub struct KeyIndex {
     tree: SharedTree,
@@ -78,13 +77,13 @@ impl KeyIndex {
         self.tree.lock().get(key)?.live_at(at).map(|version| version.meta(key.to_vec()))
     }
 
-    /// The newest live version, with what was written in this very revision included.
+    /// Returns the newest live version of `key`, including writes of the revision that is being applied.
     #[must_use]
     pub fn latest(&self, key: &[u8]) -> Option<KeyMeta> {
         self.get(key, Revision(i64::MAX))
     }
 
-    /// Live keys of `range` at `at` in key order, at most `limit` (0: all).
+    /// Returns the keys of `range` that are live at `at`, in key order. A `limit` of 0 means no limit.
     #[must_use]
     pub fn range(&self, range: &KeyRange, at: Revision, limit: usize) -> Vec<KeyMeta> {
         let tree = self.tree.lock();
@@ -94,7 +93,7 @@ impl KeyIndex {
         live.take(if limit == 0 { usize::MAX } else { limit }).collect()
     }
 
-    /// Live keys of `range` at `at`. At the newest revision it costs O(log keys).
+    /// Counts the keys of `range` that are live at `at`. At the newest revision this costs O(log keys).
     #[must_use]
     pub fn count(&self, range: &KeyRange, at: Revision) -> usize {
         let tree = self.tree.lock();
@@ -104,8 +103,8 @@ impl KeyIndex {
         tree.range(range).filter(|(_, history, _)| history.live_at(at).is_some()).count()
     }
 
-    /// Forgets versions that no read at or above `compacted` can see, looking at no more than `keys_max` keys from
-    /// where the last call of the same compaction stopped. `true` when done.
+    /// Drops the versions that no read at or above `compacted` can see. Visits at most `keys_max` keys, starting where
+    /// the previous call for the same compaction stopped. Returns `true` when done.
     pub fn compact_step(&mut self, compacted: Revision, keys_max: usize) -> bool {
         let mut sweep = self.sweep.take().filter(|sweep| sweep.compacted == compacted);
         let after = sweep.as_mut().and_then(|sweep| sweep.after.take());
@@ -132,13 +131,13 @@ impl KeyIndex {
         done
     }
 
-    /// Keys with at least one revision, live or not.
+    /// Number of keys with at least one revision, live or not.
     #[must_use]
     pub fn len(&self) -> usize {
         self.tree.lock().len()
     }
 
-    /// Whether there is none.
+    /// Whether the index has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -1,27 +1,28 @@
-//! The data on disk: log, base and state, in one RocksDB without a write-ahead log of its own.
+//! The data on disk: log, base and state, in one RocksDB instance with its write-ahead log disabled.
 //!
 //! Column families:
 //! * `log`: (revision, sub), both big endian → the event's row; every event above the fold point.
 //! * `base`: user key → the row of the version live at the fold point, unless the record at the compacted revision
 //!   supersedes it.
-//! * `heads`: user key → the same without the value, which is what a start reads.
-//! * `state`: the apply machine's own keys (leases, members, alarms, …) and what [`LogState`] holds, each value
-//!   checksummed. The bytes are described in `log/format.rs`.
+//! * `heads`: user key → the `base` row without its value. Read at startup.
+//! * `state`: the apply machine's own keys (leases, members, alarms, …) and the fields of [`LogState`]. Each value has
+//!   a checksum. `log/format.rs` describes the encoding.
 //!
-//! All of them are written in one batch per call and flushed atomically, so that after a crash the applied position
-//! that is found belongs to exactly the events and state that are found. The raft log replays the rest.
+//! Each call writes one batch, and all column families are flushed atomically. After a crash, the stored applied
+//! position therefore matches the stored events and state exactly. The raft log replays the rest.
 //!
-//! Each part of the state has one writer: [`EventLog::write`] (the apply thread) everything but the fold point,
-//! [`EventLog::fold_step`] the fold point, `base` and `heads`. A fold's batch moves the fold point, changes these and removes
-//! the folded log rows at once, so a reader that looks into `log` first and then into `base` misses nothing.
+//! Each part of the state has one writer. [`EventLog::fold_step`] writes the fold point, `base` and `heads`;
+//! [`EventLog::write`] (the apply thread) writes everything else. A fold moves the fold point, updates `base` and
+//! `heads`, and removes the folded log rows in one batch, so a reader that checks `log` first and then `base` misses
+//! nothing.
 //!
-//! Live keys are read in key order through the key index: its tree is shared with the apply thread, a reader takes a
-//! snapshot of it (one reference), and reads the rows by (revision, sub). Writers pay for it only while a snapshot is
-//! held, by copying the tree nodes that they change.
+//! Live keys are read in key order through the key index, whose tree is shared with the apply thread. A reader takes a
+//! snapshot of the tree (one reference) and reads the rows by (revision, sub). While a snapshot is held, writers have
+//! to copy the tree nodes that they change; otherwise they pay nothing.
 //!
-//! A directory like this is one *generation* of the state. A member that is too far behind copies another member's
-//! state into the next generation ([`Staging`]) and switches to it ([`EventLog::replace`]); what reads the old one at
-//! that moment finishes on it. `log/generations.rs` says which directory is which.
+//! One such directory is a *generation* of the state. A member that is too far behind copies another member's state
+//! into the next generation ([`Staging`]) and switches to it ([`EventLog::replace`]). Reads in progress finish on the
+//! old generation. `log/generations.rs` describes the directories.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -68,17 +69,17 @@ pub(crate) use scan::Scan;
 pub(crate) use sparse::Places;
 pub use staging::{CopyStep, Staged, Staging};
 
-/// Bytes of base to be merged from which on folding had better wait.
+/// Folding should pause once this many bytes of base are waiting to be merged.
 const UNMERGED_BYTES_MAX: u64 = 512 << 20;
 
-/// How storage is opened.
+/// Storage settings.
 #[derive(Clone, Debug)]
 pub struct EventLogConfig {
-    /// Directory of the RocksDB; made if missing. Later generations stand beside it, with its name and a number.
+    /// The RocksDB directory, created if missing. Later generations are sibling directories with a numeric suffix.
     pub path: PathBuf,
-    /// Bytes of memtables at which a flush is due.
+    /// Memtable size that triggers a flush, in bytes.
     pub memtable_bytes: usize,
-    /// Bytes of block cache.
+    /// Size of the block cache, in bytes.
     pub block_cache_bytes: usize,
 }
 
@@ -96,7 +97,7 @@ pub enum StorageError {
         /// The fault in the row.
         source: crate::RowError,
     },
-    /// The directory was written by a format that this build does not know.
+    /// The directory has a format that this build does not know.
     #[error("event log: {path} has format {found}, this build reads {supported}; use the version that wrote it")]
     Format {
         /// The directory.
@@ -111,52 +112,52 @@ pub enum StorageError {
     Inconsistent(String),
 }
 
-/// The numbers that describe the stored state; stored with it, never derived from rows.
+/// The counters that describe the stored state. They are stored with it, never derived from rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
     /// Random id of this history; 0 before bootstrap.
     pub history: HistoryId,
     /// The newest revision; 1 in a fresh store.
     pub revision: Revision,
-    /// Readers see nothing below it; 0 before the first compaction.
+    /// The oldest readable revision; 0 before the first compaction.
     pub compacted: Revision,
-    /// Everything at or below it is folded into base; `fold_point < compacted` once anything was compacted, or equal to it
-    /// in a store that was restored and lacks the record at that revision.
+    /// All events at or below this revision are folded into base. After the first compaction, `fold_point < compacted`.
+    /// The two are equal in a restored store that lacks the record at the compacted revision.
     pub fold_point: Revision,
-    /// The applied raft index, and that entry's term.
+    /// The applied raft index.
     pub applied: Position,
     /// Term of the entry at `applied`.
     pub applied_term: Term,
 }
 
-/// The writes of one apply, all or nothing.
+/// The writes of one apply step, stored atomically.
 #[derive(Debug, Default)]
 pub struct WriteBatch {
     /// New events, in order.
     pub events: Vec<Arc<Event>>,
-    /// Changes of the machine's own state: `None` deletes.
+    /// Changes to the apply machine's own state. `None` deletes the key.
     pub state: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// The numbers after this batch; `fold_point` is ignored, since folding owns it.
+    /// The counters after this batch. `fold_point` is ignored, since only folding changes it.
     pub log_state: LogState,
 }
 
 /// How far folding got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FoldProgress {
-    /// Call again.
+    /// More events remain to be folded. Call again.
     More,
-    /// A copy of the state reads base as it is: call again later.
+    /// A copy of the state in progress needs base to stay unchanged. Call again later.
     Held,
     /// `fold_point == compacted - 1`.
     Done,
 }
 
-/// A piece of the live keys, in key order.
+/// A chunk of the live keys, in key order.
 #[derive(Debug, Default)]
 pub struct LiveChunk {
     /// One event (a put) per live key.
     pub events: Vec<Arc<Event>>,
-    /// Go on after this key; `None` at the end.
+    /// The next read continues after this key. `None` at the end.
     pub resume_after: Option<Bytes>,
 }
 
@@ -169,21 +170,22 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// Opens or creates it, checks the format, and builds the key index by reading base and log.
+    /// Opens or creates the log, checks its format, and builds the key index by reading base and log.
     ///
     /// # Errors
-    /// [`StorageError`], naming file, offset and reason for what is corrupt.
+    /// [`StorageError`]. For corrupt data it names the file, offset and reason.
     pub fn open(config: &EventLogConfig) -> Result<(Self, KeyIndex), StorageError> {
         open::open(config)
     }
 
-    /// The numbers after the last write.
+    /// Returns the counters as of the last write.
     #[must_use]
     pub fn state(&self) -> LogState {
         self.current.load().state()
     }
 
-    /// Why stored data can't be read, once a read has failed. Others may succeed, but the disk can't be trusted any more.
+    /// Returns the reason if a read of stored data has failed. Other reads may still succeed, but the disk can no
+    /// longer be trusted.
     #[must_use]
     pub fn unreadable(&self) -> Option<String> {
         self.current.load().engine.unreadable().map(str::to_owned)
@@ -193,10 +195,10 @@ impl EventLog {
     /// holds it until then).
     ///
     /// # Errors
-    /// The storage failed; nothing of the batch is visible.
+    /// The storage failed. No part of the batch is visible.
     ///
     /// # Panics
-    /// When the batch breaks the order of revisions or lets a number go back.
+    /// If the batch breaks the order of revisions or decreases a counter.
     pub fn write(&self, batch: &WriteBatch) -> Result<(), StorageError> {
         let current = self.current.load();
         check_batch(&current.state(), batch);
@@ -225,7 +227,8 @@ impl EventLog {
         Ok(())
     }
 
-    /// The event at (revision, sub) of `key`, from the log, or from base when it was folded and is still live there.
+    /// Returns the event of `key` at (revision, sub). Looks in the log first, then in base, which has the event if it
+    /// was folded and is still live at the fold point.
     ///
     /// # Errors
     /// The storage failed or the row is corrupt.
@@ -233,11 +236,12 @@ impl EventLog {
         self.current.load().event(key, revision, sub)
     }
 
-    /// Live keys of `range` after `resume_after`, about `bytes_max` bytes of them, as of the moment of the call or
-    /// newer. The first call's `state()` is B; a reader is ready when its tail has passed the highest revision seen.
+    /// Returns about `bytes_max` bytes of the live keys of `range` after `resume_after`, as of the time of the call or
+    /// later. A transfer's start revision B comes from `state()` at the first call. A reader is ready once its tail has
+    /// passed the highest revision seen.
     ///
-    /// With `unread_bytes_min`, values of at least this many bytes that keys were created with may be left out
-    /// ([`Event::is_whole`]), where that saves reading them.
+    /// If `unread_bytes_min` is set, a key's initial value of at least that many bytes may be omitted
+    /// ([`Event::is_whole`]) when this saves a read.
     ///
     /// # Errors
     /// The storage failed or a row is corrupt.
@@ -251,7 +255,7 @@ impl EventLog {
         live::read(&self.current.load(), range, resume_after, bytes_max, unread_bytes_min)
     }
 
-    /// A value of the machine's own state.
+    /// Returns a value from the apply machine's own state.
     ///
     /// # Errors
     /// The storage failed or the value is corrupt.
@@ -261,7 +265,7 @@ impl EventLog {
         value.map(|value| format::unsealed(&key, value)).transpose()
     }
 
-    /// All of the machine's own state whose key begins with `prefix`, in key order.
+    /// Returns the entries of the apply machine's own state whose key starts with `prefix`, in key order.
     ///
     /// # Errors
     /// The storage failed or a value is corrupt.
@@ -280,9 +284,9 @@ impl EventLog {
         Ok(found)
     }
 
-    /// Folds about `events_max` more events below `LogState::compacted` into base, in one write batch with the new
-    /// fold point, and drops what lies below it. Resumes by itself after a crash. A record is never split, so one
-    /// that is larger is folded in one step.
+    /// Folds about `events_max` more events below `LogState::compacted` into base. The same write batch moves the fold
+    /// point and drops the folded log rows. Resumes automatically after a crash. A record is never split, even if it
+    /// has more than `events_max` events.
     ///
     /// # Errors
     /// The storage failed or a row is corrupt.
@@ -290,9 +294,9 @@ impl EventLog {
         fold::step(&self.current(), &self.home.holds, events_max)
     }
 
-    /// Whether what was folded waits to be merged by RocksDB, so that more of it had better wait: long before RocksDB slows
-    /// down every write (its `soft_pending_compaction_bytes_limit`, 64 GiB), and because the more waits, the more each merge
-    /// has to read.
+    /// Whether folding should pause because RocksDB is behind on merging folded data. The threshold is far below the
+    /// point where RocksDB slows down every write (`soft_pending_compaction_bytes_limit`, 64 GiB). A larger backlog
+    /// also makes each merge read more.
     #[must_use]
     pub fn is_merging_behind(&self) -> bool {
         self.current.load().engine.unmerged_bytes(Family::Base) >= UNMERGED_BYTES_MAX
@@ -306,7 +310,7 @@ impl EventLog {
     pub fn flush(&self) -> Result<Position, StorageError> {
         let current = self.current();
         let _one_at_a_time = current.flushing.lock();
-        // The numbers are read before the flush begins: what is flushed includes at least these.
+        // Read the counters first, so that the flush covers at least this state.
         let flushed = current.state();
         let begin = Instant::now();
         current.engine.flush()?;
@@ -314,23 +318,26 @@ impl EventLog {
         metrics::histogram!(crate::metrics::FLUSH_SECONDS).record(took);
         metrics::histogram!(crate::metrics::SAVE_SECONDS).record(took);
         files::write_flushed(current.path(), &flushed)?;
-        // Only now: a crash before the flush would bring back a fold point below rows whose files are gone.
+        // Drop files only after the flush. Otherwise a crash could restore a fold point below rows whose files are
+        // deleted.
         fold::drop_files(&current.engine, flushed.fold_point)?;
         Ok(flushed.applied)
     }
 
-    /// Bytes on disk and in memtables, and an estimate of those in use by live data, when they were measured last. Cheap.
+    /// Returns the last measured size on disk and in memtables, and the estimated size of live data, both in bytes.
+    /// Cheap.
     #[must_use]
     pub fn disk_bytes(&self) -> (u64, u64) {
         let (bytes, in_use) = &self.home.disk_bytes;
         (bytes.load(Ordering::Relaxed), in_use.load(Ordering::Relaxed))
     }
 
-    /// Measures [`EventLog::disk_bytes`] anew.
+    /// Refreshes [`EventLog::disk_bytes`].
     pub fn measure_disk(&self) {
         let engine = &self.current.load().engine;
         let memtables = engine.property_sum("rocksdb.cur-size-all-mem-tables");
-        // Without replaced files that only a read in progress keeps: they go with it, and are no reason to refuse writes.
+        // Excludes obsolete files pinned by a running read. They are deleted when it ends, so they must not block
+        // writes.
         let files = engine.property_sum("rocksdb.live-sst-files-size");
         let in_use = engine.property_sum("rocksdb.estimate-live-data-size");
         let (bytes, bytes_in_use) = &self.home.disk_bytes;
@@ -338,9 +345,9 @@ impl EventLog {
         bytes_in_use.store(in_use + memtables, Ordering::Relaxed);
     }
 
-    /// Folds what is compacted and merges all files, so that nothing that can't be read takes space any more. Reads and
-    /// writes go on; it may take long, and is done when it returns. One at a time. While a copy of the state reads base,
-    /// what it reads stays.
+    /// Folds all compacted events and merges all files to reclaim the space of obsolete data. Blocks until done, which
+    /// may take a long time; reads and writes continue meanwhile. Only one call runs at a time. Data that a running
+    /// copy of the state reads from base is kept.
     ///
     /// # Errors
     /// The storage failed.
@@ -350,7 +357,7 @@ impl EventLog {
         fold::all(self)?;
         self.flush()?;
         current.engine.merge_all_files();
-        // Anyone who asked for space writes next, and must not be refused for what is gone.
+        // The caller is likely to write next, and must not be rejected because of an outdated size.
         self.measure_disk();
         Ok(())
     }
@@ -362,22 +369,22 @@ impl EventLog {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// The generation in use now; a read of several steps keeps to one.
+    /// Returns the current generation. A multi-step read must use the same generation throughout.
     pub(crate) fn current(&self) -> Arc<Generation> {
         self.current.load_full()
     }
 }
 
-/// Gives flushes and compactions of this process, whose threads RocksDB shares between all that is open, their places
-/// behind the threads that somebody waits for: see [`crate::Background`]. To be called before anything is opened.
+/// Gives RocksDB's flush and compaction threads a lower priority than latency-sensitive threads; see
+/// [`crate::Background`]. All databases in the process share these threads. Call this before opening any database.
 ///
 /// # Errors
-/// RocksDB has no environment to offer.
+/// The RocksDB environment can't be created.
 pub fn prioritize_background() -> Result<(), StorageError> {
     engine::prioritize_background()
 }
 
-/// The order of revisions is what everything above relies on, so a batch that breaks it stops the member.
+/// All higher layers rely on the order of revisions, so a batch that breaks it stops the member.
 fn check_batch(before: &LogState, batch: &WriteBatch) {
     let after = &batch.log_state;
     assert!(

@@ -1,6 +1,6 @@
 //! The metrics of this crate. None has labels.
 
-/// Gauge, bytes: frames that the tail holds in memory for readers close behind.
+/// Gauge, bytes: frames that the tail keeps in memory for readers that lag slightly.
 pub const TAIL_HOT_BYTES: &str = "tailwater_eventlog_tail_hot_bytes";
 
 /// Counter, rows: events written to the log.
@@ -9,19 +9,19 @@ pub const ROWS_WRITTEN: &str = "tailwater_eventlog_rows_written_total";
 /// Counter, rows: events folded from the log into base.
 pub const ROWS_FOLDED: &str = "tailwater_eventlog_rows_folded_total";
 
-/// Counter, rows: versions of keys, and marks of their deletion, that compactions have dropped. The name is etcd's.
+/// Counter, rows: key versions and tombstones dropped by compactions. The name is etcd's.
 pub const ROWS_DROPPED: &str = "etcd_debugging_mvcc_db_compaction_keys_total";
 
 /// Gauge, revisions: compacted but not folded yet; 0 when folding has caught up.
 pub const FOLD_LAG_REVISIONS: &str = "tailwater_eventlog_fold_lag_revisions";
 
-/// Histogram, seconds: one flush of the memtables to files, its sync included.
+/// Histogram, seconds: duration of a memtable flush, including the sync.
 pub const FLUSH_SECONDS: &str = "tailwater_eventlog_flush_seconds";
 
-/// Histogram, seconds: the same. etcd's name for the save that lets its log be trimmed.
+/// Histogram, seconds: duration of a memtable flush, under etcd's name for the save that lets its log be trimmed.
 pub const SAVE_SECONDS: &str = "etcd_debugging_snap_save_total_duration_seconds";
 
-/// Shows all of them from the start. A rate needs a first value, and so misses what happens before there is one.
+/// Registers all metrics at startup. A rate misses everything that happens before the first sample.
 pub(crate) fn register() {
     for name in [ROWS_WRITTEN, ROWS_FOLDED, ROWS_DROPPED] {
         metrics::counter!(name).increment(0);
@@ -34,7 +34,7 @@ pub(crate) fn register() {
     }
 }
 
-/// A number for a gauge.
+/// Converts an integer to a gauge value.
 #[expect(clippy::cast_precision_loss, reason = "a gauge may be off by a few at 2^53")]
 pub(crate) fn gauge(value: u64) -> f64 {
     value as f64

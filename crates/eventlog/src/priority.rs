@@ -1,29 +1,29 @@
-//! Priorities of threads on a busy core.
+//! Thread priorities for when the CPU is busy.
 //!
-//! Work that a write waits for runs at the process's own priority. Flushes come next: without them memtables fill up, and
-//! writes must wait. Then come reads of the state for a new reader, and of history for readers that catch up. Only a few of
-//! these run at a time, because there may be thousands of such readers. Compactions can wait long. Catching up in a process
-//! that also writes comes last and takes what is left.
+//! Work on the write path runs at the process's priority. Flushes come next: without them memtables fill up and writes
+//! stall. Then come state reads for new readers and history reads for readers that are catching up. Only a few of these
+//! run at a time, because there may be thousands of such readers. Compactions can wait a long time. History reads in a
+//! process that also writes come last and get the remaining CPU time.
 
 use rustix::process::nice;
 
-/// Work of a thread that nobody's write waits for at once.
+/// Kinds of work that no write waits for directly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Background {
     /// Writing a full memtable.
     Flush,
-    /// The state for a new member, a new fanout, or a backup.
+    /// Reading the state for a new member, a new fanout, or a backup.
     Transfer,
     /// Merging files.
     Compaction,
-    /// Events for readers that are far behind.
+    /// Reading events for readers that are far behind.
     History,
-    /// The same in a process that writes.
+    /// Like `History`, but in a process that also writes.
     HistoryBesideWrites,
 }
 
 impl Background {
-    /// By how much it is nicer than the process, as in nice(2).
+    /// The nice(2) increment relative to the process.
     fn nicer_by(self) -> i32 {
         match self {
             Self::Flush => 2,
@@ -33,9 +33,10 @@ impl Background {
         }
     }
 
-    /// Lowers the calling thread, and the threads that it starts from now on.
+    /// Lowers the priority of the calling thread and of the threads that it starts from now on.
     pub fn lower_this_thread(self) {
-        // On Linux the value is the thread's own. A lower priority is never refused; elsewhere it is only a wish.
+        // On Linux the nice value is per thread, and lowering the priority always succeeds. Elsewhere this is best
+        // effort.
         if let Err(error) = nice(self.nicer_by()) {
             tracing::debug!(?self, %error, "a thread keeps its priority");
         }

@@ -14,7 +14,8 @@ pub enum KeyRange {
 }
 
 impl KeyRange {
-    /// From etcd's pair: an empty `range_end` is one key, the single byte 0 is an open end.
+    /// Converts etcd's `key` and `range_end`. An empty `range_end` means a single key; a single zero byte means no
+    /// upper bound.
     #[must_use]
     pub fn from_etcd(key: Bytes, range_end: Bytes) -> Self {
         match range_end.as_ref() {
@@ -34,13 +35,13 @@ impl KeyRange {
         }
     }
 
-    /// Every key.
+    /// The range of all keys.
     #[must_use]
     pub fn all() -> Self {
         Self::From(Bytes::new())
     }
 
-    /// The smallest key that may be inside.
+    /// The inclusive lower bound.
     #[must_use]
     pub fn start(&self) -> &Bytes {
         match self {
@@ -48,7 +49,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` is inside.
+    /// Whether `key` is in the range.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
@@ -58,7 +59,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` lies at or behind the end, for a scan in key order that began at [`KeyRange::start`].
+    /// Whether `key` is past the range, so that an ordered scan from [`KeyRange::start`] can stop.
     #[must_use]
     pub fn ends_before(&self, key: &[u8]) -> bool {
         match self {
@@ -68,7 +69,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether no key can be inside.
+    /// Whether the range can't contain any key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Span(start, end) if start >= end)

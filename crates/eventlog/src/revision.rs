@@ -1,4 +1,4 @@
-//! The numbers that order things. Each is a type of its own, so that none is taken for another.
+//! Counters and IDs. Each has a separate type, so that they can't be mixed up.
 
 use std::fmt;
 
@@ -17,39 +17,39 @@ macro_rules! number {
 }
 
 number!(
-    /// Counts the writes that changed something. A fresh store is at 1; the first write makes 2. 0 means "none".
+    /// Counts the writes that changed something. A fresh store is at 1, and the first write gets 2. 0 means "none".
     Revision(i64)
 );
 number!(
-    /// Raft's applied index, equal on all members: the order of everything, also of what has no revision.
+    /// Raft's applied index, the same on all members. Orders all changes, including those that have no revision.
     Position(u64)
 );
 number!(
-    /// Raft's term. It grows with each election, and no two elections have the same one. A term tells when its leader was
-    /// elected; see [`Term::elected_at`].
+    /// Raft's term. It increases with each election and is never reused. It also encodes the time of the election; see
+    /// [`Term::elected_at`].
     Term(u64)
 );
 number!(
-    /// A lease; 0 means "no lease". May be negative, since a client chooses it.
+    /// A lease ID; 0 means "no lease". May be negative, since clients can choose it.
     LeaseId(i64)
 );
 number!(
-    /// A member of the group, or a fanout where it answers for itself; 0 means "none".
+    /// The ID of a member, or of a fanout that responds under its own ID; 0 means "none".
     MemberId(u64)
 );
 number!(
-    /// Random, made at bootstrap, restore and force-new-cluster: a cursor of another history is refused.
+    /// A random ID generated at bootstrap, restore and force-new-cluster. A cursor with a different ID is rejected.
     HistoryId(u64)
 );
 
 impl Term {
-    /// A term is the second of its election, followed by this many bits of a random number.
+    /// A term consists of the election time in Unix seconds, followed by this many random bits.
     pub const RANDOM_BITS: u32 = 20;
-    /// The year 2020. Members of earlier releases count elections, and never come so far.
+    /// The start of 2020. Earlier releases simply count elections, so their terms never get this high.
     const SECONDS_MIN: u64 = 1_577_836_800;
 
-    /// When the leader of this term was elected, in seconds since 1970 by the clocks of the members. `None` if the term doesn't
-    /// tell.
+    /// Returns when the leader of this term was elected, in Unix seconds on the members' clocks. `None` if the term
+    /// doesn't encode a time.
     #[must_use]
     pub fn elected_at(self) -> Option<u64> {
         Some(self.0 >> Self::RANDOM_BITS).filter(|seconds| *seconds >= Self::SECONDS_MIN)

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::KeyRange;
 
-/// The union of some ranges; by default every key.
+/// A union of key ranges. The default covers all keys.
 ///
 /// Invariant: `spans` are in order, not empty, and neither overlap nor touch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ impl Default for Scope {
 }
 
 impl Scope {
-    /// Makes a scope of these ranges, in any order, overlapping or not; none means every key.
+    /// Creates a scope from ranges, which may be unsorted and may overlap. An empty list means all keys.
     #[must_use]
     pub fn new(ranges: &[KeyRange]) -> Self {
         if ranges.is_empty() {
@@ -45,32 +45,32 @@ impl Scope {
         Self { spans: merged.into_iter().map(span).collect() }
     }
 
-    /// Whether it is every key.
+    /// Whether the scope covers all keys.
     #[must_use]
     pub fn is_all(&self) -> bool {
         matches!(self.spans.as_slice(), [KeyRange::From(start)] if start.is_empty())
     }
 
-    /// Its parts in key order; as [`Scope::new`] takes them, but for the scope without any key.
+    /// Returns the spans in key order. [`Scope::new`] rebuilds the same scope from them, unless the scope is empty.
     #[must_use]
     pub fn spans(&self) -> &[KeyRange] {
         &self.spans
     }
 
-    /// The ranges as requests and configurations name them: none for every key.
+    /// Returns the ranges in the form that requests and configuration use: an empty list means all keys.
     #[must_use]
     pub fn ranges(&self) -> &[KeyRange] {
         if self.is_all() { &[] } else { &self.spans }
     }
 
-    /// Whether `key` is inside.
+    /// Whether `key` is in the scope.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         let at = self.spans.partition_point(|span| span.start().as_ref() <= key);
         at > 0 && self.spans[at - 1].contains(key)
     }
 
-    /// Whether every key of `range` is inside.
+    /// Whether every key of `range` is in the scope.
     #[must_use]
     pub fn covers(&self, range: &KeyRange) -> bool {
         if range.is_empty() {
@@ -78,7 +78,7 @@ impl Scope {
         }
         let (start, end) = bounds(range);
         let at = self.spans.partition_point(|span| *span.start() <= start);
-        // Parts that touch are one, so a range that is covered lies in one of them.
+        // Adjacent spans are merged, so a covered range is within a single span.
         at > 0
             && match (bounds(&self.spans[at - 1]).1, end) {
                 (None, _) => true,
@@ -87,14 +87,14 @@ impl Scope {
             }
     }
 
-    /// Whether every key of these ranges is inside; none stands for every key.
+    /// Whether the scope covers all of `ranges`. An empty list means all keys.
     #[must_use]
     pub fn covers_all(&self, ranges: &[KeyRange]) -> bool {
         if ranges.is_empty() { self.is_all() } else { ranges.iter().all(|range| self.covers(range)) }
     }
 }
 
-/// Start and end; none: open. Not for empty ranges.
+/// Returns the start and end of a non-empty range. An end of `None` means unbounded.
 fn bounds(range: &KeyRange) -> (Bytes, Option<Bytes>) {
     match range {
         KeyRange::Key(key) => {
@@ -126,7 +126,7 @@ mod tests {
         ]
     }
 
-    /// Every key that tells two of these ranges apart.
+    /// Returns enough keys to distinguish any two generated ranges.
     fn keys() -> Vec<Vec<u8>> {
         let mut keys = vec![vec![]];
         for len in 1..=3 {
@@ -137,12 +137,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_its_ranges_hold(ranges in prop::collection::vec(range(), 1..5), asked in range()) {
+        fn scope_is_the_union_of_its_ranges(ranges in prop::collection::vec(range(), 1..5), asked in range()) {
             let scope = Scope::new(&ranges);
             for key in keys() {
                 prop_assert_eq!(scope.contains(&key), ranges.iter().any(|r| r.contains(&key)), "{:?}", key);
             }
-            // The first key that is missing is a bound of a range, or the one behind a single key.
+            // The first missing key is either a bound of a range or the successor of a single key.
             let is_inside = keys().iter().filter(|key| asked.contains(key)).all(|key| scope.contains(key));
             prop_assert_eq!(scope.covers(&asked), is_inside, "{:?} {:?}", scope, asked);
             prop_assert!(scope.spans().is_empty() || Scope::new(scope.spans()) == scope);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn no_ranges_are_every_key() {
+    fn empty_range_list_means_all_keys() {
         let all = Scope::new(&[]);
         assert!(all.is_all() && all.covers_all(&[]) && all.covers(&KeyRange::all()) && all.ranges().is_empty());
         let some = Scope::new(&[KeyRange::from_etcd(Bytes::from_static(b"a"), Bytes::from_static(b"b"))]);

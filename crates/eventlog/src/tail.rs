@@ -1,17 +1,18 @@
 //! The tail: frames in position order, the newest of them in memory.
 //!
-//! A *notice* is a frame that only holds facts and stands at the position of the frame before it: it tells what this
-//! source learned without a raft entry, as that its leader is gone. Notices are numbered, because a cursor can't tell
-//! one from the frame it follows; a later notice at the same position takes the earlier one in.
+//! A *notice* is a frame that holds only facts and has the same position as the previous frame. It reports something
+//! that this source learned without a raft entry, such as the loss of its leader. Notices are numbered, because a
+//! cursor can't distinguish a notice from the previous frame. Notices at the same position are merged.
 //!
-//! A relay's tail passes on what the relay received, also frames that a source read from its log: those keep the position
-//! of the reader's cursor and move its revision only. So a place in a tail is a position *and* a revision.
+//! A relay's tail forwards the frames that the relay received, including frames that a source read from its log. Such
+//! frames advance only the revision of the reader's cursor, not its position. So a *place* in a tail is a position
+//! *and* a revision.
 //!
-//! Each frame carries the term of its position, and the tail remembers them. A reader whose cursor has another term there has
-//! read another past, and is refused.
+//! Each frame carries the term of its position, and the tail remembers these terms. A reader whose cursor has a
+//! different term at the same position has read a diverged log, and is rejected.
 //!
-//! Invariants: `begin <= place of the oldest frame kept`; places of the frames kept grow, notices aside, of which there is
-//! at most one at a place; a reader whose cursor is at or above `begin` misses nothing by reading from here.
+//! Invariants: `begin <= place of the oldest frame kept`; the places of the frames kept increase, except for notices
+//! (at most one per place); a reader whose cursor is at or above `begin` misses nothing by reading from this tail.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -24,26 +25,27 @@ use crate::fact::LatestFacts;
 use crate::terms::Terms;
 use crate::{Cursor, Fact, Frame, Position, Revision, Term};
 
-/// Bounds of the hot end.
+/// Limits for the in-memory part of the tail.
 #[derive(Clone, Copy, Debug)]
 pub struct TailConfig {
-    /// Bytes of frames kept in memory for readers that are close behind. The newest frame stays, however large.
+    /// Bytes of frames kept in memory for readers that lag slightly. The newest frame is always kept, whatever its
+    /// size.
     pub hot_bytes_max: usize,
 }
 
 /// A reader can't continue from memory.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TailError {
-    /// The cursor lies before what memory holds: read the log, or transfer state.
+    /// The frames after the cursor are no longer in memory. Read the log, or transfer the state.
     #[error("cursor at revision {} lies before the hot end", .0.revision)]
     Behind(Cursor),
-    /// The reader has read another history, or another past of this one: transfer again.
+    /// The reader has read a different history, or a diverged version of this one. It needs a new transfer.
     #[error("cursor of another history")]
     OtherHistory,
     /// Older frames can't be read from storage, for this reason.
     #[error("{0}")]
     Storage(String),
-    /// The tail has ended: the process stops.
+    /// The tail has ended because the process is stopping.
     #[error("tail closed")]
     Closed,
 }
@@ -57,7 +59,7 @@ pub struct Tail {
 
 struct Shared {
     config: TailConfig,
-    /// Guards the hot end; held to append, or to clone references of at most one answer's frames.
+    /// Guards the frames in memory. Held while appending, or while cloning the frame references for one read.
     hot: Mutex<Hot>,
     grown: Condvar,
 }
@@ -65,11 +67,11 @@ struct Shared {
 struct Slot {
     frame: Arc<Frame>,
     bytes: usize,
-    /// Number of a notice; 0 for any other frame.
+    /// The notice's sequence number, or 0 if the frame is not a notice.
     notice: u64,
 }
 
-/// How far a reader is.
+/// How far a reader has read.
 type Place = (Position, Revision);
 
 struct Hot {
@@ -78,7 +80,7 @@ struct Hot {
     /// Number of the newest notice.
     notices: u64,
     bytes: usize,
-    /// The place before the oldest frame kept: a reader there or above continues from memory.
+    /// The place before the oldest frame kept. A reader at or after this place can continue from memory.
     begin: Place,
     end: Cursor,
     facts: LatestFacts,
@@ -107,7 +109,7 @@ impl Tail {
         Self { shared: Arc::new(Shared { config, hot: Mutex::new(hot), grown: Condvar::new() }) }
     }
 
-    /// With the terms before its end, each by its first position, in order.
+    /// Sets the terms up to the tail's end. `begun` lists each term with its first position, in order.
     #[must_use]
     pub fn knowing(self, begun: impl IntoIterator<Item = (Position, Term)>) -> Self {
         let mut hot = self.shared.hot.lock();
@@ -117,35 +119,35 @@ impl Tail {
         self
     }
 
-    /// A term begins at this position, with a frame that is yet to come. Without this word a reader that stands within that
-    /// frame can't always be judged.
+    /// Records that `term` starts at `position`, within a frame that is not published yet. Without this call, a cursor
+    /// that points inside that frame can't always be checked for divergence.
     pub fn begin_term(&self, position: Position, term: Term) {
         self.shared.hot.lock().terms.begin(position, term);
     }
 
-    /// This source itself had another past before, and gave it up. It can't tell which one a reader below this tail's
-    /// beginning has read, so such a reader gets [`TailError::OtherHistory`].
+    /// Makes readers before the start of this tail get [`TailError::OtherHistory`]. For a source that has discarded a
+    /// diverged log: it can't know which of the two logs such a reader has read.
     pub fn refuse_earlier(&self) {
         let mut hot = self.shared.hot.lock();
         let begin = hot.begin.0;
         hot.terms.refuse_below(begin);
     }
 
-    /// Appends frames and wakes readers once. Positions must grow, except that of a frame that holds nothing but facts:
-    /// it may stand at the newest position, and then reaches readers that follow with [`Tail::wait_noticing`]. Revisions
-    /// must not go back. Does nothing after [`Tail::close`].
+    /// Appends frames and wakes readers once. Positions must increase, but a frame that holds only facts may repeat the
+    /// newest position. Such a frame reaches readers that use [`Tail::wait_noticing`]. Revisions must not decrease.
+    /// Does nothing after [`Tail::close`].
     ///
     /// # Panics
-    /// When a position does not grow or a revision goes back: a reader would miss what the frame holds.
+    /// If a position does not increase or a revision decreases, because readers would miss the frame's contents.
     pub fn publish(&self, frames: Vec<Arc<Frame>>) {
         self.append(frames, false);
     }
 
-    /// Like [`Tail::publish`], for frames that another source gave: one that it read from its log may stand at the newest
-    /// position with a newer revision.
+    /// Like [`Tail::publish`], for frames received from another source. A frame that the source read from its log may
+    /// repeat the newest position with a newer revision.
     ///
     /// # Panics
-    /// When a position or a revision goes back.
+    /// If a position or a revision decreases.
     pub fn pass_on(&self, frames: Vec<Arc<Frame>>) {
         self.append(frames, true);
     }
@@ -185,15 +187,15 @@ impl Tail {
         (hot.end, hot.facts.to_vec())
     }
 
-    /// Like [`Tail::snapshot`], with the number of the newest notice, to go on with in [`Tail::wait_noticing`].
+    /// Like [`Tail::snapshot`], but also returns the number of the newest notice, to pass to [`Tail::wait_noticing`].
     #[must_use]
     pub fn snapshot_noticing(&self) -> (Cursor, Vec<Fact>, u64) {
         let hot = self.shared.hot.lock();
         (hot.end, hot.facts.to_vec(), hot.notices)
     }
 
-    /// Frames after `cursor`, about `bytes_max` bytes of them, at least one if there is any. A cursor ahead of this
-    /// tail (its reader came from a faster source) gets nothing until the tail has passed it.
+    /// Returns about `bytes_max` bytes of frames after `cursor`, and at least one frame if any exists. A cursor ahead
+    /// of this tail (its reader came from a faster source) gets nothing until the tail has passed it.
     ///
     /// # Errors
     /// See [`TailError`].
@@ -201,7 +203,7 @@ impl Tail {
         self.shared.hot.lock().read(cursor, u64::MAX, bytes_max).map(|(frames, _)| frames)
     }
 
-    /// Like [`Tail::read`], but blocks up to `timeout` for the first frame; an empty answer means that none came.
+    /// Like [`Tail::read`], but blocks up to `timeout` for the first frame. Returns no frames on timeout.
     ///
     /// # Errors
     /// See [`TailError`].
@@ -209,8 +211,8 @@ impl Tail {
         self.wait_for(cursor, u64::MAX, bytes_max, timeout).map(|(frames, _)| frames)
     }
 
-    /// Like [`Tail::wait`], and also returns a notice at the cursor's own position that is newer than number `noticed`.
-    /// Returns the number to go on with; a reader begins with 0.
+    /// Like [`Tail::wait`], but includes a notice at the cursor's own position if its number is above `noticed`. Also
+    /// returns the `noticed` value for the next call. A new reader passes 0.
     ///
     /// # Errors
     /// See [`TailError`].
@@ -232,7 +234,7 @@ impl Tail {
         timeout: Duration,
     ) -> Result<(Vec<Arc<Frame>>, u64), TailError> {
         let mut hot: MutexGuard<'_, Hot> = self.shared.hot.lock();
-        // Whether it timed out does not matter: the read below answers with what is there.
+        // A timeout needs no handling: the read below returns whatever is available.
         let _ = self.shared.grown.wait_while_for(
             &mut hot,
             |hot| !hot.is_of_other_past(cursor) && !hot.is_ahead_of(cursor, noticed) && !hot.closed,
@@ -241,20 +243,20 @@ impl Tail {
         hot.read(cursor, noticed, bytes_max)
     }
 
-    /// Goes on at `start`, after this member has taken over a later state: nothing is known of what lies between. A
-    /// reader that is not there yet gets [`TailError::Behind`]. Does nothing after [`Tail::close`].
+    /// Continues at `start` after this member has installed a later state. The frames in between are unknown, so a
+    /// reader before `start` gets [`TailError::Behind`]. Does nothing after [`Tail::close`].
     ///
     /// # Panics
-    /// When `start` lies behind the end.
+    /// If `start` is before the current end.
     pub fn restart(&self, start: Cursor, facts: &[Fact]) {
         self.restart_knowing(start, facts, &[]);
     }
 
-    /// Like [`Tail::restart`], with the terms that the later state knows, each by its first position, in order. They replace
-    /// those that were known before. If there are none, those stay.
+    /// Like [`Tail::restart`], but also replaces the known terms. `begun` lists the later state's terms, each with its
+    /// first position, in order. If it is empty, the known terms are kept.
     ///
     /// # Panics
-    /// When `start` lies behind the end.
+    /// If `start` is before the current end.
     pub fn restart_knowing(&self, start: Cursor, facts: &[Fact], begun: &[(Position, Term)]) {
         let mut hot = self.shared.hot.lock();
         if hot.closed {
@@ -280,7 +282,7 @@ impl Tail {
         drop(dropped);
     }
 
-    /// Ends it: readers get [`TailError::Closed`] once they have read everything.
+    /// Closes the tail. Readers get [`TailError::Closed`] once they have read everything.
     pub fn close(&self) {
         self.shared.hot.lock().closed = true;
         self.shared.grown.notify_all();
@@ -288,12 +290,12 @@ impl Tail {
 }
 
 impl Slot {
-    /// Whether a reader there has this frame or what is before it. One that another source read from its log has more
-    /// revisions than its position says, so both count.
+    /// Whether a reader at `cursor` already has this frame's contents. Compares both position and revision, because a
+    /// frame that another source read from its log has more revisions than its position implies.
     fn is_behind(&self, cursor: Cursor, noticed: u64) -> bool {
         let has_facts = match self.frame.position.cmp(&cursor.position) {
             Ordering::Less => true,
-            // The frame that a notice follows belongs to the cursor.
+            // The cursor covers the regular frame at its position, but not necessarily the notice after it.
             Ordering::Equal => self.notice <= noticed,
             Ordering::Greater => false,
         };
@@ -302,12 +304,12 @@ impl Slot {
 }
 
 impl Hot {
-    /// Whether a reader there has surely read something else.
+    /// Whether `cursor` provably comes from a different or diverged log.
     fn is_of_other_past(&self, cursor: Cursor) -> bool {
         cursor.history != self.end.history || self.terms.contradict(cursor)
     }
 
-    /// Whether there is something for a reader there.
+    /// Whether there is anything new for a reader at `cursor`.
     fn is_ahead_of(&self, cursor: Cursor, noticed: u64) -> bool {
         place(self.end) > place(cursor) || self.frames.back().is_some_and(|slot| !slot.is_behind(cursor, noticed))
     }
@@ -347,7 +349,7 @@ impl Hot {
         self.frames.push_back(Slot { frame, bytes, notice: if is_notice { self.notices } else { 0 } });
     }
 
-    /// Takes out the oldest frames until the rest fits; the newest stays.
+    /// Removes and returns the oldest frames until the rest fit in `bytes_max`. Always keeps the newest frame.
     fn trim(&mut self, bytes_max: usize) -> Vec<Arc<Frame>> {
         let mut dropped = Vec::new();
         while self.bytes > bytes_max && self.frames.len() > 1 {
@@ -359,7 +361,7 @@ impl Hot {
         dropped
     }
 
-    /// Frames for a reader there, and the number of the newest notice that it has with them.
+    /// Returns the frames after `cursor`, and the number of the newest notice that the reader has after reading them.
     fn read(&self, cursor: Cursor, noticed: u64, bytes_max: usize) -> Result<(Vec<Arc<Frame>>, u64), TailError> {
         if self.is_of_other_past(cursor) {
             return Err(TailError::OtherHistory);
@@ -387,8 +389,8 @@ fn place(cursor: Cursor) -> Place {
     (cursor.position, cursor.revision)
 }
 
-/// The frame without what a reader has that is there: one that read a part of a log has more revisions than its position
-/// says, and a frame that was read from a log has, too, and no facts but at the end.
+/// Returns the part of `frame` that is new to a reader at `cursor`. The two can overlap: a reader or frame that comes
+/// from a log read has more revisions than its position implies. Only the last frame of a log read carries facts.
 fn behind(frame: &Arc<Frame>, cursor: Cursor) -> Arc<Frame> {
     let Cursor { revision, position, .. } = cursor;
     let is_new = frame.events.first().is_none_or(|event| event.revision() > revision);

@@ -1,19 +1,19 @@
-//! Which terms the entries of a history have, as far as a source knows. That is enough to notice a reader that has read another
-//! past: one that the members gave up when their disks were put back to an earlier state.
+//! The terms of a history's entries, as far as a source knows them. They are enough to detect a reader of a diverged
+//! log: one that the members lost when their disks were rolled back.
 //!
-//! No term is used twice, so two logs are equal up to a position if they have the same term there. And terms never fall along
-//! a log, so a term that is known at one position also limits those before and after it. A term of 0 isn't known, and
-//! contradicts nothing.
+//! No term is used twice, so two logs are equal up to a position if they have the same term there. Terms never decrease
+//! along a log, so a known term at one position also bounds the terms before and after it. A term of 0 means unknown
+//! and contradicts nothing.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use crate::{Cursor, Position, Term};
 
-/// The terms of this many elections are remembered, the newest: in the state of members, and by everybody who judges readers.
+/// Number of recent terms kept in the members' state and by every node that checks readers' cursors.
 pub const ELECTIONS_MAX: usize = 65_536;
 
-/// Whether one log can't have both these terms at these positions.
+/// Whether the two (position, term) pairs can't belong to the same log.
 pub(crate) fn contradict((position, term): (Position, Term), (other, others): (Position, Term)) -> bool {
     let is_known = term != Term(0) && others != Term(0);
     is_known
@@ -24,7 +24,7 @@ pub(crate) fn contradict((position, term): (Position, Term), (other, others): (P
         }
 }
 
-/// Entries of one term, as far as they are known to be.
+/// A range of entries that are known to have the same term.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     term: Term,
@@ -32,22 +32,22 @@ struct Run {
     last: Position,
 }
 
-/// The terms that are known. *Invariant*: positions and terms of the runs grow.
+/// The known terms. *Invariant*: the positions and terms of the runs increase.
 #[derive(Debug, Default)]
 pub(crate) struct Terms {
     runs: VecDeque<Run>,
-    /// Readers that stand below this position have read another past, which this source once had itself.
+    /// Readers below this position are assumed to have read the diverged log that this source has discarded.
     floor: Position,
 }
 
 impl Terms {
-    /// The entry at `position` is of this term. Told in the order of positions, with gaps.
+    /// Records the term of the entry at `position`. Calls must be in position order, but may skip positions.
     pub(crate) fn note(&mut self, position: Position, term: Term) {
         if term == Term(0) {
             return;
         }
         if self.runs.back().is_some_and(|run| contradict((run.last, run.term), (position, term))) {
-            // A state of another past was taken over.
+            // A state from a diverged log was installed.
             self.runs.clear();
         }
         match self.runs.back_mut().filter(|run| run.term == term) {
@@ -59,7 +59,7 @@ impl Terms {
         }
     }
 
-    /// The first entry of this term is at `position`, so the entries before it are of the term before.
+    /// Records that `term` starts at `position`, so the previous term ends just before it.
     pub(crate) fn begin(&mut self, position: Position, term: Term) {
         if let Some(run) = self.runs.back_mut().filter(|run| run.last < position) {
             run.last = Position(position.0 - 1);
@@ -67,7 +67,7 @@ impl Terms {
         self.note(position, term);
     }
 
-    /// Replaces what is known by these terms, each with its first position, in order. The log ends at `end`.
+    /// Replaces the known terms. `begun` lists each term with its first position, in order. The log ends at `end`.
     pub(crate) fn learn(&mut self, begun: impl IntoIterator<Item = (Position, Term)>, end: Cursor) {
         self.runs.clear();
         let begun = begun.into_iter().filter(|(first, _)| *first <= end.position);
@@ -80,7 +80,7 @@ impl Terms {
         self.floor = position;
     }
 
-    /// Whether this cursor is surely of another past.
+    /// Whether `cursor` provably comes from a diverged log.
     pub(crate) fn contradict(&self, cursor: Cursor) -> bool {
         if cursor.term == Term(0) {
             return false;
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_term_limits_those_before_and_after_it() {
-        // What is known: 3 from 10 to 20, and 7 from 30 to 40.
+        // Known: term 3 at positions 10 to 20, and term 7 at 30 to 40.
         let terms = terms(&[(10, 3), (15, 3), (20, 3), (30, 7), (40, 7)]);
         for (position, term, is_other) in [
             (5, 2, false),
@@ -129,7 +129,7 @@ mod tests {
             (50, 6, true),
             (50, 7, false),
             (50, 9, false),
-            // Not known.
+            // Unknown term.
             (17, 0, false),
         ] {
             assert_eq!(terms.contradict(at(position, term)), is_other, "{term} at {position}");
@@ -145,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_another_past_replaces_what_was_known() {
+    fn diverged_state_replaces_the_known_terms() {
         let mut terms = terms(&[(10, 8), (20, 9)]);
         terms.note(Position(30), Term(5));
         assert!(!terms.contradict(at(10, 3)) && terms.contradict(at(20, 9)));
     }
 
     #[test]
-    fn a_source_that_gave_up_its_past_refuses_who_stands_before_the_new_one() {
+    fn source_that_discarded_its_log_rejects_earlier_cursors() {
         let mut terms = terms(&[(30, 7)]);
         assert!(!terms.contradict(at(29, 7)));
         terms.refuse_below(Position(30));

@@ -1,11 +1,11 @@
-//! An ordered tree of keys that counts, and that is cheap to take a snapshot of.
+//! An ordered tree of keys with fast range counts and cheap snapshots.
 //!
-//! A B+tree of reference-counted nodes. A clone shares all of them; a change copies the nodes on its path that are
-//! shared and changes the others in place. Each branch knows how many keys lie below each child, and how many of them
-//! are live, so that counting a range costs two walks from the root.
+//! A B+tree of reference-counted nodes. A clone shares all nodes. A write copies the shared nodes on its path and
+//! changes the others in place. Each branch stores the total and live key counts of each child, so counting a range
+//! costs two walks from the root.
 //!
-//! Invariants: `live_len <= len`; keys in a node grow; a separator is greater than every key left of it and not
-//! greater than any key right of it; no node but the root of an empty tree is empty.
+//! Invariants: `live_len <= len`; the keys in a node are sorted; a separator is greater than every key to its left and
+//! not greater than any key to its right; only the root of an empty tree is empty.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use keys::Keys;
 pub use keys::TreeKey;
 use node::{Child, Node};
 
-/// Copy-on-write ordered tree from byte keys to `V`, where each entry is live or not and live ones are counted.
+/// A copy-on-write ordered tree from byte keys to `V`. Each entry has a live flag, and live entries are counted.
 #[derive(Clone)]
 pub struct CountedTree<V> {
     root: Child<V>,
@@ -46,19 +46,19 @@ impl<V> CountedTree<V> {
         Self::default()
     }
 
-    /// Entries, live or not.
+    /// Number of entries, live or not.
     #[must_use]
     pub fn len(&self) -> usize {
         self.root.len
     }
 
-    /// Whether there is no entry.
+    /// Whether the tree has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.root.len == 0
     }
 
-    /// Live entries.
+    /// Number of live entries.
     #[must_use]
     pub fn live_len(&self) -> usize {
         self.root.live
@@ -76,7 +76,7 @@ impl<V> CountedTree<V> {
         self.root.get(key)
     }
 
-    /// Live entries inside `range`, in O(log n).
+    /// Counts the live entries in `range`, in O(log n).
     #[must_use]
     pub fn count_live(&self, range: &KeyRange) -> usize {
         match range {
@@ -87,7 +87,7 @@ impl<V> CountedTree<V> {
         }
     }
 
-    /// Live entries whose key is less than `key`.
+    /// Counts the live entries whose key is less than `key`.
     fn live_below(&self, key: &[u8]) -> usize {
         let (mut child, mut below) = (&self.root, 0);
         loop {
@@ -111,13 +111,14 @@ impl<V> CountedTree<V> {
         TreeIter::new(&self.root, range.clone(), None, false)
     }
 
-    /// Entries inside `range` in key order, those behind `after` only.
+    /// Iterates in key order over the entries in `range` whose key is greater than `after`.
     #[must_use]
     pub fn range_after(&self, range: &KeyRange, after: Option<&[u8]>) -> TreeIter<'_, V> {
         TreeIter::new(&self.root, range.clone(), after, false)
     }
 
-    /// Live entries inside `range` in key order, those behind `after` only. Steps over subtrees without a live entry.
+    /// Iterates in key order over the live entries in `range` whose key is greater than `after`. Skips subtrees with no
+    /// live entry.
     #[must_use]
     pub fn live_range_after(&self, range: &KeyRange, after: Option<&[u8]>) -> TreeIter<'_, V> {
         TreeIter::new(&self.root, range.clone(), after, true)
@@ -139,8 +140,8 @@ impl<V: Clone> CountedTree<V> {
         replaced
     }
 
-    /// Changes the value of `key` in place, or adds it. `change` gets the value that is there, if any, and returns
-    /// whether the entry is live then and, when there was none, the value to add.
+    /// Updates the value of `key` in place, or inserts it. `change` receives the existing value, if any. It returns the
+    /// value to insert (if the key is new) and the entry's new live flag.
     ///
     /// # Panics
     /// When `change` gets `None` and returns no value.
@@ -153,7 +154,7 @@ impl<V: Clone> CountedTree<V> {
         }
     }
 
-    /// Sets whether `key` is live. `false` when there is no such key.
+    /// Sets whether `key` is live. Returns `false` if the key doesn't exist.
     pub fn set_live(&mut self, key: &[u8], live: bool) -> bool {
         let found = self.get_entry(key).map(|(_, is_live)| is_live);
         if found.is_some_and(|is_live| is_live != live) {
@@ -162,11 +163,11 @@ impl<V: Clone> CountedTree<V> {
         found.is_some()
     }
 
-    /// The value of `key`, to be changed in place; whether it is live stays.
+    /// Returns a mutable reference to the value of `key`. The live flag is unchanged.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
         let mut child = &mut self.root;
         loop {
-            // A missing key must not cost copies of shared nodes.
+            // Avoid copying shared nodes if the key is missing.
             if Arc::get_mut(&mut child.node).is_none() {
                 child.get(key)?;
             }

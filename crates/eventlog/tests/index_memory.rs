@@ -1,4 +1,5 @@
-//! What the key index costs. A process of its own: the resident set is what is measured, so nothing else may run beside.
+//! Measures the memory use of the key index. This is a separate test binary because it measures the resident set, so
+//! nothing else may run in the process.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
@@ -6,11 +7,11 @@
 use tailwater_eventlog::{Envelope, Event, EventKind, KeyIndex, LeaseId, Revision};
 
 const KEYS: i64 = 50_000;
-/// Length of each key, a common one in Kubernetes.
+/// Length of each key, typical for Kubernetes.
 const KEY_BYTES: u64 = 60;
-/// Bytes that a key with one version may take beside its own bytes; 131 were measured.
+/// Maximum overhead of a key with one version, in bytes. Measured: 131.
 const PER_KEY_MAX: u64 = 200;
-/// Bytes of each further version that is not compacted; 68 were measured.
+/// Maximum bytes for each additional uncompacted version. Measured: 68.
 const PER_VERSION_MAX: u64 = 120;
 
 fn resident_bytes() -> u64 {
@@ -22,7 +23,7 @@ fn resident_bytes() -> u64 {
 /// Puts every key once more; the n-th key's revision is `begin + n`.
 fn put_all(index: &mut KeyIndex, begin: i64, version: i64) {
     for n in 0..KEYS {
-        // Neighbours in time are not neighbours in order.
+        // Insert the keys out of order.
         let key = format!("/registry/pods/{:045}", n * 7919 % KEYS);
         let revision = Revision(begin + n);
         let prev = (version > 1).then(|| (Revision(begin + n - KEYS), 0));
@@ -52,7 +53,7 @@ fn a_key_costs_a_bounded_number_of_bytes() {
     eprintln!("{per_version} bytes per version");
     assert!(per_version <= PER_VERSION_MAX, "{per_version} bytes per version");
 
-    // What compaction frees is used again: memory follows what is not compacted, not what was ever written.
+    // Memory freed by compaction is reused, so usage depends on the uncompacted data, not on the total written.
     let full = resident_bytes();
     for version in 5..=8 {
         let begin = 2 + (version - 1) * KEYS;

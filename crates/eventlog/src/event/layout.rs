@@ -1,4 +1,4 @@
-//! Where the parts of an event stand in its bytes.
+//! Locates the fields of an event in its encoded bytes.
 
 use std::ops::Range;
 
@@ -8,13 +8,13 @@ use super::{
     EVENT_KV, EVENT_TYPE, EventKind, KV_CREATE_REVISION, KV_KEY, KV_LEASE, KV_MOD_REVISION, KV_VALUE, KV_VERSION,
 };
 
-/// Why bytes of an event are as they must be.
+/// The `expect` message for parsing bytes that are known to be valid.
 const CHECKED: &str = "the bytes were encoded here or checked when read";
-/// How the type of an event begins; one byte, and so is its value.
+/// The tag of the event's type field. The tag and the value take one byte each.
 #[expect(clippy::cast_possible_truncation, reason = "a small field's tag is one byte")]
 const TYPE_TAG: u8 = (EVENT_TYPE << 3 | wire::VARINT) as u8;
 
-/// The places of an event's fields in its bytes.
+/// An event's decoded numeric fields and the byte range of its value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) mod_revision: i64,
@@ -25,8 +25,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Walks the bytes and accepts only the one encoding that [`super::Event`] produces: fields in order, zero
-    /// values left out, varints as short as possible, nothing behind.
+    /// Parses the bytes. Accepts only the canonical encoding that [`super::Event`] produces: fields in order, zero
+    /// values omitted, minimal varints and no trailing bytes.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         let mut rest = Reader { bytes, at: 0 };
         let kind = match rest.uint_field(EVENT_TYPE)? {
@@ -65,12 +65,12 @@ impl Layout {
     }
 }
 
-/// The kind, of checked bytes: that of a put is left out, since it is zero.
+/// Returns the kind of a validated event. A put has type 0, so its type field is omitted.
 pub(super) fn kind(bytes: &[u8]) -> EventKind {
     if bytes[0] == TYPE_TAG { EventKind::Delete } else { EventKind::Put }
 }
 
-/// Where the key-value begins, behind its tag and length, of checked bytes.
+/// Returns the offset of the key-value, after its tag and length, in a validated event.
 pub(super) fn key_value_start(bytes: &[u8]) -> usize {
     let at = if bytes[0] == TYPE_TAG { 2 } else { 0 };
     let mut rest = Reader { bytes, at };
@@ -78,14 +78,15 @@ pub(super) fn key_value_start(bytes: &[u8]) -> usize {
     rest.at
 }
 
-/// Where the key stands, of checked bytes: asked most often, so nothing behind it is looked at.
+/// Returns the byte range of the key in a validated event. This is the most frequent lookup, so parsing stops at the
+/// key.
 pub(super) fn key(bytes: &[u8]) -> Range<usize> {
     let mut rest = Reader { bytes, at: key_value_start(bytes) };
     let (start, len) = rest.bytes_field(KV_KEY).expect(CHECKED);
     start..start + len
 }
 
-/// The bytes before and after the value (with its tag and length) in a checked key-value.
+/// Returns the byte ranges before and after the value field (tag, length and value) in a validated key-value.
 pub(super) fn around_value(bytes: &[u8]) -> (Range<usize>, Range<usize>) {
     let start = key_value_start(bytes);
     let mut rest = Reader { bytes, at: start };
@@ -127,14 +128,14 @@ impl Reader<'_> {
         Err("a varint is above 64 bits")
     }
 
-    /// Steps over the tag when it comes next. Every tag here is one byte.
+    /// Consumes the tag if it comes next, and returns whether it did. Every tag here is one byte.
     fn tag(&mut self, field: u32, wire_type: u32) -> bool {
         let here = self.bytes.get(self.at).is_some_and(|byte| u32::from(*byte) == field << 3 | wire_type);
         self.at += usize::from(here);
         here
     }
 
-    /// A varint field, 0 when it is left out.
+    /// Reads a varint field. Returns 0 if the field is omitted.
     fn uint_field(&mut self, field: u32) -> Result<u64, &'static str> {
         if !self.tag(field, wire::VARINT) {
             return Ok(0);
@@ -145,14 +146,14 @@ impl Reader<'_> {
         }
     }
 
-    /// Steps over a varint field of checked bytes.
+    /// Skips a varint field in validated bytes.
     fn skip_uint_field(&mut self, field: u32) {
         if self.tag(field, wire::VARINT) {
             self.at += 1 + self.bytes[self.at..].iter().take_while(|byte| **byte >= 0x80).count();
         }
     }
 
-    /// The length of a length-delimited field, `None` when it is left out.
+    /// Reads the length of a length-delimited field. Returns `None` if the field is omitted.
     fn bytes_header(&mut self, field: u32) -> Result<Option<usize>, &'static str> {
         if !self.tag(field, wire::BYTES) {
             return Ok(None);
@@ -161,7 +162,7 @@ impl Reader<'_> {
         if len > self.bytes.len() - self.at { Err("a field is cut") } else { Ok(Some(len)) }
     }
 
-    /// Start and length of a bytes field that is left out when empty.
+    /// Reads a bytes field and returns its offset and length. An empty field must be omitted.
     fn bytes_field(&mut self, field: u32) -> Result<(usize, usize), &'static str> {
         match self.bytes_header(field)? {
             None => Ok((self.at, 0)),

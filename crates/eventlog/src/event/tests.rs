@@ -93,7 +93,7 @@ proptest! {
     }
 
     #[test]
-    fn row_returns_the_event(envelope in envelopes(), key in payloads(), value in payloads()) {
+    fn event_round_trips_through_a_row(envelope in envelopes(), key in payloads(), value in payloads()) {
         for event in [
             Event::put(envelope, &key, &value),
             Event::delete(envelope.revision, envelope.sub, &key, envelope.prev),
@@ -103,7 +103,7 @@ proptest! {
     }
 
     #[test]
-    fn without_its_value_the_rest_is_the_same(envelope in envelopes(), key in payloads(), value in payloads()) {
+    fn without_value_keeps_other_fields(envelope in envelopes(), key in payloads(), value in payloads()) {
         let event = Event::put(envelope, &key, &value);
         let rest = event.without_value();
         prop_assert!(event.is_whole() && !rest.is_whole());
@@ -113,7 +113,7 @@ proptest! {
 
     #[test]
     fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-        // Nothing may panic, and what is accepted as an event must be what this type would have written.
+        // No input may cause a panic, and accepted bytes must be in the canonical encoding.
         let _ = Event::from_row(bytes.clone().into());
         if let Ok(event) = Event::from_encoded(bytes.clone().into(), 0, None) {
             let again = match event.kind() {
@@ -155,7 +155,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The rows of format 1 as they were first written: a change of the format must get a new number.
+/// The golden file pins format 1. Any change to the format needs a new version number.
 #[test]
 fn rows_equal_the_golden_file() {
     let golden = include_str!("../../testdata/rows-format-1.hex");
@@ -179,7 +179,7 @@ fn every_flipped_bit_is_found() {
 }
 
 #[test]
-fn row_of_another_format_is_refused_by_number() {
+fn unknown_row_format_is_rejected_with_its_number() {
     let mut row = golden_events()[0].to_row();
     row[0] = 9;
     let body = row.len() - 4;
@@ -189,7 +189,7 @@ fn row_of_another_format_is_refused_by_number() {
 }
 
 #[test]
-fn cut_row_is_refused() {
+fn truncated_row_is_rejected() {
     let row = golden_events()[0].to_row();
     for len in 0..row.len() {
         assert!(Event::from_row(row[..len].to_vec().into()).is_err(), "length {len}");

@@ -27,12 +27,12 @@ impl Version {
         }
     }
 
-    /// Whether it is the put that created the key.
+    /// Whether this version is the put that created the key.
     pub(crate) fn is_first(&self) -> bool {
         self.version == 1
     }
 
-    /// Whether it is that of the event.
+    /// Whether `event` wrote this version.
     pub(crate) fn is_of(&self, event: &Event) -> bool {
         (self.revision, self.sub) == (event.revision(), event.sub())
     }
@@ -49,7 +49,7 @@ impl Version {
     }
 }
 
-/// The versions of one key. Most keys have one, so the older ones hang behind a pointer.
+/// The versions of one key. Most keys have only one, so older versions are boxed.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyHistory {
     newest: Version,
@@ -97,7 +97,7 @@ impl KeyHistory {
         older[..older.partition_point(|version| version.revision <= at)].last()
     }
 
-    /// Versions from a place on, up to and including revision `to`, oldest first.
+    /// Returns the versions from `from` through revision `to`, oldest first.
     pub(crate) fn between(&self, from: (Revision, u32), to: Revision) -> impl Iterator<Item = &Version> + Clone {
         let older = self.older();
         let begin = older.partition_point(|version| (version.revision, version.sub) < from);
@@ -111,8 +111,8 @@ impl KeyHistory {
         self.outdated(compacted) > 0
     }
 
-    /// How many of the oldest versions no read at or above `compacted` can see: those below the newest one at or
-    /// below it, and that one as well when it is a tombstone.
+    /// Counts the oldest versions that no read at or above `compacted` can see. These are all versions at or below
+    /// `compacted`, except the newest of them if it is a put.
     fn outdated(&self, compacted: Revision) -> usize {
         let older = self.older();
         let newest_is_below = self.newest.revision <= compacted;
@@ -125,7 +125,7 @@ impl KeyHistory {
         }
     }
 
-    /// Forgets the outdated versions. `true` when none is left, and the key with it.
+    /// Drops the outdated versions. Returns `true` if all are outdated; the caller must then remove the key.
     pub(crate) fn compact(&mut self, compacted: Revision) -> bool {
         let outdated = self.outdated(compacted);
         if outdated > self.older().len() {

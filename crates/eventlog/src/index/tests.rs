@@ -18,7 +18,7 @@ fn put(revision: i64, sub: u32, key: &[u8], create: i64, version: i64) -> Event 
     Event::put(envelope, key, b"value")
 }
 
-/// All events ever, searched from the front: slow and plain.
+/// A slow, simple model: a list of all events, searched linearly.
 #[derive(Default)]
 struct Model {
     events: Vec<Event>,
@@ -37,7 +37,7 @@ impl Model {
         keys.into_iter().filter(|key| self.live(key, at).is_some()).collect()
     }
 
-    /// Keys that an index still needs after its compaction.
+    /// Number of keys that the index still needs after compaction.
     fn kept(&self) -> usize {
         let keys: std::collections::BTreeSet<_> = self.events.iter().map(|event| event.key().to_vec()).collect();
         let kept = keys.iter().filter(|key| {
@@ -69,7 +69,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn index_answers_as_a_plain_list_of_events(
+    fn index_matches_a_plain_list_of_events(
         writes in proptest::collection::vec((0..12u8, any::<bool>(), any::<bool>()), 1..80),
         compactions in proptest::collection::vec(0..80i64, 0..4),
         step in 1..9usize,
@@ -128,7 +128,7 @@ fn delete_at_the_compacted_revision_forgets_the_key() {
 }
 
 #[test]
-fn limit_cuts_and_zero_does_not() {
+fn range_honours_the_limit_and_zero_means_unlimited() {
     let mut index = KeyIndex::default();
     for key in 0..10u8 {
         index.insert(&put(i64::from(key) + 2, 0, &[key], 2, 1));

@@ -6,7 +6,7 @@ use super::*;
 use crate::log::tests::Writer;
 use crate::{EventKind, FoldProgress, HistoryId, Position, TailConfig};
 
-/// Where a reader came, and what it got on the way.
+/// A reader's final cursor, and the events and facts that it received.
 type Followed = (Cursor, Vec<Arc<Event>>, Vec<Fact>);
 
 /// A writer whose records also go to a tail of `hot_bytes_max`, one frame each.
@@ -38,7 +38,7 @@ impl World {
         while self.writer.log.fold_step(3).unwrap() == FoldProgress::More {}
     }
 
-    /// A position without events or facts, which pushes what came before out of memory.
+    /// Publishes an empty frame, which evicts earlier frames from memory.
     fn publish_nothing(&mut self) {
         self.writer.record(&[], None);
         self.publish(vec![]);
@@ -52,7 +52,7 @@ impl World {
         self.source.tail.publish(vec![Arc::new(Frame { position, revision, events, facts, ..Frame::default() })]);
     }
 
-    /// Follows like a fanout, until nothing comes, and checks each frame on the way.
+    /// Follows the tail to its end like a fanout, and checks each frame.
     fn follow(&self, mut cursor: Cursor, bytes_max: usize) -> Result<Followed, TailError> {
         let (mut events, mut facts) = (Vec::new(), Vec::new());
         while cursor.position < self.source.tail.end().position {
@@ -156,7 +156,7 @@ fn transfer_then_tail_gives_the_state() {
         for event in chunk.events {
             store.insert(Bytes::copy_from_slice(event.key()), event);
         }
-        // Writes and a compaction go on between two chunks; also of keys that were sent already.
+        // Write and compact between chunks. Some writes change keys that were already sent.
         world.record(&[("key/00", Some("new")), ("key/39", None), ("key/20", Some("new"))]);
         world.compact(world.writer.log.state().revision.0);
         after = chunk.resume_after;
@@ -195,7 +195,7 @@ fn history_is_filtered_and_continues_inside_a_record() {
 
 /// Checked on etcd 3.6: keys a@2, b@3, b@4, a@5, a@6, then compacted at 4 and at 5.
 #[test]
-fn prev_is_absent_at_the_compacted_revision_and_may_be_older_than_it_above() {
+fn prev_is_returned_only_for_events_above_the_compacted_revision() {
     let mut world = World::new(1);
     for (key, value) in [("a", "1"), ("b", "2"), ("b", "3"), ("a", "4"), ("a", "5")] {
         world.record(&[(key, Some(value))]);
@@ -213,7 +213,7 @@ fn prev_is_absent_at_the_compacted_revision_and_may_be_older_than_it_above() {
 }
 
 #[test]
-fn history_below_the_compacted_revision_is_refused_with_it() {
+fn reading_compacted_history_reports_the_compacted_revision() {
     let mut world = World::new(1);
     for _ in 0..10 {
         world.record(&[("a", Some("1"))]);
@@ -224,9 +224,9 @@ fn history_below_the_compacted_revision_is_refused_with_it() {
     assert_eq!(world.source.read(&[], point(6, 0), Revision(11), false, 9999).unwrap().events.len(), 6);
 }
 
-/// The index finds the same history for a few keys as a scan of everything, without a scan.
+/// For a few keys, an index lookup returns the same history as a full scan.
 #[test]
-fn history_of_a_few_keys_is_that_of_a_scan() {
+fn history_of_a_few_keys_matches_a_full_scan() {
     let mut world = World::new(1);
     for number in 0..3000i64 {
         let (busy, rare) = (format!("busy/{:03}", number % 200), format!("rare/{}", number * 7 % 4));
@@ -303,7 +303,7 @@ fn an_older_state_is_read_in_pieces_and_counted() {
     assert!(counted.events.is_empty() && counted.rest > 0);
 }
 
-/// Readers that transfer and follow at any moment of writes, compactions and folds end with the writer's state.
+/// Readers that transfer and follow concurrently with writes, compactions and folds end up with the writer's state.
 #[test]
 fn transfers_race_writes_compaction_and_folding() {
     let mut world = World::new(4000);
@@ -334,7 +334,7 @@ fn transfers_race_writes_compaction_and_folding() {
     }
 }
 
-/// Begins again and again until the writer is done; the last state reached, and how often it began.
+/// Repeats transfer and follow until the writer is done. Returns the final state and the number of transfers.
 fn read_until(source: &LocalSource, done: &AtomicBool) -> (Vec<Arc<Event>>, usize) {
     let mut transfers = 0;
     loop {

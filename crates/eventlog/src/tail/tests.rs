@@ -44,7 +44,7 @@ fn reader_gets_what_comes_after_its_cursor() {
 }
 
 #[test]
-fn answer_is_bounded_but_never_empty_when_there_is_something() {
+fn read_is_bounded_but_returns_at_least_one_frame() {
     let tail = tail(1 << 20);
     tail.publish(vec![frame(11, 5000), frame(12, 10), frame(13, 5000)]);
     assert_eq!(positions(&tail.read(cursor(10, 10), 1).unwrap()), [11]);
@@ -52,7 +52,7 @@ fn answer_is_bounded_but_never_empty_when_there_is_something() {
 }
 
 #[test]
-fn memory_is_bounded_and_a_reader_before_it_is_told() {
+fn memory_is_bounded_and_a_lagging_reader_gets_an_error() {
     let tail = tail(3000);
     for position in 11..100 {
         tail.publish(vec![frame(position, 500)]);
@@ -134,7 +134,7 @@ fn a_notice_at_the_newest_position_reaches_each_reader_once() {
     assert_eq!(tail.end(), cursor(11, 11));
     let wait = |at, noticed, bytes_max| tail.wait_noticing(at, noticed, bytes_max, Duration::ZERO).unwrap();
 
-    // Who has the frame gets the notice alone; who has neither gets both, also one by one.
+    // A reader that has the frame gets only the notice. A reader that has neither gets both, in one read or in two.
     let (frames, noticed) = wait(cursor(11, 11), 0, 1 << 20);
     assert_eq!((frames.len(), frames[0].facts.as_slice(), noticed), (1, [gone].as_slice(), 1));
     let (frames, noticed) = wait(cursor(11, 11), noticed, 1 << 20);
@@ -144,7 +144,7 @@ fn a_notice_at_the_newest_position_reaches_each_reader_once() {
     assert_eq!((first[0].events.len(), noticed), (1, 0));
     assert_eq!(wait(cursor(11, 11), noticed, 1).1, 1);
 
-    // A later one at the same position takes it in; others go on.
+    // A later notice at the same position absorbs the earlier one. Other frames follow as usual.
     let back = Fact::Leader(Some(MemberId(1)), Term(4));
     tail.publish(vec![notice(11, vec![back.clone()]), frame(12, 10)]);
     let (frames, noticed) = wait(cursor(11, 11), 1, 1 << 20);
@@ -176,7 +176,7 @@ fn a_notice_wakes_a_reader_that_waits() {
     assert_eq!(reader.join().unwrap().1, 1);
 }
 
-/// A frame that a source has read from its log: the position stays.
+/// Builds a frame like those that a source reads from its log, which need not advance the position.
 fn of_a_log(position: u64, revisions: std::ops::RangeInclusive<i64>) -> Arc<Frame> {
     let revision = Revision(*revisions.end());
     let events = revisions.map(|revision| frame(u64::try_from(revision).unwrap(), 1).events[0].clone()).collect();
@@ -197,7 +197,7 @@ fn frames_of_a_log_are_passed_on_in_order() {
 }
 
 #[test]
-fn a_later_state_tells_the_terms_before_it() {
+fn restart_learns_earlier_terms_from_the_new_state() {
     let at = |position, term| Cursor { term: Term(term), ..cursor(12, position) };
     let tail = tail(1 << 20);
     tail.restart_knowing(
@@ -218,7 +218,8 @@ fn a_later_state_tells_the_terms_before_it() {
 #[test]
 fn a_reader_gets_no_revision_twice() {
     let tail = tail(1 << 20);
-    // From a source that read its log: further than its position says, in the midst of what was one frame here.
+    // The reader's last source read from its log. So the cursor's revision is ahead of its position, in the middle of a
+    // frame of this tail.
     tail.publish(vec![of_a_log(12, 11..=12), of_a_log(15, 13..=15), of_a_log(16, 16..=16)]);
     let frames = tail.read(cursor(14, 10), 1 << 20).unwrap();
     let events: Vec<_> = frames.iter().flat_map(|frame| &frame.events).map(|event| event.revision().0).collect();
@@ -228,11 +229,11 @@ fn a_reader_gets_no_revision_twice() {
 }
 
 #[test]
-fn a_reader_of_a_later_position_misses_nothing_that_comes_out_of_a_log() {
+fn reader_at_a_later_position_misses_no_events_read_from_a_log() {
     let frames = vec![of_a_log(10, 11..=12), of_a_log(10, 13..=15), of_a_log(30, 16..=17)];
     let long = tail(1 << 20);
     long.pass_on(frames.clone());
-    // It came from a source that applied something at position 20 which made no revision.
+    // The reader comes from a source that applied an entry at position 20 without creating a revision.
     let read = long.read(cursor(13, 20), 1 << 20).unwrap();
     let events: Vec<_> = read.iter().flat_map(|frame| &frame.events).map(|event| event.revision().0).collect();
     assert_eq!(events, [14, 15, 16, 17]);

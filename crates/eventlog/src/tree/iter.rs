@@ -42,7 +42,7 @@ impl<'a, V> TreeIter<'a, V> {
         }
     }
 
-    /// Goes to the next leaf that may hold something wanted.
+    /// Advances to the next leaf that may hold a matching entry.
     fn next_leaf(&mut self) -> Option<(&'a Leaf<V>, usize)> {
         loop {
             let (branch, place) = self.path.last_mut()?;

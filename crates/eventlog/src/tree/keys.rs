@@ -1,14 +1,14 @@
-//! The keys of a node, one behind the other in one piece of memory and without the bytes that all of them begin with: a
-//! key costs what tells it from its neighbours and four bytes, and a node is searched and copied without touching others.
+//! The keys of a node, stored contiguously with their common prefix removed. Each key costs its suffix plus four bytes,
+//! and a node can be searched or copied without following a pointer per key.
 
 use std::cmp::Ordering;
 
-/// A leaf that holds more is split, so that it stays cheap to copy whatever clients call their keys.
+/// A leaf with more key bytes than this is split, so that it stays cheap to copy even with very long keys.
 const BYTES_MAX: usize = 64 << 10;
 
-/// Keys in order.
+/// A sorted list of keys.
 ///
-/// Invariant: `ends` do not fall, and the last is the length of `bytes`.
+/// Invariant: `ends` never decreases, and its last element is the length of `bytes`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     /// The common prefix of all keys.
@@ -27,13 +27,13 @@ pub struct TreeKey<'a> {
 }
 
 impl TreeKey<'_> {
-    /// Its bytes.
+    /// Returns a copy of the full key.
     #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         [self.prefix, self.rest].concat()
     }
 
-    /// Compares it with other bytes.
+    /// Compares this key with `other`.
     pub(super) fn order(&self, other: &[u8]) -> Ordering {
         match other.split_at_checked(self.prefix.len()) {
             Some((begin, rest)) => self.prefix.cmp(begin).then_with(|| self.rest.cmp(rest)),
@@ -48,12 +48,12 @@ impl Keys {
         self.ends.len()
     }
 
-    /// Whether `more` bytes of keys are better kept elsewhere; a leaf of one key takes another one always.
+    /// Whether adding `more` bytes of keys would exceed the limit. A leaf with one key always accepts a second.
     pub(super) fn is_large_with(&self, more: usize) -> bool {
         self.len() > 1 && self.bytes() + more > BYTES_MAX
     }
 
-    /// Bytes of all keys, when none is left out.
+    /// Total length of all keys, without prefix compression.
     pub(super) fn bytes(&self) -> usize {
         self.len() * self.prefix.len() + self.bytes.len()
     }
@@ -70,7 +70,7 @@ impl Keys {
         TreeKey { prefix: &self.prefix, rest: self.rest(at) }
     }
 
-    /// The place of `key`, or where it would be.
+    /// Returns the index of `key`, or its insertion point as the error.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(wanted) = key.strip_prefix(&*self.prefix) else {
             return Err(if key < &*self.prefix { 0 } else { self.len() });
@@ -93,7 +93,7 @@ impl Keys {
         }
         self.shorten_prefix(common(&self.prefix, key));
         let (begin, rest) = (self.begin(at), &key[self.prefix.len()..]);
-        // Grown by an eighth: what is left over is paid for every leaf.
+        // Grow by only an eighth, because spare capacity is wasted in every leaf.
         let room = self.bytes.capacity() - self.bytes.len();
         if room < rest.len() {
             self.bytes.reserve_exact(rest.len().max(self.bytes.len() / 8).max(16));
@@ -114,28 +114,28 @@ impl Keys {
         }
     }
 
-    /// Removes one.
+    /// Removes and returns the key at `at`.
     pub(super) fn take(&mut self, at: usize) -> Vec<u8> {
         let key = self.get(at).to_vec();
         self.remove(at);
         key
     }
 
-    /// The one key.
+    /// Creates a list with a single key.
     pub(super) fn of(key: &[u8]) -> Self {
         let mut keys = Self::default();
         keys.insert(0, key);
         keys
     }
 
-    /// Those from `at` on; what stays takes no more memory than it needs.
+    /// Splits off the keys from `at` on, and shrinks the remainder to fit.
     pub(super) fn split_off(&mut self, at: usize) -> Self {
         let right = self.copy(at, self.len());
         *self = self.copy(0, at);
         right
     }
 
-    /// Adds keys that are greater than all here.
+    /// Appends keys that are greater than all existing keys.
     pub(super) fn append(&mut self, right: &Self) {
         let mut all = self.copy(0, self.len());
         for at in 0..right.len() {
@@ -144,12 +144,12 @@ impl Keys {
         *self = all;
     }
 
-    /// Some of them, with all that they have in common as their prefix.
+    /// Copies the keys in `from..to`, using their longest common prefix.
     fn copy(&self, from: usize, to: usize) -> Self {
         if from == to {
             return Self::default();
         }
-        // In order, so what the first and the last have in common is in all.
+        // The keys are sorted, so all of them share the common prefix of the first and the last.
         let more = common(self.rest(from), self.rest(to - 1));
         let prefix = [&self.prefix, &self.rest(from)[..more]].concat().into();
         let bytes = self.ends[to - 1] as usize - self.begin(from) - (to - from) * more;
@@ -179,7 +179,7 @@ impl Keys {
     }
 }
 
-/// How many bytes two keys begin alike.
+/// Returns the length of the common prefix of two keys.
 fn common(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }

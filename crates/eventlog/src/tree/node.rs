@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use super::keys::Keys;
 
-/// Entries of a leaf, and children of a branch. A leaf keeps its live flags in one 64-bit word.
+/// Maximum number of entries in a leaf or children in a branch. A leaf keeps its live flags in one 64-bit word.
 pub(super) const WIDTH_MAX: usize = 64;
-/// A node that gets narrower tries to merge with a neighbour.
+/// A node that shrinks below this width tries to merge with a neighbour.
 const WIDTH_MIN: usize = 16;
-/// Two neighbours merge only up to this, so that the next insert does not split them again.
+/// Maximum width of a merged node. Leaves room so that the next insert does not split it again.
 const MERGED_MAX: usize = 48;
 
 pub(super) type Key = Vec<u8>;
 /// See [`super::CountedTree::upsert`]; called once.
 type Change<'a, V> = dyn FnMut(Option<&mut V>) -> (Option<V>, bool) + 'a;
 
-/// A node and what lies below it.
+/// A node with the entry counts of its subtree.
 pub(super) struct Child<V> {
     pub(super) node: Arc<Node<V>>,
     pub(super) len: usize,
@@ -38,13 +38,13 @@ pub(super) enum Node<V> {
 pub(super) struct Leaf<V> {
     pub(super) keys: Keys,
     pub(super) values: Vec<V>,
-    /// Bit i: whether entry i is live. Bits behind the last entry are 0.
+    /// Bit i is set if entry i is live. Bits after the last entry are 0.
     live: u64,
 }
 
 #[derive(Clone)]
 pub(super) struct Branch<V> {
-    /// One less than children, in one piece of memory: a search touches no other, and a copy is one.
+    /// One fewer than `children`. Stored contiguously, which makes searching and copying cheap.
     separators: Keys,
     pub(super) children: Vec<Child<V>>,
 }
@@ -101,7 +101,7 @@ impl<V> Leaf<V> {
 }
 
 impl<V> Branch<V> {
-    /// The child below which `key` is or would be.
+    /// Returns the index of the child whose subtree covers `key`.
     pub(super) fn child_of(&self, key: &[u8]) -> usize {
         match self.separators.find(key) {
             Ok(place) => place + 1,
@@ -111,7 +111,7 @@ impl<V> Branch<V> {
 
     fn split_off(&mut self, at: usize) -> (Key, Self) {
         let right = Self { separators: self.separators.split_off(at), children: self.children.split_off(at) };
-        // The one before the split parts the two.
+        // The last separator before the split point separates the two halves.
         (self.separators.take(self.separators.len() - 1), right)
     }
 
@@ -151,7 +151,7 @@ impl<V> Child<V> {
         }
     }
 
-    /// Whether the two are leaves whose keys are better kept apart.
+    /// Whether both nodes are leaves and their keys are too large to merge.
     fn is_large_with(&self, other: &Self) -> bool {
         match (self.node.as_ref(), other.node.as_ref()) {
             (Node::Leaf(one), Node::Leaf(other)) => one.keys.is_large_with(other.keys.bytes()),
@@ -168,7 +168,7 @@ impl<V> Child<V> {
 }
 
 impl<V: Clone> Child<V> {
-    /// Changes or adds an entry; returns what was split off to the right, with its separator.
+    /// Updates or inserts an entry. If the node splits, returns the separator and the new right sibling.
     pub(super) fn upsert(&mut self, key: &[u8], change: &mut Change<'_, V>) -> Option<(Key, Self)> {
         let split = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => upsert_leaf(leaf, key, change),
@@ -178,7 +178,7 @@ impl<V: Clone> Child<V> {
         split
     }
 
-    /// Removes the entry of `key`, which must be there.
+    /// Removes the entry of `key`, which must exist.
     pub(super) fn remove(&mut self, key: &[u8]) -> (V, bool) {
         let removed = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => leaf.remove_at(leaf.find(key).expect("the caller has looked the key up")),
@@ -194,7 +194,7 @@ impl<V: Clone> Child<V> {
         removed
     }
 
-    /// Takes away root branches that have a single child, or nothing below them.
+    /// Collapses root branches that have a single child or no entries.
     pub(super) fn shorten(&mut self) {
         if self.len == 0 {
             *self = Self::empty();
@@ -231,7 +231,7 @@ fn upsert_leaf<V>(leaf: &mut Leaf<V>, key: &[u8], change: &mut Change<'_, V>) ->
         leaf.insert_at(place, key, value, live);
         return None;
     }
-    // Keys that come in order leave full leaves behind them; others leave halves.
+    // An append keeps the left leaf full, which suits sequential inserts. Other inserts split the leaf in half.
     let at = if place == width { width } else { width / 2 };
     let mut right = leaf.split_off(at);
     if place >= at {
@@ -255,7 +255,8 @@ fn upsert_branch<V: Clone>(branch: &mut Branch<V>, key: &[u8], change: &mut Chan
     Some((separator, Child::branch(right.separators, right.children)))
 }
 
-/// After a removal below child `place`: drops it when it is empty, or merges it with a neighbour when both are narrow.
+/// Rebalances after a removal under child `place`. Drops the child if it is empty, or merges it with a neighbour if
+/// both are narrow.
 fn mend<V: Clone>(branch: &mut Branch<V>, place: usize) {
     if branch.children.len() == 1 {
         return;

@@ -91,7 +91,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn tree_behaves_as_a_map_and_its_snapshots_stay(steps in steps(), a in 0..3000u16, b in 0..3000u16) {
+    fn tree_matches_a_map_and_snapshots_are_stable(steps in steps(), a in 0..3000u16, b in 0..3000u16) {
         let (mut tree, mut model) = (CountedTree::new(), Model::new());
         let mut snapshots = Vec::new();
         for step in &steps {
