@@ -1,8 +1,9 @@
-//! Everything that is stored, as of one revision and in the order of revisions, for a backup.
+//! Reads the whole store as of one revision, in revision order, for a backup.
 //!
-//! Base is ordered by key and a backup by revision, so base is sorted first, with bounded memory and, beyond it, a file
-//! ([`Sorted`]). The log above the fold point is in order already and is read where it stands. Both stay as they are
-//! meanwhile, since folding is held, between two folds; anyone who reads for longer than a hold may last is told so, and never given less.
+//! Base is ordered by key and a backup by revision, so base is sorted first, using bounded memory and a spill file
+//! ([`Sorted`]). The log above the fold point is already in order and is read in place. A hold, taken between two
+//! folds, pauses folding so that neither changes. If folding resumes because the hold has expired, the reader gets an
+//! error, never an incomplete backup.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -17,18 +18,18 @@ mod sorted;
 
 use sorted::{Merge, Sorted};
 
-/// Folding waits for a backup that nobody reads from for no longer than this.
+/// How long folding stays paused after a backup last renewed its hold.
 const HOLD: Duration = Duration::from_secs(120);
-/// Rows of the log that are read at once.
+/// Bytes of rows read at a time.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// How a backup is read.
+/// Resource limits for a backup.
 #[derive(Clone, Copy, Debug)]
 pub struct BackupConfig {
-    /// Rows sorted in memory at once, in bytes; more of them go through a file beside the state, which has no name and is
-    /// gone with its handle. Default 32 MiB.
+    /// Maximum bytes of rows sorted in memory at once. The rest spills to an unnamed file next to the state, which is
+    /// deleted when it is closed. Default 32 MiB.
     pub memory_bytes_max: usize,
-    /// Bytes that such a file leaves free on its disk: a backup never takes the space that writes need. Default 512 MiB.
+    /// Bytes of disk space that the spill file must leave free for writes. Default 512 MiB.
     pub spare_bytes_min: u64,
 }
 
@@ -38,7 +39,7 @@ impl Default for BackupConfig {
     }
 }
 
-/// The store at one revision. Reading it stops nothing but folding.
+/// A view of the store at one revision. Only folding pauses while it is read.
 pub struct Backup {
     log: EventLog,
     hold: FoldHold,
@@ -48,18 +49,18 @@ pub struct Backup {
 }
 
 impl EventLog {
-    /// Gathers what a backup of this moment consists of. Reads base whole. Blocks.
+    /// Prepares a backup of the current state. Blocks while it reads all of base.
     ///
     /// # Errors
-    /// The storage failed or a row is corrupt; base does not fit beside what must stay free; or the state was replaced
-    /// by another member's meanwhile: try again.
+    /// The storage failed, a row is corrupt, or there is too little free disk space to sort base. Also fails if another
+    /// member's state replaced this one meanwhile; retry in that case.
     pub fn backup(&self, config: &BackupConfig) -> Result<Backup, CopyError> {
-        // Who restores it may count a key's versions, so none may be missing between two that are there.
+        // A restore tool may count a key's versions, so they must have no gaps.
         let hold = fold::hold_exact(self, HOLD)?;
         let (mut numbers, mut state) = (LogState::default(), Vec::new());
         self.copy_state(PIECE_BYTES, |now, rows| {
             numbers = *now;
-            // The value's checksum was looked at; the key begins with the byte that marks the machine's own.
+            // Strip the checksum, which is already verified, and the prefix byte of the apply machine's keys.
             state.extend(rows.into_iter().map(|row| {
                 let value = row.value.slice(..row.value.len() - format::CHECKSUM_BYTES);
                 (row.key.slice(format::STATE_PREFIX.len()..), value)
@@ -88,22 +89,23 @@ impl EventLog {
 }
 
 impl Backup {
-    /// The numbers of its moment.
+    /// The counters at the time of the backup.
     #[must_use]
     pub fn numbers(&self) -> &LogState {
         &self.numbers
     }
 
-    /// The machine's own state: keys and values, in key order.
+    /// The apply machine's own state, as key-value pairs in key order.
     #[must_use]
     pub fn state(&self) -> &[(Bytes, Bytes)] {
         &self.state
     }
 
-    /// Reads what was live at the fold point and every event above it, in (revision, sub) order; the same each time.
+    /// Returns the versions that were live at the fold point and all later events, in (revision, sub) order. Every call
+    /// yields the same events.
     ///
     /// # Errors
-    /// The file that was sorted into can't be read.
+    /// The spill file can't be read.
     pub fn events(&self) -> Result<BackupEvents<'_>, StorageError> {
         let next = (self.hold.point().fold_point.next(), 0);
         Ok(BackupEvents { backup: self, base: Some(self.base.merge()?), piece: Vec::new().into_iter(), next })
@@ -113,7 +115,7 @@ impl Backup {
 /// The events of a [`Backup`].
 pub struct BackupEvents<'a> {
     backup: &'a Backup,
-    /// Until all of it was read.
+    /// The sorted rows of base. `None` once all have been read.
     base: Option<Merge<'a>>,
     piece: std::vec::IntoIter<Event>,
     /// Where the next piece of the log begins.
@@ -121,10 +123,10 @@ pub struct BackupEvents<'a> {
 }
 
 impl BackupEvents<'_> {
-    /// The next event; none behind the last.
+    /// Returns the next event, or `None` at the end.
     ///
     /// # Errors
-    /// The storage failed, or [`CopyError::Moved`] when this took longer than folding waits.
+    /// The storage failed, or [`CopyError::Moved`] if the hold expired and folding continued.
     #[expect(clippy::should_implement_trait, reason = "it fails, and ends when it has failed")]
     pub fn next(&mut self) -> Result<Option<Event>, CopyError> {
         if let Some(base) = &mut self.base {
@@ -153,7 +155,7 @@ impl BackupEvents<'_> {
             self.next = (event.revision(), event.sub() + 1);
             events.push(event);
         }
-        // Asked after the rows were read: had any of them been folded, it would show.
+        // Check the fold point after reading the rows, so that a concurrent fold is detected.
         let point = stored_point(&current)?;
         if point.is_at(hold.point()) { Ok(events) } else { Err(CopyError::Moved(point)) }
     }

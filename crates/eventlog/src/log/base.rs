@@ -1,5 +1,5 @@
-//! Base, and beside it the *head* of each of its rows: everything but the value. A start reads heads alone, so that it takes
-//! as long as there are keys, whatever they hold.
+//! Maintains base and the *head* of each base row: the row without its value. Startup reads heads instead of base, so
+//! its duration depends on the number of keys, not on the size of their values.
 //!
 //! Invariant: base and heads have the same keys, and change in the same batch.
 
@@ -9,10 +9,10 @@ use super::engine::{Engine, Family};
 use super::{LogState, StorageError, format};
 use crate::{Event, KeyIndex};
 
-/// Heads are made anew in batches of about this many bytes.
+/// Approximate batch size for rebuilding heads, in bytes.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Adds a put and the row that it is stored as.
+/// Adds a put to base and heads. `row` is the event's stored form.
 pub(super) fn put(engine: &Engine, batch: &mut WriteBatch, event: &Event, row: &[u8]) {
     batch.put_cf(engine.family(Family::Base), event.key(), row);
     batch.put_cf(engine.family(Family::Heads), event.key(), format::encode_head(event, event.value().len()));
@@ -23,7 +23,7 @@ pub(super) fn delete(engine: &Engine, batch: &mut WriteBatch, key: &[u8]) {
     batch.delete_cf(engine.family(Family::Heads), key);
 }
 
-/// Removes everything.
+/// Removes all rows of base and heads.
 pub(super) fn clear(engine: &Engine, batch: &mut WriteBatch) -> Result<(), StorageError> {
     for family in [Family::Base, Family::Heads] {
         clear_family(engine, batch, family)?;
@@ -41,7 +41,7 @@ fn clear_family(engine: &Engine, batch: &mut WriteBatch, family: Family) -> Resu
 
 /// Adds all keys of base to the index.
 pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<(), StorageError> {
-    // Written in key order where they are made anew, so that what was interrupted ends before base does.
+    // Heads are rebuilt in key order, so after an interrupted rebuild they end before base does.
     if engine.last_key(Family::Heads)? != engine.last_key(Family::Base)? {
         make_heads(engine)?;
     }
@@ -60,7 +60,7 @@ pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> R
     Ok(())
 }
 
-/// Reads all rows, as a start does not.
+/// Verifies every row of base. A normal startup skips this.
 pub(super) fn check(engine: &Engine) -> Result<(), StorageError> {
     let mut rows = engine.rows(Family::Base, &[], None);
     while let Some((key, row)) = rows.row()? {
@@ -70,7 +70,7 @@ pub(super) fn check(engine: &Engine) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// For a store that was written before there were heads.
+/// Rebuilds heads from base, for a store that predates heads.
 fn make_heads(engine: &Engine) -> Result<(), StorageError> {
     tracing::info!("the heads of all rows are made, once");
     let mut batch = WriteBatch::default();

@@ -1,9 +1,9 @@
 //! Copies everything at and above the compacted revision, as it is stored, for a member that is too far behind.
 //!
-//! A copy is made of three parts, read in this order: `base` at the fold point p, which is held meanwhile; the `log`
-//! above p, which goes on growing; and the machine's own state as of one applied position, with the numbers there. The
-//! receiver ([`super::Staging`]) drops what lies above that position's revision. Rows are equal on all members, so the
-//! log can be read on at another source, and base too when that one's fold point is the same.
+//! A copy has three parts, read in this order: `base` at the fold point p, which is held in place meanwhile; the `log`
+//! above p, which keeps growing; and the apply machine's own state and counters as of one applied position. The
+//! receiver ([`super::Staging`]) drops the events above that position's revision. Rows are identical on all members, so
+//! copying the log can resume at another source. Copying base can too, if that source has the same fold point.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -14,36 +14,38 @@ use super::engine::Family;
 use super::{EventLog, FoldHold, Generation, LogState, StorageError, format};
 use crate::{HistoryId, Revision};
 
-/// The point that the base of a copy belongs to.
+/// Identifies the version of base that a copy is made from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyPoint {
     /// The source's history.
     pub history: HistoryId,
-    /// Base holds what is live here, but for what `compacted` allows to go; the log begins above.
+    /// Base holds the versions that are live at this revision, except as described at `compacted`. The log starts above
+    /// it.
     pub fold_point: Revision,
-    /// Base may lack what was superseded at or below this revision: a copy that has rows of it must not end at a lower compacted revision.
+    /// Base may lack versions that were superseded at or below this revision. So a copy that uses rows of this base
+    /// must not end with a lower compacted revision.
     pub compacted: Revision,
 }
 
 impl CopyPoint {
-    /// Whether base and log are those of `other`.
+    /// Whether both points have the same history and fold point.
     pub(super) fn is_at(self, other: Self) -> bool {
         (self.history, self.fold_point) == (other.history, other.fold_point)
     }
 }
 
-/// A piece of the log of a copy.
+/// A chunk of log rows for a copy.
 #[derive(Clone, Debug, Default)]
 pub struct LogCopy {
-    /// Rows in (revision, sub) order, without a gap behind the place that was asked for.
+    /// Rows in (revision, sub) order, starting right after the requested (revision, sub), with no gaps.
     pub rows: Vec<Bytes>,
-    /// Records up to here are whole with these rows.
+    /// With these rows, all records up to this revision are complete.
     pub complete: Revision,
-    /// Whether this was all that there is now.
+    /// Whether the chunk reaches the current end of the log.
     pub is_end: bool,
 }
 
-/// A row of the machine's own state: key and value as they are stored, the value with its checksum.
+/// A row of the apply machine's own state in stored form, including the value's checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateRow {
     /// The key in the column family.
@@ -52,10 +54,10 @@ pub struct StateRow {
     pub value: Bytes,
 }
 
-/// A source can't go on with a copy.
+/// A source can't continue a copy.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// Rows that the copy still needs were folded, or belong to another history: begin again here.
+    /// Rows that the copy still needs were folded, or the history has changed. Restart the copy from this point.
     #[error("the copy can't go on: the source's base is at revision {} of history {:x}", .0.fold_point, .0.history.0)]
     Moved(CopyPoint),
     /// The storage failed.
@@ -64,21 +66,21 @@ pub enum CopyError {
 }
 
 impl EventLog {
-    /// Where a copy that begins now stands. Folding does not move on for `lifetime` after the last
-    /// [`FoldHold::renew`].
+    /// Starts a copy and returns a hold on the current fold point. Folding pauses for `lifetime`, which
+    /// [`FoldHold::renew`] can extend.
     #[must_use]
     pub fn copy_begin(&self, lifetime: Duration) -> FoldHold {
         let current = self.current();
-        // A step that has begun ends first.
+        // Wait for a running fold step to finish.
         let _no_fold = current.folding.lock();
         let state = current.state();
         FoldHold::new(&self.home.holds, point_of(&state), lifetime)
     }
 
-    /// Rows of base at `point` after the key `after`, about `bytes_max` bytes of them; empty at the end.
+    /// Returns about `bytes_max` bytes of the base rows at `point` that follow the key `after`. Empty at the end.
     ///
     /// # Errors
-    /// [`CopyError::Moved`] when base is at another point by now.
+    /// [`CopyError::Moved`] if base is no longer at `point`.
     pub fn copy_base(
         &self,
         point: CopyPoint,
@@ -86,7 +88,7 @@ impl EventLog {
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, CopyError> {
         let current = self.current();
-        // The first key that is greater.
+        // The smallest key that is greater than `after`.
         let start = after.map(|key| [key.as_ref(), &[0]].concat()).unwrap_or_default();
         let mut scan = current.engine.rows(Family::Base, &start, None);
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -97,20 +99,20 @@ impl EventLog {
             bytes += row.len();
             rows.push(row);
         }
-        // Asked after the rows were read: had the fold point moved before, or had rows gone that may still be read at the
-        // copy's compacted revision, it would show here.
+        // Check after reading the rows. This detects a moved fold point, and the removal of rows that are still
+        // readable at the copy's compacted revision.
         let now = stored_point(&current)?;
         if now.is_at(point) && current.cleared() <= point.compacted { Ok(rows) } else { Err(CopyError::Moved(now)) }
     }
 
-    /// Log rows behind the place `after` (with the greatest sub-revision: behind that whole record), about `bytes_max`
-    /// bytes of them.
+    /// Returns about `bytes_max` bytes of the log rows that follow `after`. A sub-revision of `u32::MAX` skips that
+    /// whole record.
     ///
     /// # Errors
-    /// [`CopyError::Moved`] when the row that comes next was folded or the history is another.
+    /// [`CopyError::Moved`] if the next row was folded or the history ID differs.
     pub fn copy_log(&self, history: HistoryId, after: (Revision, u32), bytes_max: usize) -> Result<LogCopy, CopyError> {
         let current = self.current();
-        // Asked before the rows are read: all of these records are found.
+        // Read the revision first, so that the scan sees every record up to it.
         let reached = current.state().revision;
         let start = after.1.checked_add(1).map_or((after.0.next(), 0), |sub| (after.0, sub));
         let mut scan = current.scan(start, Revision(i64::MAX - 1));
@@ -128,15 +130,16 @@ impl EventLog {
             last = place;
             copy.is_end = bytes < bytes_max;
         }
-        // A batch is written whole, so that the end of the log is the end of a record; elsewhere it may go on.
+        // Batches are atomic, so the log always ends with a complete record. A chunk that stops earlier may end
+        // mid-record.
         copy.complete = if copy.is_end { last.0.max(reached) } else { Revision(last.0.0 - 1) };
         let now = stored_point(&current)?;
         let is_there = now.fold_point < start.0;
         if now.history == history && is_there { Ok(copy) } else { Err(CopyError::Moved(now)) }
     }
 
-    /// Hands out the machine's own state as of one applied position, in pieces of about `bytes_max` bytes, each with
-    /// the numbers of that position; at least one piece, until `each` breaks.
+    /// Passes the apply machine's own state, as of one applied position, to `each` in chunks of about `bytes_max`
+    /// bytes. Each chunk comes with the counters at that position. Calls `each` at least once, and stops if it breaks.
     ///
     /// # Errors
     /// The storage failed or a value is corrupt.
@@ -146,7 +149,7 @@ impl EventLog {
         mut each: impl FnMut(&LogState, Vec<StateRow>) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
         let current = self.current();
-        // One family is read at one moment, and the numbers are in the same.
+        // The iterator sees one snapshot of this column family, which also holds the counters.
         let mut scan = current.engine.rows(Family::State, &[], None);
         let mut state = LogState { revision: Revision(1), ..LogState::default() };
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -157,7 +160,7 @@ impl EventLog {
                     state = LogState { fold_point: state.fold_point, ..format::decode_numbers(&content)? };
                 }
                 format::FOLD_KEY => state.fold_point = format::decode_fold_point(&content)?,
-                // The numbers come before all of these.
+                // The counters sort before all of these keys.
                 own if own.starts_with(format::STATE_PREFIX) => {
                     bytes += key.len() + value.len();
                     rows.push(StateRow { key, value });
@@ -171,7 +174,7 @@ impl EventLog {
                 }
             }
         }
-        // Anyone who breaks now has everything anyway.
+        // This is the last chunk, so a break makes no difference.
         let _ = each(&state, rows);
         Ok(())
     }
@@ -181,7 +184,8 @@ pub(super) fn point_of(state: &LogState) -> CopyPoint {
     CopyPoint { history: state.history, fold_point: state.fold_point, compacted: state.compacted }
 }
 
-/// Returns the point of rows that were read before. The fold point in memory follows a fold's batch a moment later.
+/// Returns the point that RocksDB is at, to validate rows that were just read. The fold point in memory won't do: it is
+/// updated shortly after a fold's batch.
 pub(super) fn stored_point(generation: &Generation) -> Result<CopyPoint, StorageError> {
     let fold_point = match generation.engine.get(Family::State, format::FOLD_KEY)? {
         Some(value) => format::decode_fold_point(&format::unsealed(format::FOLD_KEY, value)?)?,

@@ -1,4 +1,4 @@
-//! RocksDB as it is used here: four column families, no write-ahead log, atomic flushes.
+//! A wrapper around RocksDB: four column families, no write-ahead log, atomic flushes.
 
 use std::sync::OnceLock;
 
@@ -12,22 +12,22 @@ use rocksdb::{
 use super::{EventLogConfig, StorageError, open_files};
 use crate::Background;
 
-/// Memtables of one column family in memory, the ones being flushed included; writes wait above it.
+/// Maximum number of memtables per column family, including those being flushed. Writes stall beyond it.
 const MEMTABLES_MAX: i32 = 4;
-/// At a time.
+/// Number of concurrent flushes.
 const FLUSHES: i32 = 1;
 const COMPACTIONS: i32 = 1;
-/// A scan reads ahead this much, so that it costs few reads.
+/// Readahead size for scans, to reduce the number of disk reads.
 const SCAN_READAHEAD_BYTES: usize = 256 << 10;
-/// Rows that are passed one by one, before it is cheaper to look for a key from the top.
+/// Number of rows to step over before a seek becomes cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
-/// Bytes written to a file after which the kernel is asked to begin writing them out, so that a sync has little left.
+/// Kernel writeback of a file is started after this many bytes, so that the final sync has little left to write.
 const BYTES_PER_SYNC: u64 = 1 << 20;
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
-/// Allocated ahead for the file that lists the files; RocksDB's own number is 4 MiB, to be made at each start.
+/// Bytes preallocated for the MANIFEST. RocksDB's default would allocate 4 MiB at each startup.
 const MANIFEST_BYTES: usize = 64 << 10;
-/// Closing the last handle must not flush: the raft log has everything since the last [`Engine::flush`]. The binding has
-/// no setter for this one.
+/// Closing the last handle must not flush: the raft log has everything since the last [`Engine::flush`]. The Rust
+/// binding has no setter for this option.
 const NO_FLUSH_AT_CLOSE: &str = "avoid_flush_during_shutdown=true";
 
 /// A column family.
@@ -57,15 +57,15 @@ pub(super) struct Engine {
     unreadable: Unreadable,
 }
 
-/// Why files can't be read, once a read has failed.
+/// The first read error caused by a disk failure or corruption.
 #[derive(Default)]
 struct Unreadable(OnceLock<String>);
 
 impl Unreadable {
-    /// Passes a result on, and keeps the first error that the disk or its content is to blame for.
+    /// Converts a result, and records the first error caused by a disk failure or corruption.
     fn note<T>(&self, result: Result<T, rocksdb::Error>) -> Result<T, StorageError> {
         result.map_err(|error| {
-            // RocksDB names no kind for a lack of file descriptors, which passes.
+            // Running out of file descriptors is transient, but RocksDB has no separate error kind for it.
             let is_disk = matches!(error.kind(), ErrorKind::IOError | ErrorKind::Corruption);
             let error = error.into_string();
             if is_disk && !error.contains("Too many open files") {
@@ -78,7 +78,7 @@ impl Unreadable {
 
 impl From<rocksdb::Error> for StorageError {
     fn from(error: rocksdb::Error) -> Self {
-        // The message names file and offset where RocksDB knows them.
+        // The message includes the file and offset if RocksDB knows them.
         Self::Engine(error.into_string())
     }
 }
@@ -89,10 +89,11 @@ impl Engine {
         let families = Family::ALL.map(|family| {
             ColumnFamilyDescriptor::new(family.name(), family_options(family, config.memtable_bytes, &cache))
         });
-        // RocksDB opens one more of its own, which stays empty, and would make it a cache of its own.
+        // RocksDB always opens a default column family. It stays empty, but would get a separate cache unless
+        // configured.
         let unused = ColumnFamilyDescriptor::new("default", unused_options(&cache));
         let families = families.into_iter().chain([unused]);
-        // Not every message of a failed start names the directory.
+        // Not all of RocksDB's open errors name the directory.
         let db = DB::open_cf_descriptors(&database_options()?, &config.path, families)
             .map_err(|error| StorageError::Engine(format!("{}: {error}", config.path.display())))?;
         Ok(Self { db, unreadable: Unreadable::default() })
@@ -117,33 +118,33 @@ impl Engine {
         self.unreadable.note(found.into_iter().collect())
     }
 
-    /// All or nothing, without a sync: the raft log holds what a crash takes.
+    /// Writes a batch atomically, without a sync. Writes lost in a crash are replayed from the raft log.
     pub(super) fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         Ok(self.db.write_opt(batch, &options)?)
     }
 
-    /// Rows from `start` on, below `end`, as of now.
+    /// Iterates over a snapshot of the rows from `start` (inclusive) to `end` (exclusive).
     pub(super) fn rows(&self, family: Family, start: &[u8], end: Option<&[u8]>) -> Rows<'_> {
         let mut options = ReadOptions::default();
         if let Some(end) = end {
             options.set_iterate_upper_bound(end);
         }
         options.set_readahead_size(SCAN_READAHEAD_BYTES);
-        // What is read once and in order must not push out what is read again and again.
+        // A one-time scan must not evict hot blocks from the cache.
         options.fill_cache(false);
         let mut iter = self.db.raw_iterator_cf_opt(self.family(family), options);
         iter.seek(start);
         Rows { iter, unreadable: &self.unreadable }
     }
 
-    /// Why its files can't be read, once a read has failed.
+    /// Returns the first read error caused by a disk failure or corruption.
     pub(super) fn unreadable(&self) -> Option<&str> {
         self.unreadable.0.get().map(String::as_str)
     }
 
-    /// Whether `family` has a row.
+    /// Whether `family` has no rows.
     pub(super) fn is_empty(&self, family: Family) -> Result<bool, StorageError> {
         Ok(self.db.iterator_cf(self.family(family), IteratorMode::Start).next().transpose()?.is_none())
     }
@@ -154,42 +155,43 @@ impl Engine {
         Ok(last.map(|(key, _)| Bytes::from(key)))
     }
 
-    /// Writes all memtables to files, those of all families up to the same write.
+    /// Flushes the memtables of all column families atomically.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         Ok(self.db.flush_cfs_opt(&Family::ALL.map(|family| self.family(family)), &options)?)
     }
 
-    /// Drops the files of `family` whose keys all lie in the range, its end included, as RocksDB has it. A file may hold
-    /// the tombstones of rows in an older file that stays, and these rows are back then: they must mean nothing.
+    /// Deletes the files of `family` whose keys are all in the range. As in RocksDB, `last` is inclusive. A deleted
+    /// file may hold tombstones for rows in an older file that remains. Those rows then reappear, so readers must
+    /// ignore them.
     pub(super) fn drop_files(&self, family: Family, start: &[u8], last: &[u8]) -> Result<(), StorageError> {
         Ok(self.db.delete_file_in_range_cf(self.family(family), start, last)?)
     }
 
-    /// Merges the files of every family, in the background of everything else; waits for it.
+    /// Merges the files of every column family. Blocks the caller, but not other reads and writes.
     pub(super) fn merge_all_files(&self) {
         for family in Family::ALL {
             self.merge_files(family);
         }
     }
 
-    /// Merges the files of `family` into one, as RocksDB does by itself at times of its own.
+    /// Merges the files of `family` with a manual RocksDB compaction.
     pub(super) fn merge_files(&self, family: Family) {
         let mut options = CompactOptions::default();
-        // What RocksDB merges by itself goes on meanwhile, or writes would have to wait for room.
+        // Let automatic compactions continue meanwhile, or writes would stall.
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         self.db.compact_range_cf_opt(self.family(family), None::<&[u8]>, None::<&[u8]>, &options);
     }
 
-    /// Bytes of `family` that RocksDB has still to merge, by its estimate.
+    /// RocksDB's estimate of the bytes in `family` that still need merging.
     pub(super) fn unmerged_bytes(&self, family: Family) -> u64 {
         let bytes = self.db.property_int_value_cf(self.family(family), "rocksdb.estimate-pending-compaction-bytes");
         bytes.ok().flatten().unwrap_or(0)
     }
 
-    /// A property of all families together; 0 where RocksDB has none.
+    /// Sums a property over all column families. A missing value counts as 0.
     pub(super) fn property_sum(&self, name: &str) -> u64 {
         let value = |family| self.db.property_int_value_cf(self.family(family), name).ok().flatten();
         Family::ALL.into_iter().filter_map(value).sum()
@@ -199,14 +201,14 @@ impl Engine {
 /// Key and value.
 type Row<'a> = (&'a [u8], &'a [u8]);
 
-/// Rows in key order, of one moment.
+/// An iterator over a snapshot of rows, in key order.
 pub(super) struct Rows<'a> {
     iter: DBRawIterator<'a>,
     unreadable: &'a Unreadable,
 }
 
 impl Rows<'_> {
-    /// The next row. An error is never taken for the end.
+    /// Returns the next row. An iterator error is reported, never mistaken for the end.
     pub(super) fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, StorageError> {
         let row = self.row()?.map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         if row.is_some() {
@@ -215,7 +217,7 @@ impl Rows<'_> {
         Ok(row)
     }
 
-    /// The row that is next, until the [`Rows::step`].
+    /// Borrows the current row, until the next [`Rows::step`].
     pub(super) fn row(&self) -> Result<Option<Row<'_>>, StorageError> {
         let row = self.iter.item();
         if row.is_none() {
@@ -228,7 +230,7 @@ impl Rows<'_> {
         self.iter.next();
     }
 
-    /// The value at `key`, which must lie behind every key that was asked for before. Cheap when few rows lie between.
+    /// Returns the value of `key`, which must be greater than all keys of earlier calls. Cheap if few rows are skipped.
     pub(super) fn find(&mut self, key: &[u8]) -> Result<Option<&[u8]>, StorageError> {
         let mut steps = 0;
         while self.iter.key().is_some_and(|found| found < key) {
@@ -247,8 +249,8 @@ impl Rows<'_> {
 /// See [`super::prioritize_background`].
 pub(super) fn prioritize_background() -> Result<(), StorageError> {
     let env = Env::new()?;
-    // RocksDB lowers its threads to the least priority or not at all. So they are started here, by threads that are as
-    // nice as they shall be: a thread inherits that.
+    // RocksDB can only lower its threads to the minimum priority. So start them here from threads that have the desired
+    // nice value, which new threads inherit.
     let start = |background: Background, start: fn(&mut Env)| {
         let mut env = env.clone();
         let starter = std::thread::spawn(move || {
@@ -266,11 +268,11 @@ fn database_options() -> Result<Options, StorageError> {
     let mut options = Options::default().get_options_from_string(NO_FLUSH_AT_CLOSE)?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // The families must never be found at different writes.
+    // After a crash, all column families must be at the same write.
     options.set_atomic_flush(true);
     options.set_paranoid_checks(true);
     options.set_max_open_files(open_files::own_tables_max());
-    // RocksDB ends the process when it can't start a thread. With 1 it opens its files on the caller's thread.
+    // RocksDB aborts the process if it can't start a thread. With 1, it opens its files on the caller's thread.
     options.set_max_file_opening_threads(1);
     options.set_max_background_jobs(FLUSHES + COMPACTIONS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
@@ -295,13 +297,13 @@ fn family_options(family: Family, memtable_bytes: usize, cache: &Cache) -> Optio
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     if matches!(family, Family::Base | Family::State) {
-        // A miss there is common and should cost no read; a row of the log is asked for when it is there, and heads are
-        // read in order.
+        // Misses are common in these families and should not cost a disk read. The others need no filter: log lookups
+        // are for rows that exist, and heads are read in order.
         blocks.set_bloom_filter(10.0, false);
     }
     let mut options = Options::default();
     options.set_block_based_table_factory(&blocks);
-    // The caller flushes at `memtable_bytes`; RocksDB by itself only when the caller falls behind.
+    // The caller flushes at `memtable_bytes`. RocksDB flushes on its own only if the caller falls behind.
     options.set_write_buffer_size(memtable_bytes.saturating_mul(2).max(64 << 10));
     options.set_max_write_buffer_number(MEMTABLES_MAX);
     let (hot, cold) = (DBCompressionType::None, DBCompressionType::Lz4);

@@ -1,8 +1,8 @@
-//! The two small files beside RocksDB's own: `FORMAT` and `FLUSHED`. Their bytes are described in `format.rs`.
+//! Two small files stored next to RocksDB's files: `FORMAT` and `FLUSHED`. `format.rs` describes their contents.
 //!
-//! `FLUSHED` says what the last flush made durable. RocksDB takes a damaged record length in its MANIFEST for the end
-//! of that file and opens as if later flushes had not happened, the first one included; what was flushed can't come
-//! back from the raft log, which is trimmed by then. So a store that opens behind this file is refused.
+//! `FLUSHED` records what the last flush made durable. RocksDB mistakes a damaged record length in its MANIFEST for the
+//! end of the file, and silently loses later flushes, possibly all of them. The raft log is trimmed by then and can't
+//! replay the data. So a store that opens in an older state than `FLUSHED` records is rejected.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ const FLUSHED_FILE: &str = "FLUSHED";
 /// Names the MANIFEST in use.
 const CURRENT_FILE: &str = "CURRENT";
 
-/// Makes the directory and its format file, or checks what is there.
+/// Creates the directory and its format file, or validates them if they exist.
 pub(super) fn check_format(path: &Path) -> Result<(), StorageError> {
     fs::create_dir_all(path).map_err(|error| failed(path, &error))?;
     let file = path.join(FORMAT_FILE);
@@ -33,14 +33,14 @@ pub(super) fn check_format(path: &Path) -> Result<(), StorageError> {
         return Err(StorageError::Format { path, found, supported: format::FORMAT });
     }
     if !has_database && has_tables(path).map_err(|error| failed(path, &error))? {
-        // RocksDB would take the directory for a new one and begin empty.
+        // RocksDB would treat the directory as new and start empty.
         let path = path.display();
         return Err(StorageError::Inconsistent(format!("{path}: tables without the file CURRENT that leads to them")));
     }
     if has_database { check_current(path) } else { Ok(()) }
 }
 
-/// RocksDB's own message for a damaged CURRENT names the file that it then can't find, not CURRENT.
+/// Validates CURRENT. If it is damaged, RocksDB's own error blames the missing file that CURRENT points to.
 fn check_current(path: &Path) -> Result<(), StorageError> {
     let file = path.join(CURRENT_FILE);
     let named = read_if_there(&file)?.unwrap_or_default();
@@ -57,7 +57,7 @@ pub(super) fn write_flushed(path: &Path, flushed: &LogState) -> Result<(), Stora
     replace(path, FLUSHED_FILE, &format::flushed_line(flushed))
 }
 
-/// Refuses a store that is behind what was flushed.
+/// Rejects a store whose state is older than the last recorded flush.
 pub(super) fn check_flushed(path: &Path, found: &LogState) -> Result<(), StorageError> {
     let file = path.join(FLUSHED_FILE);
     let Some(line) = read_if_there(&file)? else { return Ok(()) };
@@ -86,7 +86,7 @@ pub(super) fn damaged(file: &Path) -> StorageError {
 
 pub(super) fn read_if_there(file: &Path) -> Result<Option<String>, StorageError> {
     match fs::read(file) {
-        // A damaged byte need not be text; the checksum finds what this changes.
+        // A damaged file may not be valid UTF-8. The checksum catches any replaced bytes.
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed(file, &error)),
@@ -102,7 +102,7 @@ fn has_tables(path: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Writes a file whole or not at all, and durably.
+/// Replaces a file atomically and durably.
 pub(super) fn replace(path: &Path, name: &str, line: &str) -> Result<(), StorageError> {
     let new = path.join(format!("{name}.new"));
     let write = || {

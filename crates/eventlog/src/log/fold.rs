@@ -1,17 +1,18 @@
 //! Folding: moving the log's oldest records into base, after the compaction that made them unreadable.
 //!
-//! Invariant: `fold_point < compacted`. A step is one batch: base as it is at the new fold point, the new fold point,
-//! and the folded rows gone. So a crash leaves the state before or after a step, and the next step goes on from there.
+//! Invariant: `fold_point < compacted`. Each step is one batch that updates base, stores the new fold point and deletes
+//! the folded rows. So a crash leaves the state before or after a step, and the next step continues from there.
 //!
-//! The record at the compacted revision stays in the log, because a watch may begin there. But nobody can read what this
-//! record supersedes. So the last step removes that from base: the values of keys that were deleted at the very revision
-//! at which the store is compacted would otherwise take their space until the next compaction.
+//! The record at the compacted revision stays in the log, because a watch may start there. The versions that it
+//! supersedes are unreadable, so the last step removes them from base. Otherwise, values deleted exactly at the
+//! compacted revision would take up space until the next compaction.
 //!
-//! A put that a later event at or below the compacted revision supersedes is not written: a key that was put 30 times between
-//! two compactions, as a lease of Kubernetes is, costs one row. So between two steps base may lack such a version, or have
-//! one older still, while the event that superseded it is in the log. No read at or above the compacted revision looks
-//! for it, and a copy never ends below the compacted revision of where its base came from ([`super::CopyPoint`]). A backup, which
-//! others read, is made where no version is missing between two that are there ([`hold_exact`]).
+//! A put is not written to base if a later event at or below the compacted revision supersedes it. A key that is put 30
+//! times between two compactions, like a Kubernetes Lease, thus costs one row. Between two steps, base may therefore
+//! lack such a version, or hold an even older one, while the superseding event is still in the log. This is safe: no
+//! read at or above the compacted revision needs that version, and a copy never ends below the compacted revision of
+//! the source of its base ([`super::CopyPoint`]). Backups are read by other tools, so they are taken at a point where
+//! no key has a gap in its versions ([`hold_exact`]).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,11 +25,11 @@ use super::hold::Holds;
 use super::{EventLog, FoldHold, FoldProgress, Generation, LogState, StorageError, base, format};
 use crate::{Event, EventKind, Revision};
 
-/// A step's batch in bytes, the last record aside: it stays in memory until it is written.
+/// Maximum bytes in a step's batch, not counting the last record. The batch stays in memory until it is written.
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Events of a step that a reader waits for.
+/// Events per step when a caller is waiting for the fold.
 const EVENTS_PER_STEP: usize = 1000;
-/// Between two looks whether folding may go on.
+/// How often to check whether folding may continue.
 const HELD_WAIT: Duration = Duration::from_millis(50);
 
 pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result<FoldProgress, StorageError> {
@@ -38,7 +39,7 @@ pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result
     if state.fold_point >= target && log.cleared() >= state.compacted {
         return Ok(FoldProgress::Done);
     }
-    // Asked with the lock held: a hold that is taken from now on finds the fold point after this step.
+    // Checked under the lock, so a hold taken later sees the fold point after this step.
     if holds.is_held() {
         return Ok(FoldProgress::Held);
     }
@@ -51,7 +52,7 @@ pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result
     let is_done = reached >= target;
     if is_done {
         clear_superseded(log, &state, &mut batch)?;
-        // Before the rows go: a copy that misses them finds this.
+        // Set before the rows are deleted, so that a copy that misses them sees the new value.
         log.cleared.store(state.compacted.0, Ordering::SeqCst);
     }
     log.engine.write(batch)?;
@@ -70,8 +71,8 @@ fn fold(
     batch: &mut WriteBatch,
 ) -> Result<(usize, Revision), StorageError> {
     let (engine, target) = (&log.engine, Revision(state.compacted.0 - 1));
-    // Whole up to the compacted revision, which was written before. A snapshot, since this thread may be put off while it
-    // looks. It may have forgotten what a newer compaction made unreadable.
+    // The index is complete up to the compacted revision, which is already written. Use a snapshot, because this thread
+    // may be preempted during a lookup. The index may have dropped versions that a newer compaction made unreadable.
     let tree = log.tree.lock().clone();
     let newest = |event: &Event, at| tree.get(event.key())?.newest_at(at).map(|newest| (newest.revision, newest.sub));
     let (mut folded, mut dropped) = (0, 0);
@@ -88,16 +89,16 @@ fn fold(
         folded += 1;
         let place = (event.revision(), event.sub());
         if newest(&event, target).is_some_and(|newest| newest > place) {
-            // A later event of this fold decides about the key.
+            // A later event in this fold determines the key's row.
         } else if event.kind() == EventKind::Put && newest(&event, state.compacted) == Some(place) {
             base::put(engine, batch, &event, &event.to_row());
         } else {
             base::delete(engine, batch, event.key());
         }
-        // What it superseded, and the mark of a deletion.
+        // Count the superseded version and, for a delete, the tombstone.
         dropped += u64::from(event.prev().is_some()) + u64::from(event.kind() == EventKind::Delete);
     }
-    // All rows up to `reached` were seen, and it may lie above the last: revision 1 has no record.
+    // All rows up to `reached` were visited. `reached` may be above the last row, because revision 1 has no record.
     let (start, end) = (format::log_key(state.fold_point.next(), 0), format::log_key(reached.next(), 0));
     batch.delete_range_cf(engine.family(Family::Log), start, end);
     let value = format::sealed(format::FOLD_KEY, format::encode_fold_point(reached));
@@ -106,10 +107,10 @@ fn fold(
     Ok((folded, reached))
 }
 
-/// Removes from base what the record at the compacted revision supersedes.
+/// Removes the base rows that the record at the compacted revision supersedes.
 fn clear_superseded(log: &Generation, state: &LogState, batch: &mut WriteBatch) -> Result<(), StorageError> {
     if state.fold_point >= state.compacted {
-        // A restored store: that record is in base itself.
+        // In a restored store, that record is itself in base.
         return Ok(());
     }
     let mut scan = log.scan((state.compacted, 0), state.compacted);
@@ -119,10 +120,11 @@ fn clear_superseded(log: &Generation, state: &LogState, batch: &mut WriteBatch) 
     Ok(())
 }
 
-/// Folds all that is compacted, for somebody who waits for its space. Stops early while a copy of the state reads base.
+/// Folds all compacted events, for a caller that needs the space now. Stops early if a copy of the state is reading
+/// base.
 pub(super) fn all(log: &EventLog) -> Result<(), StorageError> {
     loop {
-        // Writers would wait for room in memory or for merges if this went on without them.
+        // Let flushes and merges keep up, or writers would stall.
         if log.unflushed_bytes() >= log.home.config.memtable_bytes {
             log.flush()?;
         }
@@ -134,8 +136,8 @@ pub(super) fn all(log: &EventLog) -> Result<(), StorageError> {
     }
 }
 
-/// Holds folding where base lacks no version between two that are there or in the log; folds on until that is so. Waits
-/// while another hold keeps it from that, which was taken between two steps.
+/// Folds until no key has a gap in its versions across base and log, then takes a hold. Waits if another hold, taken
+/// between two steps, blocks the remaining steps.
 pub(super) fn hold_exact(log: &EventLog, lifetime: Duration) -> Result<FoldHold, StorageError> {
     loop {
         let current = log.current();
@@ -150,13 +152,13 @@ pub(super) fn hold_exact(log: &EventLog, lifetime: Duration) -> Result<FoldHold,
     }
 }
 
-/// Frees the files that hold only folded rows, without waiting for a compaction of RocksDB to find them. The fold
-/// point must have been flushed.
+/// Deletes the files that hold only folded rows, without waiting for a RocksDB compaction. The fold point must have
+/// been flushed.
 pub(super) fn drop_files(engine: &Engine, fold_point: Revision) -> Result<(), StorageError> {
     if fold_point == Revision(0) {
         return Ok(());
     }
-    // A file that reaches the first row above is kept.
+    // A file that contains any row above the fold point is kept.
     engine.drop_files(Family::Log, &format::log_key(Revision(0), 0), &format::log_key(fold_point, u32::MAX))
 }
 

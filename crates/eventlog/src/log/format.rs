@@ -1,32 +1,33 @@
 //! The bytes on disk, format 1.
 //!
 //! A file `FORMAT` in the directory holds one line, `tailwater event log format 1 checksum xxxxxxxx`, where x is the
-//! CRC-32C, in hexadecimal, of what stands before ` checksum`. It is written and synced before the database is made.
+//! hexadecimal CRC-32C of the text before ` checksum`. It is written and synced before the database is created.
 //!
 //! A file `FLUSHED` holds one line, `tailwater event log flushed a f checksum xxxxxxxx`, with the applied position a
 //! and the fold point f that the last flush has made durable. It is replaced and synced after each flush.
 //!
-//! Beside the directory a file with its name and `.generation` holds one line, `tailwater event log generation n
-//! checksum xxxxxxxx`: the state is in the directory with `.n` behind its name (for n = 0, or without the file, in the
-//! directory itself). `generation n installed a t` instead says too that a copy of position a and term t was installed
-//! there, and that the raft log has not been told yet.
+//! A file next to the directory, with the same name plus `.generation`, holds one line:
+//! `tailwater event log generation n checksum xxxxxxxx`. The state is in the directory with the suffix `.n` (no suffix
+//! if n = 0 or the file is missing). The variant `generation n installed a t` also records that a copy at position a
+//! and term t was installed there, and that the raft log has not been reset to it yet.
 //!
 //! * `log`: key = revision, 8 bytes big endian, then sub-revision, 4 bytes big endian. Value = an event's row (see
 //!   `event.rs`). Revisions and sub-revisions follow each other without a gap.
 //! * `base`: key = the user's key. Value = the row of a put at or below the fold point.
-//! * `heads`: key = the user's key, of each row in base. Value = what that row says, but for the value: byte 1 (version), then,
-//!   8 bytes little endian each: revision, sub-revision, create revision, version, lease, bytes of the value; and a checksum
+//! * `heads`: one row per base row. Key = the user's key. Value = the base row's metadata: byte 1 (version), then, 8
+//!   bytes little endian each: revision, sub-revision, create revision, version, lease, value length; then a checksum
 //!   as in `state`.
-//! * `state`: key = byte 1 and the machine's own key; or one of three keys that begin with byte 0:
+//! * `state`: key = byte 1 followed by the apply machine's key, or one of three keys that start with byte 0:
 //!   * `\0numbers`: byte 1 (version), then, 8 bytes little endian each: history id, revision, compacted revision,
 //!     applied position, term of the entry applied.
 //!   * `\0fold`: byte 1 (version), then the fold point, 8 bytes little endian.
-//!   * `\0staging`: byte 1 (version), then how far a copy of another member's state got, 8 bytes little endian each:
-//!     history id, fold point and compacted revision of its source, whether base is whole (0 or 1), revision and sub-revision of the last log row (0: none),
-//!     the revision up to which records are whole; and then the last key in base. It means nothing once the copy is whole.
+//!   * `\0staging`: byte 1 (version), then the progress of a copy of another member's state, 8 bytes little endian each:
+//!     the source's history id, fold point and compacted revision; whether base is complete (0 or 1); revision and
+//!     sub-revision of the last log row (0: none); the revision up to which records are complete. Then the last key in
+//!     base. This row is ignored once the copy is complete.
 //!
-//!   Each value in `state` ends with 4 bytes, little endian: the CRC-32C of key and value, so that a value which
-//!   turns up under another key is found as well.
+//!   Each value in `state` ends with the CRC-32C of key and value (4 bytes, little endian), so a value stored under the
+//!   wrong key is detected too.
 
 use bytes::Bytes;
 
@@ -40,7 +41,7 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const NUMBERS_KEY: &[u8] = b"\0numbers";
 pub(super) const FOLD_KEY: &[u8] = b"\0fold";
 pub(super) const STAGING_KEY: &[u8] = b"\0staging";
-/// Stands before the machine's own keys.
+/// The prefix of the apply machine's own keys.
 pub(super) const STATE_PREFIX: &[u8] = &[1];
 
 const VALUE_VERSION: u8 = 1;
@@ -49,7 +50,7 @@ pub(super) const CHECKSUM_BYTES: usize = 4;
 
 pub(super) fn log_key(revision: Revision, sub: u32) -> [u8; 12] {
     let mut key = [0; 12];
-    // Revisions are never negative, so that their big endian bytes are in order.
+    // Revisions are never negative, so their big-endian bytes sort correctly.
     key[..8].copy_from_slice(&revision.0.to_be_bytes());
     key[8..].copy_from_slice(&sub.to_be_bytes());
     key
@@ -62,12 +63,12 @@ pub(super) fn parse_log_key(key: &[u8]) -> Result<(Revision, u32), StorageError>
     Ok((Revision(i64::from_be_bytes(*revision)), u32::from_be_bytes(*sub)))
 }
 
-/// Whether `next` is what must come right after `last` in the log.
+/// Whether `next` can directly follow `last` in the log.
 pub(super) fn follows(last: (Revision, u32), next: (Revision, u32)) -> bool {
     next == (last.0, last.1.wrapping_add(1)) || next == (last.0.next(), 0)
 }
 
-/// Like [`follows`], but the greatest sub-revision stands for a record that is known to be whole.
+/// Like [`follows`], but a sub-revision of `u32::MAX` in `last` means that its record is complete.
 pub(super) fn comes_after(last: (Revision, u32), next: (Revision, u32)) -> bool {
     if last.1 == u32::MAX { next == (last.0.next(), 0) } else { follows(last, next) }
 }
@@ -80,7 +81,7 @@ pub(super) fn read_log_row(revision: Revision, sub: u32, row: Bytes) -> Result<E
     check_log_row(revision, sub, Event::from_row(row))
 }
 
-/// Like [`read_log_row`], but the event has bytes of its own.
+/// Like [`read_log_row`], but copies the bytes.
 pub(super) fn copy_log_row(revision: Revision, sub: u32, row: &[u8]) -> Result<Event, StorageError> {
     check_log_row(revision, sub, Event::copied_from_row(row))
 }
@@ -97,7 +98,7 @@ pub(super) fn read_base_row(key: &[u8], row: Bytes) -> Result<Event, StorageErro
     check_base_row(key, Event::from_row(row))
 }
 
-/// Like [`read_base_row`], but the event has bytes of its own.
+/// Like [`read_base_row`], but copies the bytes.
 pub(super) fn copy_base_row(key: &[u8], row: &[u8]) -> Result<Event, StorageError> {
     check_base_row(key, Event::copied_from_row(row))
 }
@@ -111,7 +112,7 @@ fn check_base_row(key: &[u8], found: Result<Event, RowError>) -> Result<Event, S
     found.map_err(|source| StorageError::Row { place: format!("base row of key {}", key.escape_ascii()), source })
 }
 
-/// The row in `heads` for a put whose value has `value_bytes`.
+/// Encodes the `heads` row for a put whose value is `value_bytes` long.
 pub(super) fn encode_head(event: &Event, value_bytes: usize) -> Vec<u8> {
     let Envelope { revision, sub, create_revision, version, lease, .. } = event.envelope();
     let mut head = vec![VALUE_VERSION];
@@ -122,7 +123,7 @@ pub(super) fn encode_head(event: &Event, value_bytes: usize) -> Vec<u8> {
     sealed(event.key(), head)
 }
 
-/// The put without its value, and how many bytes that has.
+/// Decodes a head into the put without its value, and the value's length.
 pub(super) fn decode_head(key: &[u8], head: &[u8]) -> Result<(Event, usize), StorageError> {
     let read = || {
         let numbers: [[u8; 8]; 6] = numbers(body(key, head)?)?;
@@ -134,7 +135,7 @@ pub(super) fn decode_head(key: &[u8], head: &[u8]) -> Result<(Event, usize), Sto
             create_revision: Revision(create_revision),
             version,
             lease: LeaseId(lease),
-            // Nobody asks for what came before a row of base.
+            // The previous version of a base row is never needed.
             prev: None,
         };
         let value_bytes = usize::try_from(value_bytes).map_err(|_| RowError::Malformed("length of the value"))?;
@@ -154,7 +155,7 @@ pub(super) fn sealed(key: &[u8], mut value: Vec<u8>) -> Vec<u8> {
     value
 }
 
-/// Checks and takes off the checksum.
+/// Verifies and strips the checksum.
 pub(super) fn unsealed(key: &[u8], value: Bytes) -> Result<Bytes, StorageError> {
     let body = body(key, &value).map_err(|source| state_error(key, source))?;
     Ok(value.slice_ref(body))
@@ -187,7 +188,7 @@ pub(super) fn encode_fold_point(fold_point: Revision) -> Vec<u8> {
     value
 }
 
-/// Everything but the fold point.
+/// Decodes the counters, except for the fold point, which is stored separately.
 pub(super) fn decode_numbers(value: &[u8]) -> Result<LogState, StorageError> {
     let [history, revision, compacted, applied, term] = words(NUMBERS_KEY, value)?;
     Ok(LogState {
@@ -264,7 +265,7 @@ pub(super) fn format_line(format: u32) -> String {
     sealed_line(&format!("{FORMAT_TEXT}{format}"))
 }
 
-/// The number in the file `FORMAT`, `None` when the line is not whole.
+/// Parses the version in the file `FORMAT`. Returns `None` if the line is damaged.
 pub(super) fn parse_format_line(line: &str) -> Option<u32> {
     unsealed_line(line)?.strip_prefix(FORMAT_TEXT)?.parse().ok()
 }
@@ -274,7 +275,7 @@ pub(super) fn flushed_line(flushed: &LogState) -> String {
     sealed_line(&format!("{FLUSHED_TEXT}{} {}", flushed.applied, flushed.fold_point))
 }
 
-/// Applied position and fold point in the file `FLUSHED`, `None` when the line is not whole.
+/// Parses the applied position and fold point in the file `FLUSHED`. Returns `None` if the line is damaged.
 pub(super) fn parse_flushed_line(line: &str) -> Option<(Position, Revision)> {
     let (applied, fold_point) = unsealed_line(line)?.strip_prefix(FLUSHED_TEXT)?.split_once(' ')?;
     Some((Position(applied.parse().ok()?), Revision(fold_point.parse().ok()?)))
@@ -286,7 +287,7 @@ pub(super) fn generation_line(marker: &Marker) -> String {
     sealed_line(&format!("{GENERATION_TEXT}{}{}", marker.number, installed.unwrap_or_default()))
 }
 
-/// Reads the file that names the generation; `None` if its line is not whole.
+/// Parses the file that names the generation. Returns `None` if the line is damaged.
 pub(super) fn parse_generation_line(line: &str) -> Option<Marker> {
     let text = unsealed_line(line)?.strip_prefix(GENERATION_TEXT)?;
     let Some((number, installed)) = text.split_once(INSTALLED_TEXT) else {

@@ -1,11 +1,10 @@
-//! A store that begins with content: what a backup restores.
+//! Builds a new store from a backup.
 //!
-//! Events come in the order of revisions. Those up to the fold point make base; those above make the log, where no
-//! revision may be missing. Nobody's history exists yet: its id is 0 until the group that starts on the store has
-//! chosen one.
+//! Events are added in revision order. Events up to the fold point go into base. Later events go into the log, where no
+//! revision may be missing. The history ID is 0 until the cell that starts on this store chooses one.
 //!
-//! The store is as if it had been installed at [`POSITION`]: a raft log without entries is set to that place by the first
-//! start, so that a member that joins later, and would find a log from its first entry on, copies the state instead.
+//! The store is marked as installed at [`POSITION`], and the first startup resets the empty raft log to that position.
+//! A member that joins later then copies the state, instead of replaying the raft log from its first entry.
 
 use std::path::Path;
 
@@ -17,30 +16,30 @@ use super::open::open_generation;
 use super::{EventLogConfig, Installed, LogState, StorageError, base, files, format};
 use crate::{Envelope, Event, EventKind, KeyIndex, LeaseId, Position, Revision, Term};
 
-/// A write batch is about this large.
+/// Approximate size of a write batch.
 const BATCH_BYTES: usize = 4 << 20;
-/// Flushed and cached like this.
+/// Memtable size that triggers a flush during a restore.
 const MEMTABLE_BYTES: usize = 64 << 20;
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
-/// Where a restored store stands, in the term of the same number.
+/// The applied position of a restored store. Also used as its term.
 const POSITION: u64 = 1;
 
-/// A put as it is restored.
+/// A put from a backup.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoredPut<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its value.
+    /// The value.
     pub value: &'a [u8],
     /// Revision at which the key was created.
     pub create_revision: Revision,
-    /// Puts since then.
+    /// Number of puts since the key was created, including the first.
     pub version: i64,
-    /// The attached lease; 0: none.
+    /// The attached lease, or 0 for none.
     pub lease: LeaseId,
 }
 
-/// A store in the making.
+/// Builds a store from restored events.
 pub struct Founder {
     engine: Engine,
     config: EventLogConfig,
@@ -51,10 +50,11 @@ pub struct Founder {
 }
 
 impl Founder {
-    /// Begins a store in the directory `path`, which must not exist. Events up to and including `fold_point` come first.
+    /// Creates a store in the directory `path`, which must not exist. Events up to and including `fold_point` must be
+    /// added first.
     ///
     /// # Errors
-    /// The directory is there, or can't be written.
+    /// The directory already exists or can't be written.
     pub fn new(path: &Path, fold_point: Revision) -> Result<Self, StorageError> {
         if path.exists() {
             return Err(StorageError::Engine(format!("{}: exists already", path.display())));
@@ -70,10 +70,10 @@ impl Founder {
         Ok(Self { engine, config, fold_point, last, index: KeyIndex::default(), batch: WriteBatch::default() })
     }
 
-    /// A key got a value.
+    /// Adds a put.
     ///
     /// # Errors
-    /// The storage failed, or events are not in order; above the fold point also when one is missing before it.
+    /// The storage failed, the event is out of order, or it is above the fold point and leaves a gap in the log.
     pub fn put(&mut self, revision: Revision, sub: u32, put: &RestoredPut<'_>) -> Result<(), StorageError> {
         let envelope = Envelope {
             kind: EventKind::Put,
@@ -87,18 +87,19 @@ impl Founder {
         self.add(&Event::put(envelope, put.key, put.value))
     }
 
-    /// A key was deleted.
+    /// Adds a delete.
     ///
     /// # Errors
-    /// Like [`Founder::put`], for a delete.
+    /// Same as for [`Founder::put`].
     pub fn delete(&mut self, revision: Revision, sub: u32, key: &[u8]) -> Result<(), StorageError> {
         self.add(&Event::delete(revision, sub, key, self.prev(key, revision)))
     }
 
-    /// Ends with the machine's own state: keys and values. Durable when it returns, and looked through as a start would.
+    /// Adds the apply machine's own key-value pairs and finishes the store. On return, the store is durable and has
+    /// passed the startup checks.
     ///
     /// # Errors
-    /// The storage failed, or the numbers don't fit the events.
+    /// The storage failed, or the revisions don't match the events.
     pub fn finish(
         mut self,
         revision: Revision,
@@ -137,9 +138,9 @@ impl Founder {
         Ok(numbers)
     }
 
-    /// Where the key's newest version below `revision` stands, if it was live.
+    /// Returns the (revision, sub) of the key's newest version below `revision`, if the key was live then.
     fn prev(&self, key: &[u8], revision: Revision) -> Option<(Revision, u32)> {
-        // What lies at or below the fold point is never asked for its predecessor.
+        // Events at or below the fold point never need their previous version.
         let is_asked = revision > self.fold_point;
         let prev = is_asked.then(|| self.index.get(key, Revision(revision.0 - 1))).flatten();
         prev.map(|prev| (prev.mod_revision, prev.sub))

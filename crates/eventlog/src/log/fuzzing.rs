@@ -11,10 +11,11 @@ use super::format::{
 use super::{CopyPoint, LogState};
 use crate::{Position, Revision};
 
-/// Numbers, keys and lines of an event log's directory: the first byte says which. `true` when it was one.
+/// Checks the decoders for an event log's counters, keys and marker lines. The first byte selects the decoder. Returns
+/// `true` if the input was valid.
 ///
 /// # Panics
-/// A decoded value differs after it was encoded and decoded again.
+/// If a decoded value doesn't survive a round trip.
 #[must_use]
 pub fn state_values(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
@@ -45,7 +46,7 @@ pub fn state_values(data: &[u8]) -> bool {
 
 fn seals(data: &[u8]) -> bool {
     let (key, value) = data.split_at(data.len().min(4));
-    // Read for its errors: a seal that nobody made.
+    // Exercise the error paths with an arbitrary checksum.
     drop(unsealed(key, Bytes::copy_from_slice(value)));
     let found = unsealed(key, sealed(key, value.to_vec()).into()).expect("just sealed");
     assert_eq!(found, value, "what is under the seal");
@@ -55,7 +56,7 @@ fn seals(data: &[u8]) -> bool {
 fn lines(data: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(data) else { return false };
     let mut known = false;
-    // As it is, and with the checksum that belongs to it.
+    // Try the input both as is and with a valid checksum.
     for line in [text.to_owned(), sealed_line(text)] {
         if let Some(format) = parse_format_line(&line) {
             assert_eq!(parse_format_line(&format_line(format)), Some(format));
@@ -75,7 +76,7 @@ fn lines(data: &[u8]) -> bool {
 }
 
 fn heads(data: &[u8]) -> bool {
-    // As it is, and with the checksum that belongs to it.
+    // Try the input both as is and with a valid checksum.
     [data.to_vec(), sealed(b"key", data.to_vec())].iter().any(|head| {
         decode_head(b"key", head).is_ok_and(|(event, value_bytes)| {
             assert_eq!(&encode_head(&event, value_bytes), head, "a head has one encoding");
@@ -97,7 +98,7 @@ fn rows(data: &[u8]) -> bool {
     true
 }
 
-/// Numbers and lines as they are written, as inputs for [`state_values`].
+/// Returns valid encodings as seed inputs for [`state_values`].
 #[must_use]
 pub fn state_value_seeds() -> Vec<Vec<u8>> {
     let state = LogState {

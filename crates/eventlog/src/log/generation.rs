@@ -12,23 +12,23 @@ use super::{LogState, Scan, StorageError, format};
 use crate::index::SharedTree;
 use crate::{Event, HistoryPoint, KeyRange, Revision, StateChunk, StateQuery};
 
-/// The files that a read of several steps goes on using. They are closed with the last reference.
+/// One generation's open files. A multi-step read keeps a reference; the files close when the last one is dropped.
 pub(crate) struct Generation {
     pub(super) engine: Engine,
-    /// The numbers after the last write and the last fold step. Guards a copy; never held during IO.
+    /// The counters after the last write and the last fold step. Locked only to copy them, never during IO.
     pub(super) state: Mutex<LogState>,
     /// The key index's tree; see the documentation of `log.rs`.
     pub(super) tree: SharedTree,
-    /// Held during a fold step, so that the fold point has one writer. Where the last step was going: with the fold point
-    /// there or above, base lacks no version between two that are there or in the log.
+    /// Held during a fold step, so that the fold point has one writer. The value is the last step's target. Once the
+    /// fold point reaches it, no key has a gap in its versions across base and log.
     pub(super) folding: Mutex<Revision>,
-    /// The compacted revision at which base was last rid of everything that nobody can read; see [`Generation::cleared`].
+    /// The compacted revision at which all unreadable rows were last removed from base; see [`Generation::cleared`].
     pub(super) cleared: AtomicI64,
     /// Held while all files are merged.
     pub(super) defragmenting: Mutex<()>,
-    /// Held during a flush, so that its marker has one writer.
+    /// Held during a flush, so that the `FLUSHED` file has one writer.
     pub(super) flushing: Mutex<()>,
-    /// Dropped after the engine, which by then has let go of the files.
+    /// Must be dropped after the engine has closed its files.
     pub(super) directory: Directory,
 }
 
@@ -38,17 +38,18 @@ impl Generation {
         &self.directory.path
     }
 
-    /// The numbers after the last write.
+    /// Returns the counters as of the last write.
     pub(crate) fn state(&self) -> LogState {
         *self.state.lock()
     }
 
-    /// Base has nothing that was superseded at or below this revision. 0 after a start, when nobody knows.
+    /// Base holds no version that was superseded at or below this revision. 0 (unknown) after startup.
     pub(super) fn cleared(&self) -> Revision {
         Revision(self.cleared.load(Ordering::SeqCst))
     }
 
-    /// Returns what was live at an older revision. The caller must check afterwards that no compaction has passed it.
+    /// Returns the keys that were live at an older revision. The caller must check afterwards that the revision has not
+    /// been compacted.
     pub(crate) fn state_at(&self, query: &StateQuery) -> Result<StateChunk, StorageError> {
         super::live::read_at(self, query)
     }
@@ -60,7 +61,7 @@ impl Generation {
 
     /// See [`super::EventLog::event`].
     pub(crate) fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError> {
-        // The log first: a fold moves rows from log to base in one batch, never back.
+        // Check the log first: a fold moves rows from log to base atomically, and never back.
         let (engine, is_folded) = (&self.engine, revision <= self.state().fold_point);
         if !is_folded && let Some(row) = engine.get(Family::Log, &format::log_key(revision, sub))? {
             let event = format::read_log_row(revision, sub, row)?;
@@ -75,13 +76,13 @@ impl Generation {
         Ok((event.revision() == revision && event.sub() == sub).then(|| Arc::new(event)))
     }
 
-    /// Log rows from (revision, sub) on, up to and including revision `to`.
+    /// Scans the log rows from `from` through revision `to`.
     pub(crate) fn scan(&self, from: (Revision, u32), to: Revision) -> Scan<'_> {
         Scan::new(&self.engine, from, to)
     }
 }
 
-/// The directory of a generation. One that was replaced is removed when nobody reads it any more.
+/// The directory of a generation. A replaced directory is removed once its last reader is done.
 pub(super) struct Directory {
     pub(super) path: PathBuf,
     pub(super) is_replaced: AtomicBool,
@@ -98,7 +99,7 @@ impl Drop for Directory {
         if self.is_replaced.load(Ordering::Acquire)
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            // The next start tries again.
+            // The next startup retries.
             tracing::warn!(path = %self.path.display(), %error, "a replaced state can't be removed");
         }
     }

@@ -1,13 +1,14 @@
-//! Which directory the state is in.
+//! Tracks which directory holds the state.
 //!
-//! The state that a member began with is in the directory `state`, generation 0. A copy of another member's state is
-//! gathered in `state.n`, n being the generation in use plus one, and the file `state.generation` says which one is in
-//! use. Replacing that file, durably and whole, is the switch: a crash before it leaves the old state and a copy that
-//! can be resumed, a crash behind it the new state. What is neither in use nor the next is removed at each start.
+//! A member's initial state is in the directory `state`, generation 0. A copy of another member's state is assembled in
+//! `state.n`, where n is the current generation plus one. The file `state.generation` names the current generation, and
+//! replacing it atomically and durably performs the switch. A crash before the switch leaves the old state and a
+//! resumable copy; a crash after it leaves the new state. Each startup removes all generations except the current and
+//! the next.
 //!
-//! With the switch the file also notes the position at which the state was installed, since the raft log still ends
-//! somewhere below: a start that finds the note may reset the log to that position. The note goes with
-//! [`EventLog::installed_settled`](super::EventLog::installed_settled).
+//! At the switch, the file also records the position of the installed state, since the raft log still ends below it. A
+//! startup that finds this note may reset the raft log to that position.
+//! [`EventLog::installed_settled`](super::EventLog::installed_settled) removes the note.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -23,12 +24,12 @@ use crate::{Position, Term};
 
 const MARKER_SUFFIX: &str = "generation";
 
-/// Where a state was when it was installed by a copy.
+/// The raft position of a copied state at the time it was installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Installed {
     /// The applied raft index.
     pub applied: Position,
-    /// Term of the entry there.
+    /// Term of the entry at `applied`.
     pub term: Term,
 }
 
@@ -36,20 +37,20 @@ pub struct Installed {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Marker {
     pub(super) number: u64,
-    /// Set until the raft log was told.
+    /// Set until the raft log has been reset to this position.
     pub(super) installed: Option<Installed>,
 }
 
 /// State that all generations share.
 pub(super) struct Home {
-    /// The caller's configuration: its path is that of generation 0.
+    /// The caller's configuration. Its path points to generation 0.
     pub(super) config: EventLogConfig,
     /// The marker on disk. Locked while the file is replaced.
     pub(super) marker: Mutex<Marker>,
     pub(super) holds: Arc<Holds>,
-    /// Set while a [`super::Staging`] or what it became is in use.
+    /// Set while a [`super::Staging`] or the resulting `Staged` exists.
     pub(super) is_staging: Arc<AtomicBool>,
-    /// Bytes on disk, and those in use, when they were measured last.
+    /// The last measured bytes on disk and bytes in use.
     pub(super) disk_bytes: (AtomicU64, AtomicU64),
 }
 
@@ -81,12 +82,12 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Where the generations stand.
+/// Returns the directory that contains all generations.
 pub(super) fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Reads the marker and checks that what it names is there.
+/// Reads the marker and checks that the directory it names exists.
 pub(super) fn read(path: &Path) -> Result<Marker, StorageError> {
     let file = with_suffix(path, MARKER_SUFFIX);
     let found = files::read_if_there(&file)?;
@@ -95,7 +96,7 @@ pub(super) fn read(path: &Path) -> Result<Marker, StorageError> {
         None => Marker::default(),
     };
     let directory = directory_of(path, marker.number);
-    // A state that is lost must not be taken for a new one.
+    // A lost state must not be mistaken for a fresh one.
     let was_there = found.is_some() || !numbers_beside(path)?.is_empty();
     if was_there && !directory.is_dir() {
         let (file, directory) = (file.display(), directory.display());
@@ -105,7 +106,7 @@ pub(super) fn read(path: &Path) -> Result<Marker, StorageError> {
     Ok(marker)
 }
 
-/// Replaces the marker; durable when it returns, together with the name of the directory.
+/// Replaces the marker. On return, the marker and the generation's directory entry are durable.
 pub(super) fn write(path: &Path, marker: &Marker) -> Result<(), StorageError> {
     let file = with_suffix(path, MARKER_SUFFIX);
     let name = file.file_name().and_then(OsStr::to_str);
@@ -113,7 +114,7 @@ pub(super) fn write(path: &Path, marker: &Marker) -> Result<(), StorageError> {
     files::replace(parent_of(path), name, &format::generation_line(marker))
 }
 
-/// Removes every generation but `current` and the one that may be on its way.
+/// Removes every generation except `current` and the next one, which may hold an unfinished copy.
 pub(super) fn remove_others(path: &Path, current: u64) {
     let mut numbers = numbers_beside(path).unwrap_or_default();
     numbers.push(0);
@@ -127,7 +128,7 @@ pub(super) fn remove_others(path: &Path, current: u64) {
     }
 }
 
-/// The numbers of the generations beside `path`.
+/// Lists the numbers of the generation directories next to `path`.
 fn numbers_beside(path: &Path) -> Result<Vec<u64>, StorageError> {
     let parent = parent_of(path);
     if !parent.is_dir() {

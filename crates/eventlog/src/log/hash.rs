@@ -1,14 +1,14 @@
-//! One number for what a member holds, to be compared with another one's.
+//! Hashes of a member's data, for comparison with other members.
 //!
-//! Kept are each key's version that is live at the compacted revision, and every event above that up to the revision asked for.
-//! Two numbers can be made of them:
+//! The input is each key's live version at the compacted revision, plus every later event up to the requested revision.
+//! There are two hashes:
 //!
-//! * [`EventLog::hash_kv`] is etcd's `HashKV`, so that a copy can be compared with the cluster that it comes from: the CRC-32C of the
-//!   rows of etcd's database in the order of revisions. Of the versions up to the compacted revision, etcd takes those that are
-//!   still live at the revision asked for, or all if no key is.
-//! * [`EventLog::hash`] is what members compare among themselves, as those of the first release do: the sum, modulo 2^32, of one
-//!   number for each event. That is the CRC-32C of revision and sub-revision (12 bytes, big endian) and the event bytes, times an
-//!   odd constant.
+//! * [`EventLog::hash_kv`] is etcd's `HashKV`, so that a copy can be compared with its source cluster. It is the
+//!   CRC-32C of etcd's database rows in revision order. Of the versions up to the compacted revision, etcd includes
+//!   those that are still live at the requested revision, or all of them if no key is live.
+//! * [`EventLog::hash`] is the hash that members compare with each other, compatible with the first release. It is the
+//!   sum, modulo 2^32, of one number per event: the CRC-32C of revision and sub-revision (12 bytes, big endian) and the
+//!   event bytes, times an odd constant.
 
 use std::collections::BTreeMap;
 
@@ -29,25 +29,25 @@ const SPREAD: u32 = 0x9e37_79b1;
 /// The bucket of etcd's database that holds keys.
 const BUCKET: &[u8] = b"key";
 
-/// One number for everything that a member holds. Equal histories give equal hashes; hashes of different compacted revisions say
-/// nothing about each other.
+/// A hash of all of a member's data. Equal histories give equal hashes. Hashes taken at different compacted revisions
+/// are not comparable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreHash {
-    /// The number.
+    /// The hash value.
     pub hash: u32,
-    /// The compacted revision that it was taken at; 0 before the first compaction.
+    /// The compacted revision when the hash was taken; 0 before the first compaction.
     pub compacted: Revision,
-    /// The newest revision that it covers.
+    /// The newest revision that the hash covers.
     pub revision: Revision,
 }
 
-/// There is no hash at that revision.
+/// The hash at the requested revision can't be computed.
 #[derive(Debug, thiserror::Error)]
 pub enum HashError {
-    /// Below the compacted revision, which is this.
+    /// The requested revision is compacted. Holds the compacted revision.
     #[error("compacted at {0}")]
     Compacted(Revision),
-    /// Above the newest revision, which is this.
+    /// The requested revision is in the future. Holds the newest revision.
     #[error("the newest revision is {0}")]
     Future(Revision),
     /// The storage failed or a row is corrupt.
@@ -56,8 +56,8 @@ pub enum HashError {
 }
 
 impl EventLog {
-    /// Hashes everything up to `at`, or up to the newest revision. Reads the whole store, off every path that somebody
-    /// waits on; folding waits meanwhile.
+    /// Hashes everything up to `at`, or up to the newest revision. Reads the whole store, so keep it off
+    /// latency-sensitive paths. Folding pauses meanwhile.
     ///
     /// # Errors
     /// See [`HashError`].
@@ -70,7 +70,7 @@ impl EventLog {
         })
     }
 
-    /// The hash that an etcd with the same history gives. As [`EventLog::hash`] otherwise.
+    /// Like [`EventLog::hash`], but returns the hash that etcd computes for the same history.
     ///
     /// # Errors
     /// See [`HashError`].
@@ -121,8 +121,8 @@ struct Held<'a> {
     superseding: Superseding,
 }
 
-/// For the keys that the log names between the fold point and the compacted revision: where the last version stands, or nowhere
-/// for a deleted key. Empty once folding has caught up, except for one revision.
+/// Maps each key changed between the fold point and the compacted revision to the (revision, sub) of its last version,
+/// or to `None` if it was deleted. Covers only one revision once folding has caught up.
 type Superseding = BTreeMap<Bytes, Option<(Revision, u32)>>;
 
 fn superseding(log: &Generation, state: &LogState) -> Result<Superseding, StorageError> {
@@ -136,7 +136,7 @@ fn superseding(log: &Generation, state: &LogState) -> Result<Superseding, Storag
 }
 
 impl Held<'_> {
-    /// The versions that are live at the compacted revision, in any order.
+    /// Visits the versions that are live at the compacted revision, in no particular order.
     fn each_live(&self, mut each: impl FnMut(&Event)) -> Result<(), StorageError> {
         let mut base = self.log.engine.rows(Family::Base, &[], None);
         while let Some((key, row)) = base.next_row()? {
@@ -153,7 +153,7 @@ impl Held<'_> {
         Ok(())
     }
 
-    /// The checksum of those that are wanted of them, as far as etcd's rows go.
+    /// Computes etcd's checksum over the versions that are live at the compacted revision and pass `is_wanted`.
     fn hash_live(&self, mut is_wanted: impl FnMut(&Event) -> bool) -> Result<u32, StorageError> {
         let mut ordered = Ordered::new(crc32c::crc32c(BUCKET));
         while ordered.begin_pass() {
@@ -166,7 +166,7 @@ impl Held<'_> {
         Ok(ordered.hash())
     }
 
-    /// The keys that the events above are of, and whether each is there in the end.
+    /// Returns the keys changed after the compacted revision, and whether each is live at the requested revision.
     fn later_keys(&self) -> Result<BTreeMap<Bytes, bool>, StorageError> {
         let mut keys = BTreeMap::new();
         self.each_later(|event| {
@@ -179,7 +179,7 @@ impl Held<'_> {
         Ok(keys)
     }
 
-    /// The events above, in their order.
+    /// Visits the events after the compacted revision, in order.
     fn each_later(&self, mut each: impl FnMut(&Event)) -> Result<(), StorageError> {
         let from = self.state.compacted.max(self.state.fold_point).next();
         let mut scan = self.log.scan((from, 0), self.revision);
@@ -195,8 +195,8 @@ fn number(event: &Event) -> u32 {
     crc32c::crc32c_append(checksum, event.bytes()).wrapping_mul(SPREAD)
 }
 
-/// A row of etcd's database: revision, `_` and sub-revision, behind them `t` where the key was deleted, and the `mvccpb.KeyValue`, of
-/// which a deleted key has its key alone.
+/// Encodes an event as a row of etcd's database. The row key is revision, `_` and sub-revision, plus `t` for a delete.
+/// The row value is the `mvccpb.KeyValue`, which holds only the key for a delete.
 fn row(event: &Event) -> [Bytes; 2] {
     let mut at = [event.revision().0.to_be_bytes(), i64::from(event.sub()).to_be_bytes()].join(&b'_');
     if event.kind() == EventKind::Put {

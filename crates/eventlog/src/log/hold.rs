@@ -1,4 +1,4 @@
-//! Holding the fold point where it is while a copy reads base.
+//! Pauses folding while a copy reads base.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use super::CopyPoint;
 
-/// Folding is never held longer than this at a stretch, however many copies follow each other.
+/// The longest continuous pause of folding, even if one copy follows another.
 const STRETCH_MAX: Duration = Duration::from_secs(2 * 3600);
 
-/// Readers that hold folding, and until when.
+/// The active holds and their expiry times.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     held: Mutex<Held>,
@@ -19,10 +19,10 @@ pub(super) struct Holds {
 
 #[derive(Debug, Default)]
 struct Held {
-    /// One per copy; the copies are as many as the caller lets run.
+    /// The expiry time of each copy's hold. The caller limits the number of copies.
     until: BTreeMap<u64, Instant>,
     last: u64,
-    /// Since when there was always one.
+    /// When the current continuous pause began.
     since: Option<Instant>,
 }
 
@@ -44,8 +44,8 @@ impl Held {
     }
 }
 
-/// Keeps folding from moving on, for a copy of the state. It expires by itself when it is not renewed, and ends when it
-/// is dropped; readers notice in time, since [`super::EventLog::copy_base`] says when the fold point has moved.
+/// Pauses folding for a copy of the state. The hold expires unless renewed, and ends when dropped. Expiry is safe for
+/// readers, because [`super::EventLog::copy_base`] fails if the fold point has moved.
 #[derive(Debug)]
 pub struct FoldHold {
     holds: Arc<Holds>,
@@ -64,18 +64,18 @@ impl FoldHold {
         Self { holds: Arc::clone(holds), id, point, lingers: false }
     }
 
-    /// Where folding stood when the hold was taken.
+    /// The point that base was at when the hold was taken.
     #[must_use]
     pub fn point(&self) -> CopyPoint {
         self.point
     }
 
-    /// It goes on holding until it expires, and can't be renewed any more.
+    /// Drops the handle but keeps the hold in force until it expires.
     pub fn linger(mut self) {
         self.lingers = true;
     }
 
-    /// From now on it holds for `lifetime`, also when it had expired.
+    /// Makes the hold last for `lifetime` from now, even if it had expired.
     pub fn renew(&self, lifetime: Duration) {
         self.holds.held.lock().until.insert(self.id, Instant::now() + lifetime);
     }

@@ -1,7 +1,8 @@
 //! The live keys in key order, for a transfer.
 //!
-//! A chunk is read at `at`, the newest revision when it began; `at >= B`. A key is left out when its version at `at`
-//! was superseded, compacted and folded away meanwhile: what superseded it lies above B, so the reader's tail brings it.
+//! A chunk is read at `at`, the newest revision when the read began. `at >= B`, the transfer's start revision. A key is
+//! omitted if its version at `at` was superseded, compacted and folded away meanwhile. The superseding event is above
+//! B, so the reader gets it from the tail.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::{Family, Generation, LiveChunk, StorageError, format};
 use crate::index::Version;
 use crate::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
 
-/// Keys looked up at once; with values of the largest size they are about 50 MB.
+/// Number of keys per lookup. With maximum-size values, this is about 50 MB.
 const KEYS_PER_LOOKUP: usize = 32;
 
 /// A key and its version.
@@ -25,7 +26,7 @@ pub(super) fn read(
     bytes_max: usize,
     unread_bytes_min: Option<usize>,
 ) -> Result<LiveChunk, StorageError> {
-    // In this order: the tree may know events above `at` that are not written yet, but none up to `at` is missing.
+    // Read the revision first. The tree may then have unwritten events above `at`, but lacks none up to `at`.
     let at = log.state().revision;
     let tree = log.tree.lock().clone();
     let mut versions = tree
@@ -47,10 +48,11 @@ pub(super) fn read(
     }
 }
 
-/// Reads what was live at an older revision. Missing rows were compacted meanwhile; the caller checks for that afterwards.
+/// Reads the keys that were live at an older revision. A concurrent compaction may remove rows; the caller checks for
+/// that afterwards.
 pub(super) fn read_at(log: &Generation, query: &StateQuery) -> Result<StateChunk, StorageError> {
     let tree = log.tree.lock().clone();
-    // The tree knows how many are live now, which is about as many.
+    // The current number of live keys is a good enough estimate.
     let expected = tree.count_live(&query.range).min(query.keys_max);
     let mut versions = tree
         .range_after(&query.range, query.after.as_ref().map(Bytes::as_ref))
@@ -67,7 +69,7 @@ pub(super) fn read_at(log: &Generation, query: &StateQuery) -> Result<StateChunk
             bytes += event.bytes().len();
             chunk.events.push(event);
         }
-        // So that the last lookup brings at most about as much as all before it, whatever the values' size.
+        // With doubling, the last lookup reads at most about as much as all earlier ones, whatever the value size.
         per_lookup = (2 * per_lookup).min(KEYS_PER_LOOKUP);
     }
     if versions.peek().is_some() {
@@ -77,29 +79,30 @@ pub(super) fn read_at(log: &Generation, query: &StateQuery) -> Result<StateChunk
     Ok(chunk)
 }
 
-/// Reads the rows of keys that come in order.
+/// Reads the rows for keys that are requested in ascending order.
 struct Lookup<'a> {
     log: &'a Generation,
-    /// Events up to here are in base, or superseded.
+    /// Events up to this revision are in base, or superseded.
     fold_point: Revision,
-    /// Whether rows are read one after the other, which costs a fraction of each by itself. A few may be asked for again:
-    /// these are looked up, and stay in the block cache.
+    /// Whether base is scanned sequentially, which is much cheaper than point lookups. Reads of a few keys may be
+    /// repeated, so they use point lookups, which fill the block cache.
     scans_base: bool,
-    /// Open from the first row that it is asked for.
+    /// Iterator over base, opened on first use.
     base: Option<Rows<'a>>,
-    /// The same, for what is wanted without its value.
+    /// Iterator over heads, opened on first use. For puts whose value isn't needed.
     heads: Option<Rows<'a>>,
     unread_bytes_min: Option<usize>,
 }
 
 impl<'a> Lookup<'a> {
-    /// For about this many keys.
+    /// Prepares to read about `keys` keys.
     fn new(log: &'a Generation, keys: usize) -> Self {
         let (fold_point, scans_base) = (log.state().fold_point, keys >= KEYS_PER_LOOKUP);
         Self { log, fold_point, scans_base, base: None, heads: None, unread_bytes_min: None }
     }
 
-    /// The events of `wanted`, whose keys lie behind those of the call before; without those that are gone.
+    /// Returns the events of `wanted`, skipping those that no longer exist. The keys must be greater than in the
+    /// previous call.
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<Vec<Arc<Event>>, StorageError> {
         let fold_point = self.fold_point;
         let is_folded = |revision: Revision| revision <= fold_point;
@@ -122,7 +125,7 @@ impl<'a> Lookup<'a> {
             };
             let event = match found {
                 Some(event) => Some(event),
-                // Folded meanwhile.
+                // Fall back to a point lookup. The row may have been folded meanwhile.
                 None => self.log.event(&key, revision, sub)?,
             };
             if event.is_none() {
@@ -133,7 +136,7 @@ impl<'a> Lookup<'a> {
         Ok(events)
     }
 
-    /// The put without its value, where that is enough.
+    /// Returns the put without its value, if the value may be omitted.
     fn find_head(&mut self, key: &[u8], version: &Version) -> Result<Option<Arc<Event>>, StorageError> {
         let Some(bytes_min) = self.unread_bytes_min.filter(|_| version.is_first()) else { return Ok(None) };
         let heads = self.heads.get_or_insert_with(|| self.log.engine.rows(Family::Heads, key, None));
@@ -150,7 +153,7 @@ impl<'a> Lookup<'a> {
     }
 }
 
-/// A missing row is in order only when the version is not the newest any more.
+/// Checks that a missing row's version has been superseded. Otherwise the store is inconsistent.
 fn check_superseded(log: &Generation, key: &[u8], revision: Revision, sub: u32) -> Result<(), StorageError> {
     let at = log.state().revision;
     let tree = log.tree.lock();

@@ -1,4 +1,4 @@
-//! Opening: the format, the numbers, and the index from heads and log.
+//! Opens the log: checks the format, reads the counters, and builds the index from heads and log.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -39,7 +39,7 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
         engine,
         state: Mutex::new(state),
         tree: index.shared_tree(),
-        // Nobody noted it; no step goes further.
+        // The last step's target isn't stored, so assume the highest possible one.
         folding: Mutex::new(Revision(state.compacted.0 - 1)),
         cleared: AtomicI64::new(0),
         defragmenting: Mutex::new(()),
@@ -77,7 +77,7 @@ fn read_numbers(engine: &Engine) -> Result<LogState, StorageError> {
     }
 }
 
-/// Reads every value of the state, so that a corrupt one stops the start rather than a later read.
+/// Reads every value of the state, so that corruption fails the startup rather than a later read.
 fn check_state(engine: &Engine) -> Result<(), StorageError> {
     let mut rows = engine.rows(Family::State, &[], None);
     while let Some((key, value)) = rows.next_row()? {
@@ -87,7 +87,7 @@ fn check_state(engine: &Engine) -> Result<(), StorageError> {
 }
 
 fn load_log(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<(), StorageError> {
-    // Rows at and below the fold point may be back after files were dropped; base has what they said.
+    // Skip rows at or below the fold point. They may reappear after files were dropped, but base already reflects them.
     let mut scan = Scan::new(engine, (state.fold_point.next(), 0), Revision(i64::MAX - 1));
     let (mut first, mut last) = (None, state.fold_point);
     while let Some(event) = scan.next_event()? {
@@ -95,7 +95,7 @@ fn load_log(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<(
         last = event.revision();
         index.insert(&event);
     }
-    // A fresh store stands at revision 1, without a record of it.
+    // A fresh store is at revision 1, which has no record.
     let expected = (state.fold_point.max(Revision(1)).next(), 0);
     match first {
         Some(first) if first != expected => {

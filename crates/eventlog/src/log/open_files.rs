@@ -2,23 +2,23 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// Tables that a RocksDB keeps open at most. Above this number it closes the least recently used one.
+/// Maximum number of open tables per RocksDB instance. Beyond it, the least recently used table is closed.
 const TABLES_MAX: u64 = 1024;
-/// A process with few file descriptors still keeps this many open.
+/// Lower bound on the open-table limit, for a process with few file descriptors.
 const TABLES_MIN: u64 = 32;
 /// Everything else that storage opens: the segments of the raft log, tables that are being written or merged, and
 /// RocksDB's own logs and locks.
 const OTHER_FILES: u64 = 32;
 
-/// The file descriptors that a member's storage may need, if its process may open `limit` files. Without them the member
-/// ends, so anyone who accepts connections must leave this many.
+/// Returns how many file descriptors a member's storage may need if the process may open `limit` files. The member
+/// stops if storage runs out, so code that accepts connections must reserve this many.
 #[must_use]
 pub fn storage_files_max(limit: u64) -> u64 {
-    // A member that copies another's state has two of them open.
+    // A member that is copying another member's state has two RocksDB instances open.
     2 * tables_max(limit) + OTHER_FILES
 }
 
-/// The tables that one RocksDB of this process may keep open.
+/// Returns how many tables one RocksDB instance of this process may keep open.
 pub(super) fn own_tables_max() -> i32 {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     i32::try_from(tables_max(limit)).expect("at most TABLES_MAX")

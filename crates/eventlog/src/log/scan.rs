@@ -9,7 +9,7 @@ use crate::{Event, Revision};
 /// A row and its (revision, sub).
 pub(super) type PlacedRow = ((Revision, u32), Bytes);
 
-/// Log rows in (revision, sub) order, as of the moment it was made; a gap between two rows is an error.
+/// Iterates over a snapshot of log rows in (revision, sub) order. A gap between two rows is an error.
 pub(crate) struct Scan<'a> {
     rows: Rows<'a>,
     last: Option<(Revision, u32)>,
@@ -24,13 +24,13 @@ impl<'a> Scan<'a> {
     /// The next event.
     ///
     /// # Errors
-    /// The storage failed, a row is corrupt, or one is missing.
+    /// The storage failed, or a row is corrupt or missing.
     pub(crate) fn next_event(&mut self) -> Result<Option<Event>, StorageError> {
         let Some(((revision, sub), row)) = self.next_row()? else { return Ok(None) };
         format::read_log_row(revision, sub, row).map(Some)
     }
 
-    /// The next row as it is stored, and its place; the row itself is not checked.
+    /// Returns the next row in stored form, with its (revision, sub). The row is not validated.
     pub(super) fn next_row(&mut self) -> Result<Option<PlacedRow>, StorageError> {
         let Some((key, row)) = self.rows.next_row()? else { return Ok(None) };
         let place = format::parse_log_key(&key)?;

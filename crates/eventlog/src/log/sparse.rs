@@ -1,16 +1,16 @@
-//! Where the events of a few keys stand, as the key index knows it: a watcher of one key that is a million revisions
-//! behind costs by what it gets, not by what others have written meanwhile.
+//! Finds the events of a few keys through the key index. If a watcher of one key is a million revisions behind, the
+//! cost depends on the events that it receives, not on the writes to other keys.
 
 use super::Generation;
 use crate::{HistoryPoint, KeyRange, Revision};
 
-/// Rows of a scan that take about as long as one row that is looked up.
+/// One point lookup takes about as long as scanning this many rows.
 const ROWS_PER_LOOKUP: i64 = 16;
 
-/// An event's place and its key's number in [`Places::keys`].
+/// An event's revision, its sub-revision, and the index of its key in [`Places::keys`].
 type Place = (Revision, u32, usize);
 
-/// Events in (revision, sub) order.
+/// Locations of events, in (revision, sub) order.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
     keys: Vec<Vec<u8>>,
@@ -24,11 +24,12 @@ impl Places {
     }
 }
 
-/// The events from `from` up to `to` inside `ranges`; `None` when a scan of all rows between is about as cheap, or when the
-/// index may lack one of them: it forgets tombstones at the compacted revision, and what is above the newest is not written.
+/// Locates the events in `ranges` from `from` through `to`. Returns `None` if a full scan is about as cheap, or if the
+/// index may be unreliable: it drops tombstones at the compacted revision, and events above the newest revision aren't
+/// written yet.
 pub(super) fn places(log: &Generation, ranges: &[KeyRange], from: HistoryPoint, to: Revision) -> Option<Places> {
-    // In this order: the tree may know events that are not written yet, but none up to the revision is missing; and it
-    // forgets only what the state says is compacted.
+    // The order matters. Reading the revision first ensures that the tree has every event up to it (and maybe unwritten
+    // ones). Reading the compacted revision last covers everything that the tree has dropped.
     let newest = log.state().revision;
     let tree = log.tree.lock().clone();
     if ranges.is_empty() || to > newest || log.state().compacted >= from.revision {

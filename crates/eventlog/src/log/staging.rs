@@ -1,10 +1,10 @@
-//! Gathering a copy of another member's state in the next generation, and switching to it.
+//! Assembles a copy of another member's state in the next generation, and switches to it.
 //!
-//! How far the copy got is a row of the copy itself, written in the same batch as the rows that it counts. So after a
-//! crash the copy goes on with what reached the disk, and never with less than it believes to have.
+//! The copy's progress is stored in the copy itself, in the same batch as the rows that it covers. After a crash, the
+//! copy resumes from the data that reached the disk, and the progress never overstates that data.
 //!
-//! Invariants: rows of base are at or below the fold point; rows of the log follow each other without a gap from the
-//! fold point on; records up to `complete` are whole.
+//! Invariants: base rows are at or below the fold point; log rows have no gaps from the fold point on; records up to
+//! `complete` are complete.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,20 +22,20 @@ use crate::{Event, KeyIndex, Revision, RowError};
 /// The next step of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyStep {
-    /// Rows of base behind this key.
+    /// Fetch the base rows that follow `after`.
     Base {
-        /// The last key that is there.
+        /// The last key copied so far.
         after: Option<Bytes>,
     },
-    /// Rows of the log behind this place, as [`EventLog::copy_log`] takes it.
+    /// Fetch the log rows that follow `after`, which has the same meaning as in [`EventLog::copy_log`].
     Log {
-        /// The last place that is there.
+        /// The last (revision, sub) copied so far.
         after: (Revision, u32),
     },
 }
 
 impl CopyStep {
-    /// Whether a copy that is based at `own` and needs this next can go on at a source that stands at `source`.
+    /// Whether a copy based at `own` can continue with this step from a source whose base is at `source`.
     #[must_use]
     pub fn goes_on_at(&self, own: CopyPoint, source: CopyPoint) -> bool {
         own.history == source.history
@@ -48,7 +48,7 @@ impl CopyStep {
     }
 }
 
-/// How far a copy got; stored with it.
+/// The progress of a copy, stored in the copy itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) point: CopyPoint,
@@ -58,20 +58,20 @@ pub(super) struct Progress {
     pub(super) complete: Revision,
 }
 
-/// A copy on its way. One per [`EventLog`] at a time. What was added is durable after each
-/// [`EventLogConfig::memtable_bytes`], and found again by the next [`EventLog::staging`].
+/// A copy in progress. Each [`EventLog`] has at most one. Added rows become durable every
+/// [`EventLogConfig::memtable_bytes`], and the next [`EventLog::staging`] resumes from there.
 pub struct Staging {
     engine: Engine,
     /// The configuration of the directory.
     config: EventLogConfig,
     number: u64,
     progress: Progress,
-    /// The state in the machine's rows that were added last.
+    /// The counters that belong to the most recently added rows of the apply machine.
     state: Option<LogState>,
     claim: Claim,
 }
 
-/// A whole copy, opened: what [`EventLog::replace`] takes.
+/// A complete, opened copy, ready for [`EventLog::replace`].
 pub struct Staged {
     generation: Generation,
     index: KeyIndex,
@@ -79,7 +79,7 @@ pub struct Staged {
     claim: Claim,
 }
 
-/// That this is the one copy of its [`EventLog`]; let go when dropped.
+/// The exclusive right to stage a copy for an [`EventLog`]. Released on drop.
 struct Claim(Arc<AtomicBool>);
 
 impl Drop for Claim {
@@ -89,8 +89,8 @@ impl Drop for Claim {
 }
 
 impl EventLog {
-    /// Opens the place where a copy of another member's state is gathered. Goes on with a copy that was interrupted;
-    /// one that can't be read is thrown away.
+    /// Opens the staging directory for a copy of another member's state. Resumes an interrupted copy, or discards it if
+    /// it can't be read.
     ///
     /// # Errors
     /// The storage failed, or another copy is under way.
@@ -112,7 +112,7 @@ impl EventLog {
         Ok(Staging { engine, config, number, progress, state: None, claim })
     }
 
-    /// Removes a copy that was interrupted, once the member has come up without it.
+    /// Removes an interrupted copy that the member no longer needs.
     ///
     /// # Errors
     /// The storage failed, or the copy is still under way.
@@ -123,15 +123,16 @@ impl EventLog {
         remove(&config)
     }
 
-    /// Switches to a copy; durable when it returns, together with the note that [`EventLog::installed`] tells. Every
-    /// clone of this handle sees the new state from then on; what is being read finishes on the old one. Returns the
-    /// index for the apply thread, which must be the one that calls this.
+    /// Switches to a copy. On return, the switch and the note that [`EventLog::installed`] reports are durable. Every
+    /// clone of this handle then sees the new state; reads in progress finish on the old one. Must be called by the
+    /// apply thread, and returns its new index.
     ///
     /// # Errors
-    /// The switch could not be written: the member must stop, since it does not know which state the next start finds.
+    /// The switch could not be written. The member must stop, since it can't know which state the next startup will
+    /// find.
     ///
     /// # Panics
-    /// When the copy is of another history or would let a number go back.
+    /// If the copy belongs to another history or would decrease a counter.
     pub fn replace(&self, staged: Staged) -> Result<KeyIndex, StorageError> {
         let Staged { generation, index, number, claim } = staged;
         let (before, after) = (self.state(), generation.state());
@@ -158,15 +159,15 @@ impl EventLog {
         Ok(index)
     }
 
-    /// Where the state was installed by a copy, until [`EventLog::installed_settled`]: the raft log may end below it,
-    /// and must then be reset to it.
+    /// Returns the position at which a copy was installed, until [`EventLog::installed_settled`] is called. The raft
+    /// log may end below this position, and must then be reset to it.
     #[must_use]
     pub fn installed(&self) -> Option<Installed> {
         self.home.marker.lock().installed
     }
 
-    /// To be called when the raft log was reset to [`EventLog::installed`], durably: a raft log that ends below the
-    /// state is an error again.
+    /// Call this once the raft log is durably reset to [`EventLog::installed`]. From then on, a raft log that ends
+    /// below the state is an error again.
     ///
     /// # Errors
     /// The storage failed.
@@ -182,8 +183,8 @@ impl EventLog {
 }
 
 impl Staging {
-    /// Returns the next step with a source that stands at `point`. If the rows that are there can't be continued from that source,
-    /// the copy starts over.
+    /// Returns the next step for a source whose base is at `point`. The copy starts over if that source can't continue
+    /// from the rows copied so far.
     ///
     /// # Errors
     /// The storage failed.
@@ -192,7 +193,8 @@ impl Staging {
             self.start_over(point)?;
         }
         if !self.progress.base_done {
-            // Rows of this source's base follow, which may lack more; noted with the first of them.
+            // This source's base may lack more superseded versions. Its compacted revision is stored with its first
+            // rows.
             self.progress.point.compacted = point.compacted;
         }
         Ok(self.next_step())
@@ -204,29 +206,29 @@ impl Staging {
         let Progress { point, base_last, base_done, log_last, complete } = &self.progress;
         match log_last {
             _ if !base_done => CopyStep::Base { after: base_last.clone() },
-            // A fresh store stands at revision 1, without a record of it.
+            // A fresh store is at revision 1, which has no record.
             None => CopyStep::Log { after: (point.fold_point.max(Revision(1)), u32::MAX) },
             Some((revision, _)) if complete >= revision => CopyStep::Log { after: (*revision, u32::MAX) },
             Some(last) => CopyStep::Log { after: *last },
         }
     }
 
-    /// Where base stands.
+    /// The point that the copied base is at.
     #[must_use]
     pub fn point(&self) -> CopyPoint {
         self.progress.point
     }
 
-    /// Records up to here are whole.
+    /// All records up to this revision are completely copied.
     #[must_use]
     pub fn complete(&self) -> Revision {
         self.progress.complete
     }
 
-    /// Adds rows of base, in key order; `is_end` with the last of them.
+    /// Adds base rows, in key order. Set `is_end` on the last call.
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or does not belong here: it is named, and nothing is added.
+    /// The storage failed, or a row is corrupt or out of place. The error names the row, and nothing is added.
     pub fn add_base(&mut self, rows: &[Bytes], is_end: bool) -> Result<(), StorageError> {
         let mut progress = self.progress.clone();
         let mut batch = WriteBatch::default();
@@ -248,10 +250,10 @@ impl Staging {
         self.write(batch, progress)
     }
 
-    /// Adds rows of the log, in order, as [`EventLog::copy_log`] gave them together with `complete`.
+    /// Adds log rows, in order. `rows` and `complete` come from [`EventLog::copy_log`].
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or does not belong here: it is named, and nothing is added.
+    /// The storage failed, or a row is corrupt or out of place. The error names the row, and nothing is added.
     pub fn add_log(&mut self, rows: &[Bytes], complete: Revision) -> Result<(), StorageError> {
         let CopyStep::Log { after } = self.next_step() else {
             return Err(StorageError::Inconsistent("log rows are copied before base is whole".into()));
@@ -283,10 +285,10 @@ impl Staging {
         self.write(batch, progress)
     }
 
-    /// The machine's own state follows, as of `state`; what was added of another moment is forgotten.
+    /// Prepares to receive the apply machine's own state as of `state`. Discards any state rows added earlier.
     ///
     /// # Errors
-    /// The storage failed, or the state is not one that this copy can end with.
+    /// The storage failed, or `state` is incompatible with this copy.
     pub fn begin_state(&mut self, state: LogState) -> Result<(), StorageError> {
         let point = self.progress.point;
         let fits =
@@ -301,10 +303,11 @@ impl Staging {
         self.write(batch, self.progress.clone())
     }
 
-    /// Adds rows of the machine's own state.
+    /// Adds rows of the apply machine's own state.
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or not the machine's: it is named, and nothing is added.
+    /// The storage failed, or a row is corrupt or doesn't belong to the apply machine. The error names the row, and
+    /// nothing is added.
     pub fn add_state(&mut self, rows: &[StateRow]) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
         for StateRow { key, value } in rows {
@@ -318,11 +321,11 @@ impl Staging {
         self.write(batch, self.progress.clone())
     }
 
-    /// Ends the copy with the state that was added: drops events above its revision, makes everything durable, and
-    /// opens it as a start would. Reads the whole copy.
+    /// Finishes the copy at the state that was added. Drops the events above its revision, makes everything durable,
+    /// and opens the copy with the startup checks. Reads the whole copy.
     ///
     /// # Errors
-    /// The storage failed, or the copy is not whole. One that can't be opened is thrown away.
+    /// The storage failed, or the copy is incomplete. A copy that can't be opened is discarded.
     pub fn finish(self) -> Result<Staged, StorageError> {
         let Some(state) = self.state.filter(|state| self.progress.base_done && self.complete() >= state.revision)
         else {
@@ -347,7 +350,7 @@ impl Staging {
         drop(engine);
         let opened = open_generation(&config).and_then(|opened| base::check(&opened.0.engine).map(|()| opened));
         let (generation, index) = opened.inspect_err(|_| {
-            // A copy that can't be opened would fail again if the next one went on with it.
+            // Resuming a copy that can't be opened would only fail again.
             if let Err(error) = remove(&config) {
                 tracing::warn!(%error, "a copy of a state that can't be opened can't be removed");
             }
@@ -356,7 +359,7 @@ impl Staging {
         Ok(Staged { generation, index, number, claim })
     }
 
-    /// Throws away what is there.
+    /// Discards everything copied so far.
     fn start_over(&mut self, point: CopyPoint) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
         let (start, end) = (format::log_key(Revision(0), 0), format::log_key(Revision(i64::MAX), u32::MAX));
@@ -381,7 +384,7 @@ impl Staging {
 }
 
 impl Staged {
-    /// The numbers of the copied state.
+    /// The counters of the copied state.
     #[must_use]
     pub fn state(&self) -> LogState {
         self.generation.state()

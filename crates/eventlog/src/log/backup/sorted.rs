@@ -1,6 +1,6 @@
-//! Rows by (revision, sub), sorted with bounded memory: runs in a file without a name, merged while they are read.
+//! An external merge sort of rows by (revision, sub). Sorted runs spill to an unnamed file and are merged on read.
 //!
-//! A row in the file is its length, 4 bytes little endian, and its bytes, which end with their own checksum.
+//! In the file, each row is prefixed with its length (4 bytes, little endian). Rows end with their own checksum.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -19,22 +19,22 @@ use crate::{Event, Revision};
 const READ_BYTES: usize = 64 << 10;
 const LENGTH_BYTES: usize = 4;
 
-/// Where a row belongs.
+/// A row's sort key: (revision, sub).
 type Place = (Revision, u32);
 
-/// Rows on their way into order.
+/// Collects rows and sorts them.
 pub(super) struct Sorted {
     scratch: PathBuf,
     memory_bytes_max: usize,
     spare_bytes_min: u64,
-    /// The last run, which needs no file.
+    /// The last run, which stays in memory.
     rows: Vec<(Place, Bytes)>,
     bytes: usize,
     file: Option<File>,
     runs: Vec<Run>,
 }
 
-/// Where a sorted run stands in the file.
+/// The byte range of a sorted run in the file.
 #[derive(Clone, Copy)]
 struct Run {
     start: u64,
@@ -63,12 +63,12 @@ impl Sorted {
         if self.bytes >= self.memory_bytes_max { self.spill() } else { Ok(()) }
     }
 
-    /// To be called behind the last row.
+    /// Sorts the last run. Call this after adding the last row.
     pub(super) fn finish(&mut self) {
         self.rows.sort_unstable_by_key(|(place, _)| *place);
     }
 
-    /// Puts what is in memory into the file, as one run.
+    /// Writes the rows in memory to the file as one sorted run.
     fn spill(&mut self) -> Result<(), StorageError> {
         self.rows.sort_unstable_by_key(|(place, _)| *place);
         let failed = |error: io::Error| files::failed(&self.scratch, &error);
@@ -100,7 +100,7 @@ impl Sorted {
         Ok(())
     }
 
-    /// The rows in order. Reads of several merges don't disturb each other.
+    /// Returns the rows in order. Several merges can be read independently.
     pub(super) fn merge(&self) -> Result<Merge<'_>, StorageError> {
         let mut merge = Merge { sorted: self, readers: Vec::new(), heads: BinaryHeap::new(), in_memory: 0 };
         for run in &self.runs {
@@ -115,13 +115,13 @@ impl Sorted {
 pub(super) struct Merge<'a> {
     sorted: &'a Sorted,
     readers: Vec<Reader>,
-    /// The first row of each run that is left.
+    /// The next row of each unfinished run.
     heads: BinaryHeap<Reverse<(Place, usize, Bytes)>>,
-    /// Rows taken of the run in memory.
+    /// Number of rows consumed from the in-memory run.
     in_memory: usize,
 }
 
-/// A run as far as it was read.
+/// A buffered reader for one run.
 struct Reader {
     next: u64,
     end: u64,
@@ -129,7 +129,7 @@ struct Reader {
 }
 
 impl Merge<'_> {
-    /// The next row; none behind the last.
+    /// Returns the next row, or `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, StorageError> {
         let in_memory = self.sorted.rows.get(self.in_memory);
         let from_file = self.heads.peek().map(|Reverse((place, ..))| *place);
@@ -147,7 +147,7 @@ impl Merge<'_> {
         }
     }
 
-    /// Puts the next row of a run among the heads.
+    /// Pushes the next row of `run` onto `heads`.
     fn refill(&mut self, run: usize) -> Result<(), StorageError> {
         let file = self.sorted.file.as_ref().expect("a run is in the file");
         let row = self.readers[run].row(file).map_err(|error| files::failed(&self.sorted.scratch, &error))?;
@@ -171,7 +171,7 @@ impl Reader {
         Ok(Some(row))
     }
 
-    /// Has at least `bytes` in the buffer.
+    /// Ensures that the buffer holds at least `bytes` bytes.
     fn fill(&mut self, file: &File, bytes: usize) -> io::Result<()> {
         if self.buffer.len() >= bytes {
             return Ok(());

@@ -1,21 +1,22 @@
-//! The CRC-32C of rows in the order of revisions, which are read in another order.
+//! Computes the CRC-32C of rows in revision order, although they are read in a different order.
 //!
-//! Rows are as large as the store. So only their checksums are sorted, and put together by their lengths: to append a row to what a
-//! checksum covers is to append as many zero bytes, and to add the row's own checksum.
+//! The rows add up to the size of the store, so only their checksums and lengths are sorted and then combined.
+//! Extending a checksum by a row is the same as extending it by that many zero bytes and adding (XOR) the row's own
+//! checksum.
 
 use bytes::Bytes;
 
 use crate::Revision;
 
-/// Rows sorted at once, 20 bytes each. A store with more is read more than once.
+/// Maximum number of rows sorted at once, at 20 bytes each. A larger store takes several passes.
 const ROWS_MAX: usize = 1 << 24;
-/// CRC-32C's, bit by bit in reverse.
+/// The CRC-32C polynomial, bit-reversed.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Where a row stands, its length, and its checksum.
+/// A row's (revision, sub), length and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Row {
-    /// Big endian; as bytes, a row takes no more than it needs.
+    /// Big endian. A byte array avoids alignment padding.
     revision: [u8; 8],
     sub: u32,
     len: u32,
@@ -28,13 +29,13 @@ impl Row {
     }
 }
 
-/// Gathers rows, in one pass or more.
+/// Accumulates the checksum of rows over one or more passes.
 pub(super) struct Ordered {
     hash: u32,
     zeros: Zeros,
     rows: Vec<Row>,
     rows_max: usize,
-    /// The last row that earlier passes have taken.
+    /// The last row that earlier passes have hashed.
     taken: Option<([u8; 8], u32)>,
     /// Whether rows were left for another pass.
     left: bool,
@@ -42,13 +43,13 @@ pub(super) struct Ordered {
 }
 
 impl Ordered {
-    /// Goes on after the bytes that `hash` covers.
+    /// Starts from `hash`, the checksum of the bytes before the first row.
     pub(super) fn new(hash: u32) -> Self {
         let (zeros, rows) = (Zeros::new(), Vec::new());
         Self { hash, zeros, rows, rows_max: ROWS_MAX, taken: None, left: false, has_begun: false }
     }
 
-    /// Whether all rows must be added once more.
+    /// Finishes the previous pass. Returns `true` if another pass is needed, in which the caller must add all rows.
     pub(super) fn begin_pass(&mut self) -> bool {
         self.rows.sort_unstable();
         for row in &self.rows {
@@ -59,7 +60,7 @@ impl Ordered {
         std::mem::take(&mut self.left) || !std::mem::replace(&mut self.has_begun, true)
     }
 
-    /// The parts of a row.
+    /// Adds a row that consists of the concatenated `parts`.
     pub(super) fn add(&mut self, (revision, sub): (Revision, u32), parts: &[Bytes]) {
         let revision = revision.0.to_be_bytes();
         if self.taken.is_some_and(|taken| (revision, sub) <= taken) {
@@ -70,7 +71,7 @@ impl Ordered {
         let len = u32::try_from(len).expect("a row is shorter than a message, which has less than 2 GiB");
         self.rows.push(Row { revision, sub, len, checksum });
         if self.rows.len() == self.rows_max {
-            // The first half stays.
+            // Keep the lower half.
             let half = self.rows_max / 2;
             self.rows.select_nth_unstable(half);
             self.rows.truncate(half);
@@ -84,13 +85,14 @@ impl Ordered {
     }
 }
 
-/// Appends zero bytes to what a checksum covers. That is a multiplication with a matrix of bits; here is one for each power of two.
+/// Extends a checksum by zero bytes, which is a multiplication by a bit matrix. Holds one matrix per power-of-two
+/// length.
 struct Zeros([[u32; 32]; 32]);
 
 impl Zeros {
     fn new() -> Self {
         let mut matrix = std::array::from_fn(|bit| if bit == 0 { POLYNOMIAL } else { 1 << (bit - 1) });
-        // From one bit to four.
+        // Turn the matrix for one zero bit into the matrix for four.
         for _ in 0..2 {
             matrix = squared(&matrix);
         }
