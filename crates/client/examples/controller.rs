@@ -1,5 +1,5 @@
-//! A controller: for each `spec/NAME` it keeps a `status/NAME` that says which revision of it was seen and what became of
-//! it, and removes those that have no spec any more.
+//! An example controller. For each `spec/NAME` it maintains a `status/NAME` with the observed revision of the spec and
+//! the result. It deletes any status whose spec no longer exists.
 //!
 //! ```sh
 //! cargo run -p tailwater-client --example controller -- http://127.0.0.1:2379
@@ -7,9 +7,9 @@
 //! etcdctl get status/a          # {"observed_revision":2,"replicas":3}
 //! ```
 //!
-//! It looks at states, not at changes: a change only says which name to look at. So it does not matter whether it comes
-//! alone, among others, or as part of a difference after a compaction, or whether the controller was away. Writes compare:
-//! where somebody else was faster, their write comes as a change, and the name is looked at again.
+//! The controller acts on the current state: a change only selects the name to reconcile. So it doesn't matter whether
+//! a change arrives alone, in a batch or in a diff after a compaction, or whether the controller was down. Writes are
+//! conditional. If another client wrote first, its write arrives as a change and the name is reconciled again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tailwater_client::{Change, Client, Error, Informer, KeyRange, Subscription};
 
 const SPECS: &str = "spec/";
 const STATUSES: &str = "status/";
-/// Pause before a failed object is tried again.
+/// Delay before a failed object is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
@@ -43,7 +43,7 @@ struct Controller {
 }
 
 impl Controller {
-    /// Makes the status of a name what its spec asks for. Nothing is done where it is that already.
+    /// Updates the status of `name` to match its spec. Does nothing if it already matches.
     async fn reconcile(&self, name: &str) -> Result<(), Error> {
         let key = format!("{STATUSES}{name}");
         let spec = self.specs.get(format!("{SPECS}{name}").as_bytes());
@@ -60,13 +60,13 @@ impl Controller {
         }
         let value = serde_json::to_vec(&wanted).expect("numbers can be written").into();
         let put = PutRequest { key: key.into(), value, ..Default::default() };
-        // None: the status has changed meanwhile, and that change is on its way to here.
+        // `None` means that the status has changed in the meantime. That change will trigger another reconcile.
         self.client.compare_and_put(put, held.map_or(0, |held| held.mod_revision())).await?;
         Ok(())
     }
 }
 
-/// The names that changes are about, of one of the two prefixes.
+/// Waits for the next changed key and returns it without `prefix`.
 async fn next_name<T: Send + Sync + 'static>(changes: &mut Subscription<T>, prefix: &str) -> anyhow::Result<String> {
     loop {
         let key = match changes.next().await.context("the informer has stopped")? {
@@ -97,7 +97,7 @@ async fn main() -> anyhow::Result<()> {
     let specs = client.informer(KeyRange::prefix(SPECS), |_, value: Bytes| serde_json::from_slice(&value)).start()?;
     let statuses =
         client.informer(KeyRange::prefix(STATUSES), |_, value: Bytes| serde_json::from_slice(&value)).start()?;
-    // Both are complete before anything is decided: a spec that is not there yet is not one that is gone.
+    // Wait for both caches first, so that a spec that isn't loaded yet is not mistaken for a deleted one.
     specs.synced().await?;
     statuses.synced().await?;
     let (mut spec_changes, mut status_changes) = (specs.subscribe(), statuses.subscribe());

@@ -1,4 +1,4 @@
-//! The token that calls show.
+//! The auth token that is sent with each call.
 
 use tailwater_api::etcdserverpb::AuthenticateRequest;
 use tailwater_api::etcdserverpb::auth_client::AuthClient;
@@ -10,28 +10,28 @@ use crate::Error;
 use crate::config::User;
 use crate::connections::Node;
 
-/// The answer of a server without users.
+/// The error that a server returns while authentication is disabled.
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 pub(crate) struct Auth {
     user: Option<User>,
-    /// Held while one caller logs in, so that the others wait for its token rather than take their own.
+    /// Held while one caller logs in, so that other callers reuse its token instead of logging in too.
     state: Mutex<State>,
 }
 
 struct State {
     login: Login,
-    /// How many logins there were: names the token that a call was sent with.
+    /// Number of logins so far. Identifies the token that a call was sent with.
     logins: u64,
 }
 
 enum Login {
     Wanted,
-    /// Without a token: the servers have no users, or no name was given.
+    /// Holds no token if authentication is disabled or no user is configured.
     Done(Option<AsciiMetadataValue>),
 }
 
-/// Which token a call was sent with.
+/// Identifies the token that a call was sent with.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TokenNumber(u64);
 
@@ -45,7 +45,7 @@ impl Auth {
         self.user.is_some()
     }
 
-    /// Puts the token into a request, after logging in at `node` if there is none.
+    /// Adds the token to a request. Logs in to `node` first if there is no token yet.
     pub(crate) async fn sign<Q>(&self, node: &Node, request: &mut Request<Q>) -> Result<TokenNumber, Error> {
         let mut state = self.state.lock().await;
         if let (Login::Wanted, Some(user)) = (&state.login, &self.user) {
@@ -65,7 +65,7 @@ impl Auth {
         }
     }
 
-    /// Forgets the token that a call was sent with, where it failed for that; not a newer one that others have.
+    /// Discards the token if a call failed because it was stale. A newer token from another caller is kept.
     pub(crate) async fn judge(&self, used: TokenNumber, failure: Option<&Error>) {
         if self.has_user() && failure.is_some_and(Error::is_stale_token) {
             let mut state = self.state.lock().await;

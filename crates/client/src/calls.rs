@@ -1,4 +1,4 @@
-//! The calls of the API that take one message, each under its own name.
+//! One method for each API call that takes a single request.
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::client::{Again, MESSAGE_BYTES_MAX};
 use crate::{Client, Error};
 
-/// One line per call, under the service that has it: when it may be repeated, its names here and there, and its messages.
+/// Defines the calls of each service, one per line: retry policy, Rust name, gRPC name, request and response types.
 macro_rules! calls {
     ($(in $service:literal {
         $($(#[$doc:meta])* $again:ident $name:ident: $method:literal, $request:ty => $answer:ty;)*
@@ -22,8 +22,8 @@ macro_rules! calls {
                 $(#[$doc])*
                 ///
                 /// # Errors
-                /// A server refuses, or none answers. After [`Error::Timeout`], or a connection that broke, a write may
-                /// be done or not.
+                /// A server rejects the request, or no server responds. After [`Error::Timeout`] or a broken
+                /// connection, a write may or may not have been applied.
                 pub async fn $name(&self, request: $request) -> Result<$answer, Error> {
                     let answer = self.unary(concat!($service, $method), request.encode_to_vec().into(), Again::$again).await?;
                     self.decode(answer)
@@ -35,13 +35,13 @@ macro_rules! calls {
 
 calls! {
     in "/etcdserverpb.KV/" {
-        /// Reads keys. On a failure of an endpoint the next one is asked.
+        /// Reads keys. If an endpoint fails, the next one is tried.
         Always range: "Range", pb::RangeRequest => pb::RangeResponse;
-        /// Writes a key. Sent to another endpoint only when no server has seen it.
+        /// Writes a key. Retried on another endpoint only if no server has received the request.
         Unseen put: "Put", pb::PutRequest => pb::PutResponse;
-        /// Deletes keys; as [`Client::put`].
+        /// Deletes keys. Retried like [`Client::put`].
         Unseen delete_range: "DeleteRange", pb::DeleteRangeRequest => pb::DeleteRangeResponse;
-        /// Compares, then reads and writes; as [`Client::put`].
+        /// Runs a transaction: compares, then reads and writes. Retried like [`Client::put`].
         Unseen txn: "Txn", pb::TxnRequest => pb::TxnResponse;
         /// Discards the history below a revision.
         Unseen compact: "Compact", pb::CompactionRequest => pb::CompactionResponse;
@@ -49,9 +49,9 @@ calls! {
     in "/etcdserverpb.Lease/" {
         /// Creates a lease. [`Client::session`] also keeps it alive.
         Unseen lease_grant: "LeaseGrant", pb::LeaseGrantRequest => pb::LeaseGrantResponse;
-        /// Ends a lease, and deletes the keys that are attached to it.
+        /// Revokes a lease and deletes the keys that are attached to it.
         Unseen lease_revoke: "LeaseRevoke", pb::LeaseRevokeRequest => pb::LeaseRevokeResponse;
-        /// Reads how long a lease lives, and which keys are attached to it. The TTL of one that does not exist is -1.
+        /// Returns a lease's remaining TTL and its attached keys. The TTL is -1 if the lease doesn't exist.
         Always lease_time_to_live: "LeaseTimeToLive", pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse;
         /// Lists the leases.
         Always lease_leases: "LeaseLeases", pb::LeaseLeasesRequest => pb::LeaseLeasesResponse;
@@ -65,19 +65,19 @@ calls! {
         Unseen member_update: "MemberUpdate", pb::MemberUpdateRequest => pb::MemberUpdateResponse;
         /// Lists the members.
         Always member_list: "MemberList", pb::MemberListRequest => pb::MemberListResponse;
-        /// Gives a learner its vote.
+        /// Promotes a learner to a voting member.
         Unseen member_promote: "MemberPromote", pb::MemberPromoteRequest => pb::MemberPromoteResponse;
     }
     in "/etcdserverpb.Maintenance/" {
         /// Lists, raises or disarms alarms.
         Unseen alarm: "Alarm", pb::AlarmRequest => pb::AlarmResponse;
-        /// Reads the state of the endpoint that answers: give the client a single one to choose it.
+        /// Returns the status of the responding endpoint. To choose it, build the client with a single endpoint.
         Always status: "Status", pb::StatusRequest => pb::StatusResponse;
-        /// Lets the endpoint that answers give back disk space.
+        /// Asks the responding endpoint to release unused disk space.
         Unseen defragment: "Defragment", pb::DefragmentRequest => pb::DefragmentResponse;
-        /// Hashes the history of the endpoint that answers.
+        /// Hashes the history of the responding endpoint.
         Always hash_kv: "HashKV", pb::HashKvRequest => pb::HashKvResponse;
-        /// Hands leadership to another member. The endpoint that answers must be the leader.
+        /// Transfers leadership to another member. The responding endpoint must be the leader.
         Unseen move_leader: "MoveLeader", pb::MoveLeaderRequest => pb::MoveLeaderResponse;
         /// Checks, enables or cancels a downgrade.
         Unseen downgrade: "Downgrade", pb::DowngradeRequest => pb::DowngradeResponse;
@@ -87,7 +87,7 @@ calls! {
         Unseen auth_enable: "AuthEnable", pb::AuthEnableRequest => pb::AuthEnableResponse;
         /// Turns authentication off.
         Unseen auth_disable: "AuthDisable", pb::AuthDisableRequest => pb::AuthDisableResponse;
-        /// Reads whether authentication is on.
+        /// Reports whether authentication is on.
         Always auth_status: "AuthStatus", pb::AuthStatusRequest => pb::AuthStatusResponse;
         /// Adds a user.
         Unseen user_add: "UserAdd", pb::AuthUserAddRequest => pb::AuthUserAddResponse;
@@ -100,9 +100,9 @@ calls! {
         /// Changes a user's password.
         Unseen user_change_password: "UserChangePassword",
             pb::AuthUserChangePasswordRequest => pb::AuthUserChangePasswordResponse;
-        /// Gives a role to a user.
+        /// Grants a role to a user.
         Unseen user_grant_role: "UserGrantRole", pb::AuthUserGrantRoleRequest => pb::AuthUserGrantRoleResponse;
-        /// Takes a role from a user.
+        /// Revokes a role from a user.
         Unseen user_revoke_role: "UserRevokeRole", pb::AuthUserRevokeRoleRequest => pb::AuthUserRevokeRoleResponse;
         /// Adds a role.
         Unseen role_add: "RoleAdd", pb::AuthRoleAddRequest => pb::AuthRoleAddResponse;
@@ -112,40 +112,40 @@ calls! {
         Always role_list: "RoleList", pb::AuthRoleListRequest => pb::AuthRoleListResponse;
         /// Deletes a role.
         Unseen role_delete: "RoleDelete", pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse;
-        /// Gives a permission to a role.
+        /// Grants a permission to a role.
         Unseen role_grant_permission: "RoleGrantPermission",
             pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse;
-        /// Takes a permission from a role.
+        /// Revokes a permission from a role.
         Unseen role_revoke_permission: "RoleRevokePermission",
             pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse;
     }
     in "/v3lockpb.Lock/" {
-        /// Waits until this lease holds the lock of that name. The answer's key exists for as long as it does.
+        /// Waits until the lease holds the named lock. The returned key exists for as long as the lock is held.
         Waiting lock: "Lock", lock::LockRequest => lock::LockResponse;
-        /// Gives a lock up.
+        /// Releases a lock.
         Always unlock: "Unlock", lock::UnlockRequest => lock::UnlockResponse;
     }
     in "/v3electionpb.Election/" {
-        /// Waits until this lease leads the election of that name.
+        /// Waits until the lease wins the named election.
         Waiting campaign: "Campaign", election::CampaignRequest => election::CampaignResponse;
-        /// Gives leadership up.
+        /// Gives up leadership.
         Always resign: "Resign", election::ResignRequest => election::ResignResponse;
     }
 }
 
 impl Client {
-    /// Logs in, if there is a user. Other calls do that by themselves; this one shows early whether the user is refused.
+    /// Logs in if a user is configured. Other calls log in automatically; use this one to check credentials early.
     ///
     /// # Errors
-    /// A server refuses the user, or none answers.
+    /// A server rejects the credentials, or no server responds.
     pub async fn log_in(&self) -> Result<(), Error> {
         self.call(0, Again::Always, |_, _| std::future::ready(Ok(Response::new(())))).await
     }
 
-    /// Reads the whole store as a file of etcd's, in pieces. Its last 32 bytes are the SHA-256 of those before.
+    /// Streams the whole store as an etcd snapshot file. The last 32 bytes are the SHA-256 of the preceding bytes.
     ///
     /// # Errors
-    /// A server refuses, or none answers.
+    /// A server rejects the request, or no server responds.
     pub async fn snapshot(&self, request: pb::SnapshotRequest) -> Result<Streaming<pb::SnapshotResponse>, Error> {
         let call = |channel, signed: Request<()>| async move {
             let mut service = MaintenanceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -154,10 +154,10 @@ impl Client {
         self.call(request.encoded_len(), Again::Always, call).await
     }
 
-    /// Reads the leader of an election, and each one that follows.
+    /// Streams the current leader of an election and every later leader.
     ///
     /// # Errors
-    /// A server refuses, or none answers.
+    /// A server rejects the request, or no server responds.
     pub async fn observe(
         &self,
         request: election::LeaderRequest,
@@ -169,10 +169,10 @@ impl Client {
         self.call(request.encoded_len(), Again::Always, call).await
     }
 
-    /// Renews a lease once. The TTL in the answer is 0 if there is no such lease.
+    /// Renews a lease once. The TTL in the response is 0 if the lease doesn't exist.
     ///
     /// # Errors
-    /// A server refuses, or none answers.
+    /// A server rejects the request, or no server responds.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
         let call = |channel, signed: Request<()>| async move {
             let requests = signed.map(|()| tokio_stream::once(pb::LeaseKeepAliveRequest { id }));

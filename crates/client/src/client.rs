@@ -1,4 +1,4 @@
-//! Calls to whichever endpoint answers.
+//! The client: sends calls and fails over between endpoints.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::informer::InformerBuilder;
 use crate::object::BoxError;
 use crate::range::KeyRange;
 
-/// Servers' limits on messages are their own business; this client takes what they send.
+/// Maximum response size. Limits are left to the servers, so the client accepts whatever they send.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 31;
 
 /// A client of one cluster. Cheap to clone.
@@ -40,20 +40,20 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// When a call may be sent again after a failure.
+/// The retry policy of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Again {
-    /// After any failure of an endpoint: doing it twice changes nothing more.
+    /// Retry after any endpoint failure, because the call is idempotent.
     Always,
-    /// Only if no server has seen it, or if one has refused it for its token.
+    /// Retry only if no server has received the call, or if a server rejected its token.
     Unseen,
-    /// Like `Always`; and the call takes as long as it takes, because it waits for other clients.
+    /// Like `Always`, but without a timeout, because the call waits for other clients.
     Waiting,
 }
 
 impl Client {
-    /// Begins with the endpoints: URLs like `http://10.0.0.1:2379`. They are tried in a random order; the one that
-    /// answers is kept until it fails.
+    /// Returns a builder for the given endpoints, which are URLs like `http://10.0.0.1:2379`. They are tried in random
+    /// order, and the first one that responds is used until it fails.
     pub fn builder<U: Into<String>>(endpoints: impl IntoIterator<Item = U>) -> Builder {
         Builder::new(endpoints.into_iter().map(Into::into).collect())
     }
@@ -70,7 +70,7 @@ impl Client {
         Ok(Self { inner: Arc::new(Inner { config, tls, auth, connections }) })
     }
 
-    /// A cache of `range`, to be started. `decode` makes an object of a key and its value.
+    /// Returns a builder for a cache of `range`. `decode` converts a key and its value to an object.
     pub fn informer<T, E>(
         &self,
         range: KeyRange,
@@ -83,8 +83,8 @@ impl Client {
         InformerBuilder::new(self.clone(), range, Arc::new(move |key, value| decode(key, value).map_err(Into::into)))
     }
 
-    /// Writes a key if its newest write is still the one at `mod_revision`; 0: if there is no such key. The revision of
-    /// the write, or none when the key has changed.
+    /// Writes a key if it was last modified at `mod_revision`; 0 requires that the key doesn't exist. Returns the
+    /// revision of the write, or `None` if the key has changed.
     ///
     /// # Errors
     /// See [`Client::put`].
@@ -93,7 +93,7 @@ impl Client {
         self.compare_and(compare, pb::request_op::Request::RequestPut(put)).await
     }
 
-    /// Deletes a key if its newest write is still the one at `mod_revision`. The revision of the delete, or none when the
+    /// Deletes a key if it was last modified at `mod_revision`. Returns the revision of the delete, or `None` if the
     /// key has changed.
     ///
     /// # Errors
@@ -131,14 +131,15 @@ impl Client {
         self.inner.connections.current()
     }
 
-    /// Connections for a user of its own.
+    /// Creates a separate set of connections, for an informer.
     pub(crate) fn connections(&self) -> Result<Connections, Error> {
         Connections::new(&self.inner.config, self.inner.tls.as_ref())
     }
 
-    /// Calls the endpoint in use, and the next ones when it fails.
+    /// Calls the current endpoint, and fails over to the others.
     ///
-    /// `call` gets a request that carries the token, and puts its message of `bytes` bytes in.
+    /// `call` receives an empty request that carries the token, and fills in the message. `bytes` is the message's
+    /// size.
     pub(crate) async fn call<A, F>(
         &self,
         bytes: usize,
@@ -156,7 +157,7 @@ impl Client {
         let started = Instant::now();
         for attempts in 1usize.. {
             let node = connections.current();
-            // On the heap, so that callers' futures stay small.
+            // Boxed to keep the callers' futures small.
             let error = match Box::pin(self.call_at(&node, again, &call)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
@@ -166,7 +167,7 @@ impl Client {
                 connections.leave(&node);
             }
             let may_repeat = is_stale || error.is_never_sent() || (again != Again::Unseen && error.is_of_endpoint());
-            // Each endpoint, once more each for what a new token or connection heals.
+            // Try each endpoint twice, because a new token or connection may fix the first failure.
             let is_last = attempts >= connections.len() * 2;
             let is_patient = error.is_never_sent() && started.elapsed() < config.unseen_retry;
             if !may_repeat || (is_last && !is_patient) {
@@ -203,7 +204,7 @@ impl Client {
     }
 }
 
-/// Refuses a message that is larger than this client may send, in the words of etcd's client.
+/// Rejects a message above the client's size limit, with the same error as etcd's client.
 fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
     if bytes > bytes_max {
         let text = format!("trying to send message larger than max ({bytes} vs. {bytes_max})");
@@ -212,7 +213,7 @@ fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whether the newest write of a key is the one at `mod_revision`; 0: there is no such key.
+/// Builds a comparison that holds if the key was last modified at `mod_revision`; 0 means that it doesn't exist.
 fn unchanged(key: &Bytes, mod_revision: i64) -> pb::Compare {
     pb::Compare {
         key: key.clone(),
@@ -228,7 +229,7 @@ pub(crate) fn kv(node: &Node) -> KvClient<Channel> {
     KvClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Gives `answered` this much time.
+/// Awaits `answered` with a timeout.
 pub(crate) async fn in_time<A>(
     node: &Node,
     timeout: Duration,

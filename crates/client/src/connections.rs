@@ -1,4 +1,4 @@
-//! One connection per endpoint, and which of them is in use.
+//! Keeps one connection per endpoint and tracks the current one.
 
 use std::io;
 use std::sync::Arc;
@@ -15,14 +15,14 @@ use tonic::transport::{Channel, Endpoint};
 use crate::Error;
 use crate::config::Builder;
 
-/// Bytes that a server may send on one stream, and on one connection, before they are read.
+/// HTTP/2 flow control windows: the unread bytes that a server may send per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// The pause after each endpoint has failed once; it doubles.
+/// The initial delay after every endpoint has failed once. It doubles with each further failure.
 const BACKOFF: Duration = Duration::from_millis(50);
 
-/// The connections of one user: of the client's own calls, or of one informer. An informer has its own so that one that
-/// does not read fills no window that another needs.
+/// The connections used by the client's calls, or by one informer. Each informer has a separate set, so that a stalled
+/// informer can't fill a flow control window that others need.
 #[derive(Debug)]
 pub(crate) struct Connections {
     nodes: Vec<Arc<Node>>,
@@ -34,12 +34,12 @@ pub(crate) struct Connections {
 pub(crate) struct Node {
     pub(crate) url: String,
     pub(crate) channel: Channel,
-    /// It has said so.
+    /// Set once the server has reported that it doesn't implement `RangeStream`.
     pub(crate) lacks_range_stream: AtomicBool,
 }
 
 impl Connections {
-    /// Connects when it is needed first, to the endpoints in an order of its own.
+    /// Shuffles the endpoints. Each connection is opened on first use.
     pub(crate) fn new(config: &Builder, tls: Option<&ClientTls>) -> Result<Self, Error> {
         let nodes = config.endpoints.iter().map(|url| Node::new(url, config, tls).map(Arc::new));
         let mut nodes = nodes.collect::<Result<Vec<_>, _>>()?;
@@ -59,11 +59,11 @@ impl Connections {
         self.nodes[self.at.load(Ordering::Relaxed) % self.nodes.len()].clone()
     }
 
-    /// Takes the next one, unless another call has left `node` already.
+    /// Switches to the next endpoint, unless another call has already switched away from `node`.
     pub(crate) fn leave(&self, node: &Arc<Node>) {
         let at = self.at.load(Ordering::Relaxed);
         if Arc::ptr_eq(&self.nodes[at % self.nodes.len()], node) {
-            // Somebody else was faster: as good.
+            // A failure means that another call switched first, which is fine.
             self.at.compare_exchange(at, at.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed).ok();
         }
     }
@@ -80,7 +80,8 @@ impl Node {
         }
         let bad_uri = |error: http::uri::InvalidUri| unusable(error.to_string());
         let origin: Uri = target.origin().parse().map_err(bad_uri)?;
-        // TLS is spoken by the connector. A tonic that some other crate has built with TLS would refuse an https: URL here.
+        // The connector handles TLS. If another crate enables tonic's TLS feature, tonic would reject an https: URL
+        // here.
         let named = format!("http://{}", target.authority());
         let endpoint = Endpoint::from_shared(named).map_err(|error| unusable(error.to_string()))?.origin(origin);
         let tls = tls.cloned();
@@ -100,7 +101,7 @@ async fn dial(target: Target, tls: Option<ClientTls>) -> io::Result<TokioIo<Stre
     target.dial(tls.as_ref(), Protocol::Http2).await.map(TokioIo::new)
 }
 
-/// The pauses between attempts: none until each endpoint has failed once, then growing ones.
+/// The delay between attempts: zero until every endpoint has failed once, then exponential.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     endpoints: usize,
@@ -117,12 +118,12 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// Waits as long as one more failure demands.
+    /// Counts a failure and sleeps for the resulting delay.
     pub(crate) async fn pause(&mut self) {
         self.failures += 1;
         let Some(rounds) = self.failures.checked_sub(self.endpoints) else { return };
         let pause = BACKOFF.saturating_mul(1 << rounds.min(16)).min(self.max);
-        // A random part, so that those who lost the same server do not come back all at once.
+        // Add jitter, so that clients that lost the same server don't all reconnect at once.
         let part = rand::rng().random_range(0.5..1.0);
         tokio::time::sleep(pause.mul_f64(part)).await;
     }

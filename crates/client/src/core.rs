@@ -1,15 +1,15 @@
-//! Decides what an informer does with each answer: plain synchronous code, without sockets, clocks or tasks.
+//! Decides what an informer does with each response: plain synchronous code, without sockets, clocks or tasks.
 //!
-//! The driver asks [`Core::next`] what is wanted, a list or a watch, does it, and hands in what comes. It publishes each
-//! [`Batch`] that it gets for that. A broken connection is [`Core::on_stream_end`]; nothing more is needed to go on.
+//! The driver asks [`Core::next`] whether to list or watch, sends the request, and passes in the responses. It
+//! publishes each resulting [`Batch`]. After a broken connection, a call to [`Core::on_stream_end`] is enough to
+//! resume.
 //!
 //! Invariants:
-//! - The state is the range at its revision: every change up to it is in, none behind it.
-//! - It moves by whole revisions only: of a revision whose events come in several fragments, nothing is taken before
-//!   the last one is there.
-//! - A watch begins at the state's revision + 1. So a change comes once, whatever breaks.
-//! - A change is taken only where it follows the version that is held. So a change that a server leaves out is noticed
-//!   with the next one of its key, one that comes too late when it comes.
+//! - The state equals the range at the state's revision: it includes every change up to that revision and no later one.
+//! - The state advances by whole revisions only. A revision that spans several fragments is applied after the last one.
+//! - A watch starts at the state's revision + 1, so each change is delivered once, even across failures.
+//! - A change is applied only if it directly follows the cached version. So a change that a server skips is detected at
+//!   the key's next change, and a late change is detected on arrival.
 
 mod list;
 #[cfg(test)]
@@ -29,52 +29,52 @@ use crate::range::KeyRange;
 pub use list::BadList;
 use list::Listing;
 
-/// Makes an object's value of a key and its bytes.
+/// Decodes an object's value from a key and its raw value.
 pub(crate) type Decode<T> = Arc<dyn Fn(&[u8], Bytes) -> Result<T, BoxError> + Send + Sync>;
 
-/// The id in answers that speak for all watches of a stream.
+/// The watch ID of responses that apply to all watches of a stream.
 const ALL_WATCHES: i64 = -1;
 
 /// The next request to the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// The whole range at one revision.
+    /// List the whole range at one revision.
     List,
-    /// All changes from this revision on.
+    /// Watch all changes, starting at this revision.
     Watch(i64),
 }
 
 /// The changes from one state to the next.
 #[derive(Debug)]
 pub(crate) struct Batch<T> {
-    /// In order. Of the first state none: there is nothing that it differs from.
+    /// The changes, in order. Empty for the first state, which has no predecessor.
     pub(crate) changes: Vec<Change<T>>,
     /// The state after these changes.
     pub(crate) state: Snapshot<T>,
-    /// Whether it is the first state.
+    /// Whether this is the first state.
     pub(crate) is_first: bool,
 }
 
-/// The meaning of a watch stream's answer.
+/// The result of processing a watch response.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
     /// Nothing to do.
     Nothing,
-    /// The watch is there. `is_behind`: the server has not reached the state's revision. It may be late; but when a
-    /// linearizable read says the same, history was lost: see [`Core::on_current`].
+    /// The watch was created. `is_behind` is set if the server has not reached the state's revision. The server may
+    /// just be lagging, but if a linearizable read confirms it, history was lost: see [`Core::on_current`].
     Created { is_behind: bool },
-    /// A new state; without changes when only the revision moved.
+    /// A new state. The batch has no changes if only the revision advanced.
     Changed(Batch<T>),
-    /// The watch can't go on; a list is wanted.
+    /// The watch can't continue, so a new list is needed.
     Relist(RelistCause),
-    /// The server has ended the watch and says why; it can be opened again.
+    /// The server canceled the watch for the given reason. The watch can be reopened.
     Ended(String),
 }
 
-/// A change that doesn't follow the version held, which must not happen.
+/// A change doesn't directly follow the cached version, which should never happen.
 struct Gap;
 
-/// The state and what is under way.
+/// The cached state, and the list or watch in progress.
 pub(crate) struct Core<T> {
     range: KeyRange,
     page_size: i64,
@@ -86,19 +86,19 @@ pub(crate) struct Core<T> {
     duplicates: u64,
 }
 
-/// The watch stream that is open.
+/// The open watch stream.
 #[derive(Default)]
 struct Stream {
     /// Known once the watch is created.
     watch_id: Option<i64>,
-    /// The lowest revision that the next answers may have.
+    /// The lowest revision that later responses may contain.
     at_least: i64,
-    /// Events of a revision that the next fragment may have more of.
+    /// Events of a revision that may continue in the next fragment.
     pending: Vec<Event>,
 }
 
 impl<T> Core<T> {
-    /// Nothing is known yet. `page_size`: keys per answer where the range is read in pages.
+    /// Creates a core with an empty state. `page_size` is the number of keys per response of a paged list.
     pub(crate) fn new(range: KeyRange, decode: Decode<T>, page_size: i64, wants_prev_kv: bool) -> Self {
         let state = Snapshot::default();
         let listing = Some(Listing::new(None));
@@ -113,17 +113,17 @@ impl<T> Core<T> {
         }
     }
 
-    /// The state as of now.
+    /// Returns the current state.
     pub(crate) fn state(&self) -> &Snapshot<T> {
         &self.state
     }
 
-    /// Events that came again and were left out.
+    /// Returns the number of duplicate events that were dropped.
     pub(crate) fn duplicates(&self) -> u64 {
         self.duplicates
     }
 
-    /// The request that opens the watch. Fragments are welcome: a big revision then comes in pieces.
+    /// Builds the request that creates the watch. It allows the server to split a large revision into fragments.
     pub(crate) fn watch_request(&self) -> WatchCreateRequest {
         WatchCreateRequest {
             key: self.range.key.clone(),
@@ -136,17 +136,17 @@ impl<T> Core<T> {
         }
     }
 
-    /// A watch stream begins.
+    /// Called when a watch stream opens.
     pub(crate) fn on_stream_begin(&mut self) {
         self.stream = Some(Stream::default());
     }
 
-    /// The stream broke. What came of a revision in part is forgotten; it will come whole.
+    /// Called when the stream breaks. Discards any partly received revision; the next stream will resend it in full.
     pub(crate) fn on_stream_end(&mut self) {
         self.stream = None;
     }
 
-    /// A linearizable read told the servers' revision. Whether a list is wanted because history was lost.
+    /// Handles the revision from a linearizable read. Returns true if history was lost, so that a new list is needed.
     pub(crate) fn on_current(&mut self, revision: i64) -> bool {
         let is_lost = revision < self.state.revision;
         if is_lost {
@@ -155,9 +155,9 @@ impl<T> Core<T> {
         is_lost
     }
 
-    /// The next answer of the watch stream.
+    /// Handles the next response of the watch stream.
     pub(crate) fn on_answer(&mut self, answer: WatchResponse) -> Step<T> {
-        // What was on its way when the stream was given up.
+        // Ignore responses that were in flight when the stream was abandoned.
         let Some(stream) = &mut self.stream else { return Step::Nothing };
         let revision = answer.header.map_or(0, |header| header.revision);
         if answer.created && !answer.canceled {
@@ -210,7 +210,7 @@ impl<T> Core<T> {
             if is_late {
                 return self.relist(RelistCause::Gap { revision });
             }
-            // A stream that begins further back than it was asked to.
+            // The stream started at an earlier revision than requested.
             if revision <= self.state.revision {
                 self.duplicates += 1;
                 continue;
@@ -229,7 +229,7 @@ impl<T> Core<T> {
         Step::Changed(Batch { changes, state: self.state.clone(), is_first: false })
     }
 
-    /// Brings one event into `state`.
+    /// Applies one event to `state`.
     fn take(&self, state: &mut Snapshot<T>, event: Event) -> Result<Option<Change<T>>, Gap> {
         let held = event.kv.as_ref().and_then(|kv| state.stamp(&kv.key));
         let is_delete = event.r#type == EventType::Delete as i32;
@@ -239,7 +239,7 @@ impl<T> Core<T> {
             Some(_) if is_delete => true,
             Some(held) => kv.version == held.version + 1 && kv.create_revision == held.create_revision,
         };
-        // It is missing where it is compacted.
+        // `prev_kv` is absent if the previous version was compacted.
         let is_after_held = event.prev_kv.is_none_or(|prev| held == Some(Stamp::of(&prev)));
         if !follows || !is_after_held {
             return Err(Gap);

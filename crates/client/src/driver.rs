@@ -1,4 +1,4 @@
-//! The task of an informer: does what its core wants, hands in what comes, publishes what that leads to.
+//! An informer's task: sends the core's requests, passes it the responses, and publishes the resulting changes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use crate::object::RelistCause;
 use crate::range::KeyRange;
 use crate::{Client, Error};
 
-/// How often servers are asked how far a watch is, while somebody waits for it. A server that is busy with older changes
-/// leaves the question unanswered, so it is asked again.
+/// Interval between progress requests while a caller waits for a revision. They are repeated because a server ignores
+/// them while it is still sending older changes.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// Requests on their way to the server: the one that opens a watch, then questions about progress, of which one is enough.
+/// Capacity of the request queue: the create request and one progress request, which is enough.
 const REQUESTS_MAX: usize = 2;
 
 /// Owns the state of one informer.
@@ -36,9 +36,9 @@ pub(crate) struct Driver<T> {
     range: KeyRange,
     core: Core<T>,
     shared: Arc<Shared<T>>,
-    /// Whether a watch was live since the last list, so that the next one goes on where it broke.
+    /// Whether a watch has been live since the last list. If so, the next watch counts as a resume.
     was_watching: bool,
-    /// Whether the newest attempt has led to something.
+    /// Whether the latest attempt made progress.
     is_fruitful: bool,
 }
 
@@ -85,7 +85,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
             if !failure.is_stale_token() || !self.client.auth().has_user() {
                 self.connections.leave(&node);
             }
-            // A watch of a quiet range that lived for long was good, too.
+            // A long-lived watch on a quiet range also counts as a success.
             if self.is_fruitful || begin.elapsed() > backoff_max {
                 backoff.reset();
             }
@@ -105,7 +105,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
 
     async fn list(&mut self, node: &Arc<Node>) -> Result<(), Error> {
         self.shared.set_status(|status| status.phase = Phase::Listing);
-        // What was begun in pages goes on so, at any endpoint.
+        // A list that started in pages continues in pages, on any endpoint.
         let is_streamed = !self.core.is_between_pages() && !node.lacks_range_stream.load(Ordering::Relaxed);
         let listed = match is_streamed {
             true => self.list_stream(node).await,
@@ -117,13 +117,13 @@ impl<T: Send + Sync + 'static> Driver<T> {
                 self.core.restart_list();
                 Ok(())
             }
-            // A list that took longer than its revision was kept; the next one is of a newer one.
+            // The list's revision was compacted before it finished. Restart at a newer revision.
             Err(error) if error.is_compacted() => {
                 self.core.restart_list();
                 Ok(())
             }
             Err(error) => {
-                // Pages may go on elsewhere, what else came may not.
+                // A paged list can continue on another endpoint. A streamed or invalid list must restart.
                 if is_streamed || matches!(error, Error::BadList { .. }) {
                     self.core.restart_list();
                 }
@@ -173,7 +173,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         }
     }
 
-    /// One read at this endpoint.
+    /// Sends one range request to `node`.
     async fn read(&self, node: &Arc<Node>, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         let answered = async {
             let mut request = Request::new(request);
@@ -185,7 +185,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         in_time(node, self.client.config().request_timeout, answered).await
     }
 
-    /// Watches until the endpoint fails, or a list is wanted.
+    /// Watches until the endpoint fails or a new list is needed.
     async fn watch(&mut self, node: &Arc<Node>) -> Result<(), Error> {
         self.shared.set_status(|status| status.phase = Phase::Connecting);
         let timeout = self.client.config().request_timeout;
@@ -240,10 +240,10 @@ impl<T: Send + Sync + 'static> Driver<T> {
     async fn open(&self, node: &Arc<Node>) -> Result<Watch, Error> {
         let (requests, bodies) = mpsc::channel(REQUESTS_MAX);
         let create = RequestUnion::CreateRequest(self.core.watch_request());
-        // There is room: it is the first.
+        // This can't fail, because the channel is empty.
         requests.try_send(pb::WatchRequest { request_union: Some(create) }).ok();
         let mut request = Request::new(ReceiverStream::new(bodies));
-        // A member that has lost its leader ends the stream, rather than fall silent.
+        // Makes a member that has lost its leader end the stream instead of going silent.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let token = self.client.auth().sign(node, &mut request).await?;
         let mut client = WatchClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -252,7 +252,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         Ok(Watch { requests, answers: answer?.into_inner(), token })
     }
 
-    /// Asks a quorum for its revision; whether history was lost, so that a list is wanted.
+    /// Reads the revision from a quorum. Returns true if history was lost, so that a new list is needed.
     async fn check(&mut self, node: &Arc<Node>) -> Result<bool, Error> {
         let answer = self.read(node, self.range.revision_request()).await?;
         let revision = answer.header.map_or(0, |header| header.revision);
@@ -263,7 +263,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         Ok(is_lost)
     }
 
-    /// A watch is live.
+    /// Records in the status that a watch is live.
     fn note_watching(&mut self) {
         let is_resumed = std::mem::replace(&mut self.was_watching, true);
         self.shared.set_status(|status| {
@@ -286,7 +286,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         });
     }
 
-    /// The error for a watch that a server has ended in order.
+    /// Builds the error for a watch that the server ended cleanly.
     async fn ended(&self, node: &Node, watch: &Watch, reason: String) -> Error {
         let error = Error::WatchEnded { endpoint: node.url.clone(), reason };
         self.client.auth().judge(watch.token, Some(&error)).await;
@@ -295,7 +295,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
 }
 
 impl Watch {
-    /// Asks how far the watch is; not when a question is on its way.
+    /// Sends a progress request, unless the request queue is full.
     fn ask_for_progress(&self) {
         let question = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         self.requests.try_send(pb::WatchRequest { request_union: Some(question) }).ok();

@@ -1,4 +1,4 @@
-//! Errors of calls.
+//! The client's error type.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 
 use crate::core::BadList;
 
-/// Why a call, or a wait, ended without what was asked for. An informer never ends by one: it tries again, and shows the
-/// newest in its status.
+/// The reason why a call or a wait failed. Errors never stop an informer: it retries, and reports the latest error in
+/// its status.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No endpoints were given.
@@ -19,69 +19,70 @@ pub enum Error {
     Endpoint {
         /// The URL, as given.
         url: String,
-        /// The fault in it.
+        /// Why the URL is invalid.
         reason: String,
     },
     /// The TLS files can't be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A server's answer, or what the connection ended with.
+    /// A server returned an error, or the connection failed.
     #[error("{endpoint}: {}: {}", status.code(), status.message())]
     Call {
-        /// The server that was asked.
+        /// The endpoint that was called.
         endpoint: String,
-        /// The answer.
+        /// The gRPC status.
         status: Box<Status>,
     },
-    /// A server did not answer in time. Whether it has done a write is not known.
+    /// A server did not respond in time. A write may or may not have been applied.
     #[error("{endpoint}: no answer within {waited:?}")]
     Timeout {
-        /// The server that was asked.
+        /// The endpoint that was called.
         endpoint: String,
-        /// For how long.
+        /// How long the client waited.
         waited: Duration,
     },
-    /// A server's list can't be right.
+    /// A server returned an invalid list.
     #[error("{endpoint}: {reason}")]
     BadList {
-        /// The server that was asked.
+        /// The endpoint that was called.
         endpoint: String,
-        /// The fault.
+        /// Why the list is invalid.
         reason: BadList,
     },
-    /// A server ended a watch in the stream, without breaking the stream.
+    /// A server ended a watch without a stream error.
     #[error("{endpoint}: the watch was ended: {reason}")]
     WatchEnded {
-        /// The server that was asked.
+        /// The endpoint that was called.
         endpoint: String,
-        /// The server's words; may be empty.
+        /// The reason given by the server; may be empty.
         reason: String,
     },
     /// The cache did not reach a revision in time.
     #[error("the cache is at revision {revision}, {wanted} is wanted{}", if *is_held_back { "; a subscriber does not take its changes" } else { "" })]
     Behind {
-        /// Which revision was waited for.
+        /// The revision that the caller waited for.
         wanted: i64,
-        /// Which one the cache is at.
+        /// The cache's current revision.
         revision: i64,
-        /// Whether the informer waits for a subscriber, which may be the one that waits here.
+        /// Whether the informer is blocked by a subscriber, possibly the caller itself.
         is_held_back: bool,
     },
-    /// The servers' revision is behind the cache's: a backup was restored. A new list is being taken; ask again.
+    /// The servers' revision is lower than the cache's, because a backup was restored. The informer is relisting; retry
+    /// the call.
     #[error("the servers are at revision {revision}, the cache was at {cached}: history was lost")]
     HistoryLost {
-        /// That of the cache.
+        /// The cache's revision.
         cached: i64,
-        /// That of the servers.
+        /// The servers' revision.
         revision: i64,
     },
-    /// The informer's task is gone: its decoder panicked, or the runtime has shut down.
+    /// The informer's task has ended: its decoder panicked, or the runtime has shut down.
     #[error("the informer has stopped")]
     Stopped,
 }
 
-/// Errors of etcd about tokens that it no longer knows (expired, or from before a restart or a change of users), and about
-/// none where one is needed since auth was enabled.
+/// etcd's errors for a token that is stale (expired, or issued before a restart or a change to the users), or missing
+/// because auth has been enabled in the meantime.
 const STALE_TOKENS: [&str; 3] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
 
@@ -90,7 +91,7 @@ impl Error {
         Self::Call { endpoint: endpoint.to_owned(), status: Box::new(status) }
     }
 
-    /// The answer's code, where there was one.
+    /// Returns the gRPC status code, if the error has one.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -99,7 +100,7 @@ impl Error {
         }
     }
 
-    /// The reason without the endpoint; of a broken connection, the system's words.
+    /// Returns the message without the endpoint. For a broken connection, this is the underlying system error.
     pub(crate) fn reason(&self) -> String {
         let Self::Call { status, .. } = self else { return self.to_string() };
         let mut innermost: &(dyn std::error::Error + 'static) = status.as_ref();
@@ -113,11 +114,11 @@ impl Error {
         }
     }
 
-    /// Whether another endpoint may answer.
+    /// Whether the failure is specific to the endpoint, so that another endpoint may succeed.
     pub(crate) fn is_of_endpoint(&self) -> bool {
         match self {
             Self::Timeout { .. } => true,
-            // Cancelled, Unknown and Internal: what broken connections end calls with.
+            // Calls on a broken connection fail with Cancelled, Unknown or Internal.
             Self::Call { status, .. } => matches!(
                 status.code(),
                 Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal
@@ -126,7 +127,7 @@ impl Error {
         }
     }
 
-    /// Whether no server has seen the call: there was no connection.
+    /// Whether the call never reached a server, because connecting failed.
     pub(crate) fn is_never_sent(&self) -> bool {
         let Self::Call { status, .. } = self else { return false };
         let mut source: Option<&(dyn std::error::Error + 'static)> = std::error::Error::source(status.as_ref());
@@ -139,17 +140,17 @@ impl Error {
         false
     }
 
-    /// Whether a new token helps.
+    /// Whether logging in again would fix the error.
     pub(crate) fn is_stale_token(&self) -> bool {
         match self {
             Self::Call { status, .. } => STALE_TOKENS.contains(&status.message()),
-            // Here a text around it tells the code.
+            // A cancel reason wraps the message in text that gives the status code.
             Self::WatchEnded { reason, .. } => STALE_TOKENS.iter().any(|text| reason.contains(text)),
             _ => false,
         }
     }
 
-    /// Whether the revision that was read at is gone.
+    /// Whether the requested revision has been compacted.
     pub(crate) fn is_compacted(&self) -> bool {
         matches!(self, Self::Call { status, .. } if status.message() == "etcdserver: mvcc: required revision has been compacted")
     }

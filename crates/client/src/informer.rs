@@ -36,35 +36,35 @@ impl<T: Send + Sync + 'static> InformerBuilder<T> {
         Self { client, range, decode, page_size: 500, queue_changes_max: 1024, wants_prev_kv: false }
     }
 
-    /// Keys per answer of a list at servers that do not stream lists. Default 500.
+    /// Sets the number of keys per page, for servers that can't stream lists. Default 500.
     #[must_use]
     pub fn page_size(mut self, keys: usize) -> Self {
         self.page_size = i64::try_from(keys.max(1)).unwrap_or(i64::MAX);
         self
     }
 
-    /// Changes that wait for a subscriber, before the informer waits for it. Default 1024.
+    /// Sets how many changes may be queued for a subscriber before the informer blocks. Default 1024.
     #[must_use]
     pub fn queue_changes_max(mut self, changes: usize) -> Self {
         self.queue_changes_max = changes.max(1);
         self
     }
 
-    /// Has each event come with the version before it, which must then be the cached one. Default off: versions are
-    /// counted anyway, and this doubles what the servers send.
+    /// Requests the previous version with each event, and checks that it matches the cache. Off by default, because
+    /// version numbers are checked anyway and this doubles the traffic.
     #[must_use]
     pub fn prev_kv(mut self, is_wanted: bool) -> Self {
         self.wants_prev_kv = is_wanted;
         self
     }
 
-    /// Starts a task on the current runtime that keeps the cache until the informer is dropped.
+    /// Starts a task on the current runtime that updates the cache until the informer is dropped.
     ///
     /// # Errors
-    /// Those of [`Builder::build`](crate::Builder::build), at connections of its own.
+    /// The same as [`Builder::build`](crate::Builder::build), because the informer creates its own connections.
     ///
     /// # Panics
-    /// Outside of a Tokio runtime.
+    /// If called outside a Tokio runtime.
     pub fn start(self) -> Result<Informer<T>, Error> {
         let core = Core::new(self.range.clone(), self.decode, self.page_size, self.wants_prev_kv);
         let shared = Arc::new(Shared::default());
@@ -78,7 +78,7 @@ impl<T: Send + Sync + 'static> InformerBuilder<T> {
 
 /// A cache of one range of keys, kept up to date by a task that ends when the last clone is dropped.
 ///
-/// Reads take what is there and never wait.
+/// Reads return the currently cached state and never block.
 pub struct Informer<T> {
     client: Client,
     range: KeyRange,
@@ -114,75 +114,75 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// The state of an informer, and its troubles.
+/// An informer's current activity, last error and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The current activity.
     pub phase: Phase,
-    /// Which endpoint is in use.
+    /// The endpoint in use.
     pub endpoint: String,
     /// The last attempt's error; `None` once a watch is live again.
     pub failure: Option<String>,
-    /// Watches that went on where one had broken.
+    /// Number of times that a broken watch was resumed.
     pub resumes: u64,
-    /// Lists after the first one.
+    /// Number of lists after the first one.
     pub relists: u64,
-    /// Those of them for a change that a server had left out.
+    /// Number of relists caused by a server skipping a change.
     pub gaps: u64,
-    /// Events that a server sent again; they were left out.
+    /// Number of duplicate events that were received and dropped.
     pub duplicates: u64,
 }
 
 /// The activity of an informer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// Looks for an endpoint that answers.
+    /// Looking for an endpoint that responds.
     #[default]
     Connecting,
-    /// Takes a list.
+    /// Listing the range.
     Listing,
-    /// Follows the changes.
+    /// Watching for changes.
     Watching,
-    /// Waits for a subscriber that does not take its changes.
+    /// Blocked by a subscriber that isn't reading its changes.
     HeldBack,
-    /// Its task has ended.
+    /// The informer's task has ended.
     Stopped,
 }
 
 impl<T: Send + Sync + 'static> Informer<T> {
-    /// The range at the newest revision that was reached; empty, at revision 0, before the first list.
+    /// Returns the range at the latest cached revision. Before the first list, it is empty and at revision 0.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot<T>> {
         self.shared.state.load_full()
     }
 
-    /// The cached object of a key.
+    /// Returns the cached object for a key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Arc<Object<T>>> {
         self.shared.state.load().get(key).cloned()
     }
 
-    /// Whether the first list is there.
+    /// Whether the first list has completed.
     #[must_use]
     pub fn is_synced(&self) -> bool {
         self.shared.state.load().revision > 0
     }
 
-    /// Returns the informer's status. `changed()` waits for a change of it.
+    /// Returns the informer's status. Call `changed()` on the receiver to wait for an update.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<Status> {
         self.shared.status.subscribe()
     }
 
-    /// The state and each change from there on. What a subscriber has not taken when its queue is full holds the
-    /// informer back, and so its cache and the other subscribers.
+    /// Subscribes to the current state and every later change. A subscriber whose queue is full blocks the informer,
+    /// which also stalls the cache and the other subscribers.
     #[must_use]
     pub fn subscribe(&self) -> Subscription<T> {
         let (sender, receiver) = mpsc::channel(self.queue_changes_max);
         let mut subscribers = self.shared.subscribers.lock();
         let state = self.shared.state.load_full();
         if state.revision > 0 {
-            // There is room: nothing was sent yet.
+            // This can't fail, because the channel is empty.
             sender.try_send(Item::State(state)).ok();
         }
         if !self.shared.is_stopped.load(Ordering::Relaxed) {
@@ -191,22 +191,22 @@ impl<T: Send + Sync + 'static> Informer<T> {
         Subscription::new(receiver)
     }
 
-    /// Waits until the first list is there.
+    /// Waits until the first list has completed.
     ///
     /// # Errors
-    /// [`Error::Stopped`]. It waits for as long as it takes: see [`Informer::status`].
+    /// [`Error::Stopped`]. There is no timeout; see [`Informer::status`] for the cause of a delay.
     pub async fn synced(&self) -> Result<Arc<Snapshot<T>>, Error> {
         self.reach(1).await
     }
 
-    /// Waits until every change up to `revision` is in the cache, and returns it.
+    /// Waits until the cache contains every change up to `revision`, and returns a snapshot.
     ///
-    /// Servers are asked how far they are meanwhile, so it does not wait for the next change of the range.
+    /// The informer sends progress requests in the meantime, so this returns even if the range doesn't change.
     ///
     /// # Errors
-    /// [`Error::Behind`] after the request timeout: the revision is not there yet, or no server answers, or a
-    /// subscriber holds the informer back. So anyone who reads a subscription should not wait here between two changes.
-    /// [`Error::Stopped`].
+    /// - [`Error::Behind`] after the request timeout: the revision doesn't exist yet, no server responds, or a
+    ///   subscriber is blocking the informer. So don't call this from the loop that reads a subscription.
+    /// - [`Error::Stopped`].
     pub async fn wait_for(&self, revision: i64) -> Result<Arc<Snapshot<T>>, Error> {
         let timeout = self.client.config().request_timeout;
         match tokio::time::timeout(timeout, self.reach(revision)).await {
@@ -219,11 +219,11 @@ impl<T: Send + Sync + 'static> Informer<T> {
         }
     }
 
-    /// The cache with everything in it that was written before this call: as a linearizable list, for the price of
-    /// asking the servers for their revision.
+    /// Returns a snapshot that includes every write completed before this call. This is equivalent to a linearizable
+    /// list, but only costs a request for the servers' revision.
     ///
     /// # Errors
-    /// Those of [`Client::range`] and of [`Informer::wait_for`]. [`Error::HistoryLost`].
+    /// [`Error::HistoryLost`], or any error of [`Client::range`] or [`Informer::wait_for`].
     pub async fn consistent(&self) -> Result<Arc<Snapshot<T>>, Error> {
         let before = self.shared.state.load().revision;
         let revision = self.client.current_revision(&self.range).await?;
@@ -256,11 +256,11 @@ pub(crate) struct Shared<T> {
     state: ArcSwap<Snapshot<T>>,
     /// Notified of each new state.
     reached: watch::Sender<i64>,
-    /// Locked while a state is published, so that a new subscriber begins before or behind it, not in between.
+    /// Locked while a state is published, so that a new subscriber starts either before or after that update.
     subscribers: Mutex<Vec<mpsc::Sender<Item<T>>>>,
     status: watch::Sender<Status>,
     pub(crate) waiters: Waiters,
-    /// Somebody has heard of a revision behind the cache's.
+    /// Notified when a caller sees a server revision lower than the cache's.
     pub(crate) doubt: Notify,
     is_stopped: AtomicBool,
 }
@@ -279,7 +279,7 @@ impl<T> Default for Shared<T> {
     }
 }
 
-/// Those who wait for a revision.
+/// Tracks the callers that are waiting for a revision.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     count: AtomicUsize,
@@ -291,7 +291,7 @@ impl Waiters {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns when somebody has begun to wait since the last time.
+    /// Completes once a caller has started waiting since the previous call.
     pub(crate) async fn begun(&self) {
         self.asked.notified().await;
     }
@@ -321,7 +321,7 @@ impl<T> Shared<T> {
         self.status.send_if_modified(|status| std::mem::replace(&mut status.duplicates, duplicates) != duplicates);
     }
 
-    /// Shows a state to readers, then tells subscribers; returns when each has room for what it is told.
+    /// Publishes a state to readers, then sends its changes to the subscribers. Waits while any queue is full.
     pub(crate) async fn publish(&self, batch: Batch<T>) {
         let (revision, state) = (batch.state.revision, Arc::new(batch.state));
         let mut subscribers = {
@@ -341,7 +341,7 @@ impl<T> Shared<T> {
 
     async fn tell(&self, subscribers: &mut [mpsc::Sender<Item<T>>], item: &impl Fn() -> Item<T>) {
         for subscriber in subscribers {
-            // An error other than a full queue: it has left.
+            // Any error other than a full queue means that the subscription was dropped.
             let Err(mpsc::error::TrySendError::Full(item)) = subscriber.try_send(item()) else { continue };
             let phase = self.status.borrow().phase;
             self.set_status(|status| status.phase = Phase::HeldBack);
@@ -350,7 +350,7 @@ impl<T> Shared<T> {
         }
     }
 
-    /// The task has ended: subscriptions end, and nobody waits.
+    /// Called when the task ends. Closes the subscriptions and wakes all waiters.
     pub(crate) fn stop(&self) {
         let mut subscribers = self.subscribers.lock();
         self.is_stopped.store(true, Ordering::Relaxed);

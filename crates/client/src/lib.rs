@@ -1,9 +1,10 @@
 //! A client of the etcd v3 API for operators: a typed cache of a range of keys that follows every change.
 //!
-//! An [`Informer`] lists a range and then watches it, at Tailwater or etcd alike. Its cache is read without waiting
-//! ([`Informer::snapshot`]); its changes are read in order, each once ([`Informer::subscribe`]); and
-//! [`Informer::consistent`] is the cache with everything in it that was written before. When an endpoint fails, it goes on
-//! at another with the next revision that it needs, and takes a new list only when that is compacted.
+//! An [`Informer`] lists a range and then watches it. It works with both Tailwater and etcd. [`Informer::snapshot`]
+//! reads the cache without waiting. [`Informer::subscribe`] delivers each change once, in order.
+//! [`Informer::consistent`] returns the cache once it includes all earlier writes. When an endpoint fails, the informer
+//! resumes on another endpoint at the next revision that it needs. It lists again only if that revision has been
+//! compacted.
 //!
 //! ```no_run
 //! use tailwater_client::{Change, Client, KeyRange};
@@ -27,17 +28,18 @@
 //! # }
 //! ```
 //!
-//! Writes go through [`Client::compare_and_put`] and the like; `examples/controller.rs` is a whole controller.
+//! Write with [`Client::compare_and_put`] and similar methods. `examples/controller.rs` is a complete controller.
 //!
-//! An informer holds the range's objects once, and for each subscriber at most
-//! [`queue_changes_max`](InformerBuilder::queue_changes_max) changes. A subscriber that does not take its changes holds
-//! back its informer: the server keeps the rest. Each informer has connections of its own, so nothing else is held back.
+//! An informer stores one copy of the range's objects, plus at most
+//! [`queue_changes_max`](InformerBuilder::queue_changes_max) changes per subscriber. A subscriber that stops reading
+//! blocks its informer, and further changes stay on the server. Each informer has its own connections, so nothing else
+//! is blocked.
 //!
-//! [`Client`] also has every call of the etcd v3 API under its own name, with failover and tokens; [`Client::watch`] is a
-//! plain stream of changes that goes on at another endpoint; a [`Session`] keeps a lease alive, which locks and elections
-//! are held by.
+//! [`Client`] also has a method for every call of the etcd v3 API, with failover and token handling. [`Client::watch`]
+//! is a plain stream of changes that resumes on another endpoint after a failure. A [`Session`] keeps a lease alive,
+//! for use with locks and elections.
 //!
-//! Not here: filters of events in an informer.
+//! Informers don't support event filters.
 //!
 //! Start at [`Client::builder`] and [`Client::informer`].
 
@@ -68,15 +70,15 @@ pub use range::KeyRange;
 pub use session::Session;
 pub use snapshot::{SnapshotError, store_snapshot};
 pub use subscription::Subscription;
-/// The messages of requests and answers.
+/// Request and response messages.
 pub use tailwater_api::etcdserverpb as api;
-/// The messages of elections.
+/// Messages of the election service.
 pub use tailwater_api::v3electionpb as election;
-/// The messages of locks.
+/// Messages of the lock service.
 pub use tailwater_api::v3lockpb as lock;
 pub use watch::Watch;
 
-/// The examples of the guide are compiled with the documentation's.
+/// Compiles the examples in the guide as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/CLIENTS.md")]
 mod guide {}

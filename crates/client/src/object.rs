@@ -9,18 +9,18 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use tailwater_api::mvccpb::KeyValue;
 
-/// Whatever a decoder says is wrong with a value.
+/// The error that a decoder returns for an invalid value.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// Where a key's version stands in history. Versions count from 1 when a key is created, and each write adds one; so two
-/// stamps tell whether a write lies between them.
+/// Identifies one version of a key. The version is 1 when the key is created and increases by one with each write, so
+/// two stamps show whether another write happened between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// The revision of the write that created the key.
     pub create_revision: i64,
-    /// The revision of the newest write.
+    /// The revision of the latest write.
     pub mod_revision: i64,
-    /// How many writes since the key was created, the first included.
+    /// Number of writes since the key was created, including the first.
     pub version: i64,
 }
 
@@ -33,11 +33,11 @@ impl Stamp {
 /// A decoded value and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object<T> {
-    /// The key, whole.
+    /// The full key.
     pub key: Bytes,
-    /// Where this version stands in history; `mod_revision` is what a compare-and-put compares.
+    /// Identifies this version. Pass its `mod_revision` to a compare-and-put.
     pub stamp: Stamp,
-    /// The lease that the key hangs on; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     pub lease: i64,
     /// The decoded value.
     pub value: T,
@@ -51,81 +51,81 @@ impl<T> Object<T> {
     }
 }
 
-/// A version that the decoder refused. Its key is not in the cache.
+/// A version that the decoder rejected. Its key is not in the cache.
 #[derive(Debug)]
 pub struct Undecodable {
-    /// The key, whole.
+    /// The full key.
     pub key: Bytes,
-    /// Where this version stands in history.
+    /// Identifies this version.
     pub stamp: Stamp,
     /// The decoder's error.
     pub error: BoxError,
 }
 
-/// One step of what a subscriber is told.
+/// A notification to a subscriber.
 ///
-/// The first steps are the state when the subscription began: `Applied` without `old` for each object, then `Synced`.
-/// From there on each change comes once, in the order of revisions. Where history is missing because it was compacted,
-/// `Relisted` comes, then the *difference* between the cache and the new list, then `Synced`.
+/// A subscription starts with the current state: `Applied` without `old` for each object, then `Synced`. After that,
+/// each change is delivered once, in revision order. If the required history was compacted, the subscriber receives
+/// `Relisted`, then the *difference* between the cache and the new list, then `Synced`.
 pub enum Change<T> {
     /// A key was created or changed.
     Applied {
         /// The object that the cache held before.
         old: Option<Arc<Object<T>>>,
-        /// The object that it holds now.
+        /// The object that the cache holds now.
         new: Arc<Object<T>>,
     },
     /// A key was deleted.
     Deleted {
         /// The object that the cache held before.
         old: Arc<Object<T>>,
-        /// The revision of the delete. In a difference: that of the new list, by which the key was gone.
+        /// The revision of the delete. After a relist, this is the revision of the new list, which lacks the key.
         revision: i64,
     },
-    /// A key has a value that the decoder refuses, and is not in the cache. When such a key is deleted, nothing follows.
+    /// The decoder rejected a key's value, so the key is not in the cache. Deleting such a key is not reported.
     Undecodable {
-        /// The key and why.
+        /// The key and the decoder's error.
         what: Arc<Undecodable>,
         /// The object that the cache held before.
         old: Option<Arc<Object<T>>>,
     },
-    /// Changes were lost to this client; a difference follows. Of a key that changed more than once it tells the last
-    /// change. Deletes come first, then changes in the order of revisions.
+    /// This client missed changes, so the difference from a new list follows. It contains only the last change of each
+    /// key. Deletes come first, then the other changes in revision order.
     Relisted {
-        /// Why.
+        /// The reason for the new list.
         cause: RelistCause,
-        /// The revision up to which each change has been told.
+        /// The revision up to which every change has been delivered.
         since: i64,
     },
-    /// The state at the begin, or the difference, is complete: the cache was the range at this revision.
+    /// The initial state or the difference is complete. The cache matched the range at this revision.
     Synced {
-        /// That of the list.
+        /// The revision of the list.
         revision: i64,
     },
 }
 
-/// Why a new list was taken.
+/// Why the informer listed the range again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RelistCause {
-    /// The history that the watch needs was compacted while it was cut off.
+    /// The history that the watch needs was compacted while the watch was disconnected.
     Compacted {
-        /// The oldest revision that is left.
+        /// The oldest revision that is still available.
         compact_revision: i64,
     },
-    /// The servers' revision is behind what was seen: a backup was restored. All objects are told again.
+    /// The servers' revision went backwards, because a backup was restored. All objects are reported again.
     HistoryLost {
         /// The servers' revision.
         revision: i64,
     },
-    /// A change came that does not follow the cached version of its key: the server left one out. That is a fault of
-    /// the server; it is logged, and the cache is mended.
+    /// A change didn't directly follow the cached version of its key, so the server skipped one. This is a server bug.
+    /// The informer logs it and repairs the cache.
     Gap {
         /// The revision of the change.
         revision: i64,
     },
 }
 
-// By hand: derived ones would ask the same of T.
+// Implemented manually, because deriving these traits would require them of `T`.
 impl<T> Clone for Change<T> {
     fn clone(&self) -> Self {
         match self {
@@ -160,9 +160,9 @@ impl<T> fmt::Debug for Change<T> {
     }
 }
 
-/// The whole range at one revision. It does not change: it stays what it was when it was taken.
+/// An immutable view of the whole range at one revision.
 ///
-/// Cheap to clone; it shares with the cache what has not changed since.
+/// Cheap to clone. Unchanged objects are shared with the cache.
 pub struct Snapshot<T> {
     pub(crate) revision: i64,
     pub(crate) objects: OrdMap<Bytes, Arc<Object<T>>>,
@@ -189,53 +189,53 @@ impl<T> Default for Snapshot<T> {
 }
 
 impl<T> Snapshot<T> {
-    /// The revision that the range is seen at; 0 before the first list. No change up to it is missing.
+    /// Returns the snapshot's revision, or 0 before the first list. Every change up to that revision is included.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// How many objects.
+    /// Returns the number of objects.
     #[must_use]
     pub fn len(&self) -> usize {
         self.objects.len()
     }
 
-    /// Whether there are none.
+    /// Whether the snapshot has no objects.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.objects.is_empty()
     }
 
-    /// The object of a key.
+    /// Returns the object for a key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&Arc<Object<T>>> {
         self.objects.get(key)
     }
 
-    /// All objects in the order of keys.
+    /// Iterates over all objects in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Object<T>>> {
         self.objects.values()
     }
 
-    /// The objects of a range of keys, in their order: `snapshot.range("a".."b")`.
+    /// Iterates over the objects in a key range, in key order: `snapshot.range("a".."b")`.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = &Arc<Object<T>>> {
         let owned = |bound: Bound<&K>| bound.map(|key| Bytes::copy_from_slice(key.as_ref()));
         let bounds = (owned(range.start_bound()), owned(range.end_bound()));
         self.objects.range(bounds).map(|(_, object)| object)
     }
 
-    /// The objects whose keys begin so, in the order of keys.
+    /// Iterates over the objects whose keys start with `prefix`, in key order.
     pub fn prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a Arc<Object<T>>> {
         self.range::<&[u8]>(prefix..).take_while(move |object| object.key.starts_with(prefix))
     }
 
-    /// The keys that the decoder refused, in their order.
+    /// Iterates over the keys whose values the decoder rejected, in key order.
     pub fn undecodable(&self) -> impl Iterator<Item = &Arc<Undecodable>> {
         self.undecodable.values()
     }
 
-    /// Returns what is known of a key, whether its value can be decoded or not.
+    /// Returns a key's stamp, whether or not its value can be decoded.
     pub(crate) fn stamp(&self, key: &[u8]) -> Option<Stamp> {
         let object = self.objects.get(key).map(|object| object.stamp);
         object.or_else(|| self.undecodable.get(key).map(|what| what.stamp))
@@ -243,7 +243,7 @@ impl<T> Snapshot<T> {
 }
 
 impl<T: Send + Sync + 'static> Snapshot<T> {
-    /// The state as the first steps of a subscription, made one at a time.
+    /// Lazily converts the state to the initial changes of a subscription.
     pub(crate) fn into_changes(self) -> impl Iterator<Item = Change<T>> + Send + Sync {
         let revision = self.revision;
         let objects = self.objects.into_iter().map(|(_, new)| Change::Applied { old: None, new });

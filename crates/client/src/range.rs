@@ -1,27 +1,27 @@
-//! Which keys.
+//! Key ranges.
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::RangeRequest;
 
-/// A range of keys, as etcd's requests name it.
+/// A range of keys, encoded as in etcd's requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     pub(crate) key: Bytes,
-    /// Empty: the one key. A zero byte: no end.
+    /// Empty for a single key. A single zero byte means no upper bound.
     pub(crate) end: Bytes,
 }
 
 impl KeyRange {
-    /// The one key.
+    /// A single key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self { key: key.into(), end: Bytes::new() }
     }
 
-    /// All keys that begin so; with an empty prefix all keys.
+    /// All keys that start with `prefix`. An empty prefix matches every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let prefix: Bytes = prefix.into();
         let mut end = prefix.to_vec();
-        // The successor of a prefix of 0xff bytes only, and of the empty one, is no end at all.
+        // A prefix that is empty or all 0xff bytes has no successor, so the range has no upper bound.
         while end.pop_if(|last| *last == 0xff).is_some() {}
         match end.last_mut() {
             Some(last) => *last += 1,
@@ -42,13 +42,14 @@ impl KeyRange {
         &self.key
     }
 
-    /// The first key after the range. Empty: the range is one key. A zero byte: it has no end.
+    /// The first key after the range. Empty for a single key. A single zero byte means no upper bound.
     #[must_use]
     pub fn end(&self) -> &Bytes {
         &self.end
     }
 
-    /// A read of the servers' revision that costs them little and needs no more rights than the range: one key of it.
+    /// Builds a cheap request for the servers' revision. It counts one key of the range, so it needs no extra
+    /// permissions.
     pub(crate) fn revision_request(&self) -> RangeRequest {
         RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() }
     }

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Client, Error};
 
-/// A pause after a renewal that failed.
+/// Delay before a failed renewal is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// A lease that a task renews until this is dropped. Locks and leaderships that are held by it end with it.
+/// A lease that a task renews until the session is dropped. Locks and leaderships held by the lease end when it does.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -25,14 +25,14 @@ impl Client {
     /// Creates a lease and keeps it alive. It lasts for `ttl_seconds` after the last renewal.
     ///
     /// # Errors
-    /// A server refuses, or none answers.
+    /// A server rejects the request, or no server responds.
     pub async fn session(&self, ttl_seconds: i64) -> Result<Session, Error> {
         let granted = self.lease_grant(pb::LeaseGrantRequest { ttl: ttl_seconds, id: 0 }).await?;
         let (lost, is_lost) = watch::channel(false);
         let (client, lease) = (self.clone(), granted.id);
         let task = tokio::spawn(async move {
             renew(&client, lease, granted.ttl).await;
-            // Nobody left to tell is as good.
+            // It's fine if no receiver is left.
             lost.send(true).ok();
         });
         Ok(Session { client: self.clone(), lease, is_lost, task })
@@ -48,14 +48,14 @@ impl Session {
 
     /// Waits until the lease has expired or was revoked. Cancel-safe.
     pub async fn lost(&self) {
-        // An error means that the task is gone, and the lease with it.
+        // An error means that the task has ended, so the lease is lost too.
         self.is_lost.clone().wait_for(|is_lost| *is_lost).await.ok();
     }
 
-    /// Ends the lease now.
+    /// Revokes the lease now.
     ///
     /// # Errors
-    /// No server answers; then the lease ends when its time is over.
+    /// No server responds. The lease then expires after its TTL.
     pub async fn revoke(&self) -> Result<(), Error> {
         self.task.abort();
         self.client.lease_revoke(pb::LeaseRevokeRequest { id: self.lease }).await.map(drop)
@@ -68,7 +68,7 @@ impl Drop for Session {
     }
 }
 
-/// Renews the lease three times in its life; returns when it has ended.
+/// Renews the lease three times per TTL. Returns when the lease has expired or been revoked.
 async fn renew(client: &Client, lease: i64, ttl_seconds: i64) {
     let life = |seconds: i64| Duration::from_secs(seconds.max(1).unsigned_abs());
     let mut ends = Instant::now() + life(ttl_seconds);

@@ -1,4 +1,4 @@
-//! Snapshots as files.
+//! Saves snapshots to files.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
@@ -9,34 +9,34 @@ use sha2::{Digest as _, Sha256};
 use tailwater_api::etcdserverpb::SnapshotResponse;
 use tonic::{Status, Streaming};
 
-/// Bytes of the checksum behind the database.
+/// Size of the checksum that follows the database.
 const TRAILER_BYTES: usize = 32;
 
-/// Why there is no file.
+/// Why a snapshot could not be saved.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The file can't be written.
     #[error("{path}: {reason}")]
     File {
-        /// Which one: that with the ending `.part`, until it is whole.
+        /// The file's path, which ends in `.part` until the snapshot is complete.
         path: PathBuf,
-        /// The system's reason.
+        /// The IO error.
         reason: io::Error,
     },
     /// The stream broke.
     #[error("{}", .0.message())]
     Stream(Box<Status>),
-    /// Other bytes have come than were sent.
+    /// The received bytes don't match the checksum.
     #[error("the snapshot does not fit its checksum: it was cut off or changed on its way")]
     Checksum,
 }
 
-/// Stores what [`Client::snapshot`](crate::Client::snapshot) sends, and returns the version that the server names. The file
-/// has its name only once it is whole and durable. Only its owner may read it: it holds every key, and the hashes of
-/// passwords.
+/// Saves the stream from [`Client::snapshot`](crate::Client::snapshot) to a file, and returns the version reported by
+/// the server. The file gets its final name only once it is complete and durable. Only its owner may read it, because
+/// it contains every key and the password hashes.
 ///
 /// # Errors
-/// See [`SnapshotError`]; nothing is left behind then.
+/// See [`SnapshotError`]. No partial file is left behind.
 pub async fn store_snapshot(pieces: Streaming<SnapshotResponse>, file: &Path) -> Result<String, SnapshotError> {
     let part = file.with_added_extension("part");
     let options = File::options().write(true).create(true).truncate(true).mode(0o600).open(&part);
@@ -47,7 +47,7 @@ pub async fn store_snapshot(pieces: Streaming<SnapshotResponse>, file: &Path) ->
         Ok(version)
     });
     let version = renamed.inspect_err(|_| {
-        // What there is of it is of no use.
+        // A partial file is useless.
         fs::remove_file(&part).ok();
     })?;
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -55,7 +55,7 @@ pub async fn store_snapshot(pieces: Streaming<SnapshotResponse>, file: &Path) ->
     Ok(version)
 }
 
-/// Names the file that an error is about.
+/// Returns a function that adds the path to an IO error.
 fn cannot_write(path: &Path) -> impl Fn(io::Error) -> SnapshotError {
     move |reason| SnapshotError::File { path: path.to_owned(), reason }
 }
@@ -67,7 +67,7 @@ async fn write(
 ) -> Result<String, SnapshotError> {
     let mut out = BufWriter::new(file);
     let (mut digest, mut version) = (Sha256::new(), String::new());
-    // The last bytes are the checksum of those before.
+    // Keep the trailing bytes out of the digest, because they are the checksum.
     let mut held = Vec::new();
     while let Some(piece) = pieces.message().await.map_err(|status| SnapshotError::Stream(Box::new(status)))? {
         version = piece.version;

@@ -13,14 +13,14 @@ use crate::object::{Change, Snapshot};
 pub(crate) enum Item<T> {
     /// The state that the subscription begins with.
     State(Arc<Snapshot<T>>),
-    /// A change of it.
+    /// A change to the state.
     Change(Change<T>),
 }
 
-/// The changes of one informer in order, the state first: see [`Change`]. It ends when the informer is dropped.
+/// An informer's initial state followed by its changes, in order: see [`Change`]. Ends when the informer is dropped.
 pub struct Subscription<T> {
     receiver: mpsc::Receiver<Item<T>>,
-    /// The rest of the first state.
+    /// The part of the initial state that hasn't been delivered yet.
     state: Option<Box<dyn Iterator<Item = Change<T>> + Send + Sync>>,
 }
 
@@ -35,7 +35,7 @@ impl<T: Send + Sync + 'static> Subscription<T> {
         Self { receiver, state: None }
     }
 
-    /// The next change; none when the informer has ended. It may be given up and called again.
+    /// Returns the next change, or `None` once the informer has stopped. Cancel-safe.
     pub async fn next(&mut self) -> Option<Change<T>> {
         std::future::poll_fn(|context| self.poll(context)).await
     }

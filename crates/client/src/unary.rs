@@ -1,5 +1,5 @@
-//! How a call with one message and one answer is made. Both travel through here as bytes, so the compiler makes one call
-//! of all of them, rather than forty with all of tonic in each.
+//! Unary calls. Requests and responses pass through here as bytes, so tonic's generic code is compiled once instead of
+//! once for each of the forty calls.
 
 use std::pin::Pin;
 
@@ -15,8 +15,8 @@ use crate::client::{Again, MESSAGE_BYTES_MAX};
 use crate::{Client, Error};
 
 impl Client {
-    /// Sends an encoded message to a method, and returns its encoded answer. Boxed, so that it is compiled in this crate
-    /// and not in every one that calls it.
+    /// Sends an encoded request to a method and returns the encoded response. The future is boxed, so that it is
+    /// compiled here instead of in every calling crate.
     pub(crate) fn unary(
         &self,
         path: &'static str,
@@ -28,7 +28,7 @@ impl Client {
         Box::pin(self.call(bytes, again, call))
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     pub(crate) fn decode<A: Message + Default>(&self, answer: Bytes) -> Result<A, Error> {
         A::decode(answer).map_err(|error| {
             Error::call(&self.endpoint().url, Status::internal(format!("the answer can't be read: {error}")))
@@ -42,7 +42,7 @@ async fn send(channel: Channel, path: &'static str, request: Request<Bytes>) -> 
     grpc.unary(request, PathAndQuery::from_static(path), Encoded).await
 }
 
-/// Messages that stay as they are.
+/// A codec that passes encoded messages through unchanged.
 struct Encoded;
 
 impl Codec for Encoded {

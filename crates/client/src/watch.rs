@@ -1,4 +1,4 @@
-//! A plain watch: what the servers send, across endpoints.
+//! A plain watch that returns the servers' responses and fails over between endpoints.
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
@@ -13,15 +13,15 @@ use crate::client::{Again, MESSAGE_BYTES_MAX};
 use crate::connections::Backoff;
 use crate::{Client, Error};
 
-/// Requests on their way: the one that opens the watch, then questions about progress.
+/// Capacity of the request queue, which carries the create request and then progress requests.
 const REQUESTS_MAX: usize = 4;
 
-/// The changes of a range. When an endpoint fails, it goes on at another one with the next revision, so that no change is
-/// lost or comes twice.
+/// A stream of the changes to a range. When an endpoint fails, the watch resumes on another endpoint at the next
+/// revision, so that no change is lost or duplicated.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    /// With the next revision that is needed.
+    /// The create request. Its start revision is kept at the next revision needed.
     request: pb::WatchCreateRequest,
     stream: Option<Stream>,
     backoff: Backoff,
@@ -35,7 +35,7 @@ struct Stream {
 }
 
 impl Client {
-    /// Watches a range. An informer is the better choice for anyone who needs the state as well.
+    /// Watches a range. Use an informer instead if you also need the state.
     #[must_use]
     pub fn watch(&self, request: pb::WatchCreateRequest) -> Watch {
         let config = self.config();
@@ -45,10 +45,10 @@ impl Client {
 }
 
 impl Watch {
-    /// The next answer with events or with news of progress; the one that cancels the watch is the last. Cancel-safe.
+    /// Returns the next response with events or progress. A response that cancels the watch is the last. Cancel-safe.
     ///
     /// # Errors
-    /// A server refuses the stream. A failure of an endpoint is no error: another one is asked.
+    /// A server rejects the stream. An endpoint failure is not an error, because another endpoint is tried.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Error> {
         while !self.is_ended {
             let stream = match &mut self.stream {
@@ -81,23 +81,23 @@ impl Watch {
         Ok(None)
     }
 
-    /// Asks how far the watch is. An answer without events says it.
+    /// Requests a progress notification, which arrives as a response without events.
     pub fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         if let Some(stream) = &self.stream {
-            // One that waits already will be answered as well.
+            // If the queue is full, a progress request is already pending.
             stream.requests.try_send(pb::WatchRequest { request_union: Some(request) }).ok();
         }
     }
 
-    /// Remembers where the next stream begins.
+    /// Records the revision to resume from.
     fn note(&mut self, answer: &pb::WatchResponse) {
         self.is_ended = answer.canceled;
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         let newest = answer.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
         match newest {
             Some(newest) => self.request.start_revision = newest + 1,
-            // A new watch that was to begin now, or news of progress.
+            // Either a progress notification, or the creation of a watch that starts at the current revision.
             None if !answer.created || self.request.start_revision == 0 => {
                 self.request.start_revision = self.request.start_revision.max(revision + 1);
             }
@@ -107,7 +107,7 @@ impl Watch {
 }
 
 impl Client {
-    /// Whether the server has ended a watch because it does not know the token any more. The next call gets a new one.
+    /// Returns whether the server canceled the watch because the token is stale. If so, the next call logs in again.
     async fn renew_token(&self, answer: &pb::WatchResponse) -> bool {
         let ended = || Error::WatchEnded { endpoint: String::new(), reason: answer.cancel_reason.clone() };
         let is_stale = answer.canceled && self.auth().has_user() && ended().is_stale_token();
@@ -121,7 +121,7 @@ impl Client {
         let call = |channel, signed: Request<()>| async move {
             let (requests, sent) = mpsc::channel(REQUESTS_MAX);
             let create = RequestUnion::CreateRequest(request.clone());
-            // There is room: it is the first.
+            // This can't fail, because the channel is empty.
             requests.try_send(pb::WatchRequest { request_union: Some(create) }).ok();
             let mut request = signed.map(|()| ReceiverStream::new(sent));
             request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));

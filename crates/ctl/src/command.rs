@@ -1,4 +1,4 @@
-//! The tree of commands, and how a command line finds its place there.
+//! The command tree, and the lookup of a command from a command line.
 
 use std::pin::Pin;
 
@@ -6,25 +6,25 @@ use crate::failure::Failure;
 use crate::flags::{Flag, Flags, Kind};
 use crate::go;
 
-/// A command at work.
+/// A running command.
 pub(crate) type Running = Pin<Box<dyn Future<Output = Result<(), Failure>>>>;
 
-/// A command, or a group of them.
+/// A command, which may have subcommands.
 #[derive(Debug)]
 pub(crate) struct Command {
     pub(crate) name: &'static str,
-    /// The text after its name in the help.
+    /// The argument synopsis that follows the name in the help.
     pub(crate) arguments: &'static str,
-    /// One line.
+    /// A one-line description.
     pub(crate) summary: &'static str,
-    /// More lines, if one is not enough.
+    /// An optional longer description.
     pub(crate) description: &'static str,
     pub(crate) examples: &'static str,
     pub(crate) flags: &'static [Flag],
-    /// Flags that its subcommands have as well.
+    /// Flags that the subcommands inherit.
     pub(crate) shared_flags: &'static [Flag],
     pub(crate) subcommands: &'static [Command],
-    /// None: of a group.
+    /// The implementation, or `None` for a command that only holds subcommands.
     pub(crate) run: Option<fn(Call) -> Running>,
 }
 
@@ -42,13 +42,13 @@ impl Command {
     };
 }
 
-/// `--help`, which every command has; what is printed of it is made up there.
+/// The `--help` flag of every command. Its help text is generated in `usage`.
 pub(crate) static HELP: Flag = Flag::switch("help", "").short('h');
 
-/// A command that was found, with the groups that it lies in.
+/// A command together with its parent commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
-    /// The name that the program goes by.
+    /// The name that the program was invoked as.
     pub(crate) program: &'static str,
     commands: Vec<&'static Command>,
 }
@@ -62,7 +62,7 @@ impl Path {
         self.commands.len() == 1
     }
 
-    /// One of its subcommands.
+    /// Returns the path to a subcommand.
     pub(crate) fn below(&self, command: &'static Command) -> Self {
         let mut path = self.clone();
         path.commands.push(command);
@@ -73,17 +73,17 @@ impl Path {
         self.commands.last().expect("a path begins at the root")
     }
 
-    /// Its name with those of its groups, below the program.
+    /// Returns the full command name, including the parent commands but not the program.
     pub(crate) fn name(&self) -> String {
         self.commands[1..].iter().map(|command| command.name).collect::<Vec<_>>().join(" ")
     }
 
-    /// Flags of its own, and those that it hands on.
+    /// Returns the flags that the command defines, including those that its subcommands inherit.
     pub(crate) fn own_flags(&self) -> impl Iterator<Item = &'static Flag> {
         self.command().flags.iter().chain(self.command().shared_flags)
     }
 
-    /// Flags that it has from its groups.
+    /// Returns the flags inherited from the parent commands.
     pub(crate) fn inherited_flags(&self) -> impl Iterator<Item = &'static Flag> {
         self.commands[..self.commands.len() - 1].iter().flat_map(|command| command.shared_flags)
     }
@@ -92,7 +92,7 @@ impl Path {
         self.own_flags().chain(self.inherited_flags()).chain([&HELP]).collect()
     }
 
-    /// Goes down from here as far as the arguments name commands; returns the other arguments.
+    /// Follows the subcommand names in the arguments. Returns the resulting path and the remaining arguments.
     pub(crate) fn descend(mut self, mut arguments: Vec<Vec<u8>>) -> (Self, Vec<Vec<u8>>) {
         while let Some(at) = self.words(&arguments).first().copied() {
             let Some(next) = self.command().subcommand(&arguments[at]) else { break };
@@ -102,7 +102,7 @@ impl Path {
         (self, arguments)
     }
 
-    /// The places of arguments that are neither flags nor their values.
+    /// Returns the indexes of the arguments that are neither flags nor flag values.
     pub(crate) fn words(&self, arguments: &[Vec<u8>]) -> Vec<usize> {
         let takes_value = |argument: &[u8]| {
             let is_switch = |is: &dyn Fn(&Flag) -> bool| {
@@ -128,10 +128,10 @@ impl Path {
         words
     }
 
-    /// Reads the flags of a command.
+    /// Parses the command's flags and arguments.
     ///
     /// # Errors
-    /// The fault, in etcdctl's words.
+    /// The command line is invalid. The message matches etcdctl's.
     pub(crate) fn read(&self, arguments: &[Vec<u8>]) -> Result<Call, String> {
         let (flags, rest) = Flags::read(&self.flags(), arguments)?;
         Ok(Call { path: self.clone(), flags, arguments: rest, line: arguments.to_vec() })
@@ -139,14 +139,14 @@ impl Path {
 }
 
 impl Command {
-    /// A subcommand by its name, or by the beginning of it where no other begins so.
+    /// Finds a subcommand by its name or by an unambiguous prefix.
     fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
         let exact = self.subcommands.iter().find(|command| command.name.as_bytes() == name);
         let mut similar = self.subcommands.iter().filter(|command| command.name.as_bytes().starts_with(name));
         exact.or_else(|| similar.next().filter(|_| similar.next().is_none()))
     }
 
-    /// Names of subcommands that may have been meant.
+    /// Suggests subcommands for a misspelled name.
     pub(crate) fn suggestions(&self, typed: &str) -> Vec<&'static str> {
         let typed = typed.to_lowercase();
         let names = self.subcommands.iter().map(|command| command.name);
@@ -154,7 +154,7 @@ impl Command {
     }
 }
 
-/// How many letters must be put in, left out or changed to make one word of the other.
+/// Returns the edit distance between two words: the number of insertions, deletions and substitutions.
 fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (i, a) in one.bytes().enumerate() {
@@ -173,27 +173,27 @@ fn distance(one: &str, other: &str) -> usize {
 pub(crate) struct Call {
     pub(crate) path: Path,
     pub(crate) flags: Flags,
-    /// Those that are no flags.
+    /// The positional arguments.
     pub(crate) arguments: Vec<Vec<u8>>,
-    /// All that followed the command's name, as it was.
+    /// The unparsed command line, without the command's name.
     pub(crate) line: Vec<Vec<u8>>,
 }
 
 impl Call {
-    /// An argument that the API takes as text.
+    /// Returns an argument as a string, for API fields that take text.
     ///
     /// # Errors
-    /// It is not UTF-8.
+    /// The argument is not UTF-8.
     pub(crate) fn text(&self, at: usize) -> Result<String, Failure> {
         let argument = &self.arguments[at];
         let wrong = |_| Failure::arguments(format!("{} is not UTF-8", go::quote(argument)));
         String::from_utf8(argument.clone()).map_err(wrong)
     }
 
-    /// Refuses any other number of arguments.
+    /// Checks that there are exactly `count` arguments.
     ///
     /// # Errors
-    /// There are more or fewer.
+    /// The number of arguments is wrong. `complaint` is the error message.
     pub(crate) fn expect(&self, count: usize, complaint: &str) -> Result<(), Failure> {
         if self.arguments.len() == count { Ok(()) } else { Err(Failure::arguments(complaint)) }
     }

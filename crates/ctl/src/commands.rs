@@ -1,4 +1,5 @@
-//! The commands, each with what it does. The order is etcdctl's: it shows in what it suggests for a misspelt name.
+//! The commands and their implementations. They are in etcdctl's order, which affects the suggestions for a misspelled
+//! name.
 
 mod alarm;
 mod auth;
@@ -63,7 +64,7 @@ pub(crate) static ETCDCTL: Command = Command {
     ..Command::EMPTY
 };
 
-/// Commands that `tailwater` has under its own name. `snapshot` and `help` are others there.
+/// Commands that are also available as `tailwater COMMAND`. `tailwater` has its own `snapshot` and `help` commands.
 pub const OWN_NAMES: &[&str] = &[
     "get",
     "put",

@@ -1,4 +1,4 @@
-//! The endpoints that SRV records name: `--discovery-srv`.
+//! Discovers endpoints from SRV records, for `--discovery-srv`.
 
 use tailwater_dns::{LookupError, Resolver, Server, with_suffix};
 
@@ -6,10 +6,10 @@ use crate::complain;
 use crate::failure::{self, Failure};
 use crate::flags::Flags;
 
-/// The services, and how their servers are reached.
+/// The SRV service names and their URL schemes.
 const SERVICES: [(&str, &str); 2] = [("etcd-client-ssl", "https"), ("etcd-client", "http")];
 
-/// The endpoints; none without a domain.
+/// Looks up the endpoints. Returns an empty list if no domain is set.
 ///
 /// # Errors
 /// The domain has neither service.
@@ -37,7 +37,7 @@ pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
     Ok(found)
 }
 
-/// Asks for both services. On a thread of its own, since the caller may be inside a runtime.
+/// Looks up both services. Runs on a separate thread, because the caller may already be inside a runtime.
 fn lookup(domain: &str, suffix: &str) -> std::io::Result<[Result<Vec<Server>, LookupError>; 2]> {
     let names = SERVICES.map(|(service, _)| with_suffix(service, suffix));
     let ask = || {

@@ -1,4 +1,4 @@
-//! How a command fails: its exit code, and what it says.
+//! Command failures: exit codes and error messages.
 
 use std::io;
 use std::time::Duration;
@@ -14,17 +14,17 @@ pub(crate) const BAD_FEATURE: u8 = 4;
 pub(crate) const INTERRUPTED: u8 = 5;
 pub(crate) const BAD_ARGUMENTS: u8 = 128;
 
-/// The message of etcdctl when its time is over.
+/// etcdctl's message for a timeout.
 pub(crate) const DEADLINE: &str = "context deadline exceeded";
 
-/// A pause before a stream that broke begins anew.
+/// Delay before a broken stream is reopened.
 pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 
-/// The end of a command that did not do what it was asked for.
+/// The exit code and message of a failed command.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
-    /// None: everything was said already.
+    /// `None` if there is nothing more to print.
     pub(crate) message: Option<String>,
 }
 
@@ -33,7 +33,7 @@ impl Failure {
         Self { code, message: Some(message.into()) }
     }
 
-    /// The command line is wrong.
+    /// Creates a failure for an invalid command line.
     pub(crate) fn arguments(message: impl Into<String>) -> Self {
         Self::new(BAD_ARGUMENTS, message)
     }
@@ -46,7 +46,7 @@ impl Failure {
         Self { code, ..self }
     }
 
-    /// Puts the message into a sentence.
+    /// Rewrites the message, typically to add context.
     pub(crate) fn map(self, sentence: impl FnOnce(String) -> String) -> Self {
         Self { message: self.message.map(sentence), ..self }
     }
@@ -62,18 +62,18 @@ impl From<Error> for Failure {
     }
 }
 
-/// Output that can't be written.
+/// Converts an error from writing the output.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // Anyone who read it has enough.
+            // The reader closed the pipe, so it wants no more output.
             io::ErrorKind::BrokenPipe => Self::silent(ERROR),
             _ => Self::new(ERROR, io_reason(&error)),
         }
     }
 }
 
-/// An error of the system in Go's words: without a capital letter and without its number.
+/// Formats an IO error as Go does: starting in lower case, and without the error number.
 pub(crate) fn io_reason(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -81,7 +81,7 @@ pub(crate) fn io_reason(error: &io::Error) -> String {
     letters.next().into_iter().flat_map(char::to_lowercase).chain(letters).collect()
 }
 
-/// An error in etcdctl's words.
+/// Formats a client error as etcdctl does.
 pub(crate) fn reason(error: &Error) -> String {
     match error {
         Error::Call { status, .. } => status_reason(status),
@@ -89,9 +89,9 @@ pub(crate) fn reason(error: &Error) -> String {
     }
 }
 
-/// Returns a server's error in etcdctl's words.
+/// Formats a server error as etcdctl does.
 pub(crate) fn status_reason(status: &Status) -> String {
-    // etcd's client knows etcd's sentences; of others it tells the code.
+    // etcd's client prints etcd's own errors unchanged, and adds the status code to all others.
     if status.message().starts_with("etcdserver: ") {
         return status.message().to_owned();
     }

@@ -1,4 +1,4 @@
-//! Flags: how they are defined, and how a command line is read by etcdctl's rules.
+//! Flag definitions, and command line parsing by etcdctl's rules.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -29,7 +29,7 @@ pub(crate) enum Kind {
     Int,
     Text,
     Duration,
-    /// Values between commas; given twice, both count.
+    /// Comma-separated values. Repeating the flag appends to the list.
     List,
 }
 
@@ -38,12 +38,12 @@ impl Flag {
         Self { name, short: None, kind, default, help }
     }
 
-    /// Off unless it is given.
+    /// A boolean flag that is off by default.
     pub(crate) const fn switch(name: &'static str, help: &'static str) -> Self {
         Self::new(name, Kind::Bool, "false", help)
     }
 
-    /// On unless it is given as `--name=false`.
+    /// A boolean flag that is on unless given as `--name=false`.
     pub(crate) const fn switched_on(name: &'static str, help: &'static str) -> Self {
         Self::new(name, Kind::Bool, "true", help)
     }
@@ -68,7 +68,7 @@ impl Flag {
         Self { short: Some(short), ..self }
     }
 
-    /// Why a value can't be one of this flag.
+    /// Returns an error message if `value` is invalid for this flag.
     fn objection(&self, value: &[u8]) -> Option<String> {
         let text = String::from_utf8_lossy(value);
         match self.kind {
@@ -103,10 +103,10 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
-    /// Reads a command's arguments. Returned beside the flags: the arguments that are none.
+    /// Parses a command's arguments. Returns the flags and the positional arguments.
     ///
     /// # Errors
-    /// The fault, in etcdctl's words.
+    /// The command line is invalid. The message matches etcdctl's.
     pub(crate) fn read(known: &[&'static Flag], arguments: &[Vec<u8>]) -> Result<(Self, Vec<Vec<u8>>), String> {
         const REST: &str = "<arguments>";
         let rest = Arg::new(REST).num_args(0..).action(ArgAction::Append).value_parser(ValueParser::os_string());
@@ -140,12 +140,12 @@ impl Flags {
         Ok((Self { known: known.to_vec(), given }, rest))
     }
 
-    /// Whether the command line has the flag.
+    /// Whether the flag was set explicitly.
     pub(crate) fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// Takes a value from the environment. One that can't be right is passed over, as etcdctl does.
+    /// Sets a flag from an environment variable. An invalid value is ignored, as in etcdctl.
     pub(crate) fn set(&mut self, flag: &'static Flag, value: &[u8]) {
         if flag.objection(value).is_none() {
             self.given.insert(flag.name, vec![value.to_vec()]);
@@ -188,7 +188,7 @@ impl Flags {
     }
 }
 
-/// An error of the parser in etcdctl's words.
+/// Translates a clap error to etcdctl's message.
 fn complaint(error: &clap::Error, known: &[&'static Flag], arguments: &[Vec<u8>]) -> String {
     let last = String::from_utf8_lossy(arguments.last().map_or(&[], Vec::as_slice)).into_owned();
     let named = match error.get(ContextKind::InvalidArg) {
@@ -209,7 +209,7 @@ fn complaint(error: &clap::Error, known: &[&'static Flag], arguments: &[Vec<u8>]
         Some(short) if !short.starts_with('-') => {
             let is_known = |letter: char| known.iter().any(|flag| flag.short == Some(letter));
             let unknown = short.trim_start_matches(is_known);
-            // The whole group that the letter stands in, from there on.
+            // Report the rest of the combined short flags, starting at the unknown letter.
             let group = arguments.iter().map(|argument| String::from_utf8_lossy(argument));
             let mut group = group.filter(|argument| argument.starts_with('-') && !argument.starts_with("--"));
             let group = group.find_map(|argument| argument.find(unknown).map(|at| argument[at..].to_owned()));

@@ -1,9 +1,9 @@
-//! Text as Go's libraries read and write it, because scripts compare what etcdctl prints.
+//! Parses and formats text as Go's libraries do, because scripts depend on etcdctl's exact output.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Text between quotes, with escapes for what can't be printed.
+/// Quotes text and escapes unprintable characters.
 pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
     let mut out = String::from('"');
     for chunk in text.as_ref().utf8_chunks() {
@@ -17,7 +17,7 @@ pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
 }
 
 fn escape(c: char, out: &mut String) {
-    // Behind another character, so that an accent counts as what it is there: printable.
+    // Test the character after a letter, so that a combining accent counts as printable.
     let is_printable = || c == ' ' || ['a', c].iter().collect::<String>().escape_debug().count() == 2;
     match c {
         '"' => out.push_str("\\\""),
@@ -43,7 +43,7 @@ fn escape(c: char, out: &mut String) {
     }
 }
 
-/// Reads a quoted text from the beginning of `text`; returned beside it: what follows.
+/// Parses a quoted string at the start of `text`. Returns its bytes and the remaining text.
 pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     let mut left = text.strip_prefix('"')?;
     let mut out = Vec::new();
@@ -59,7 +59,7 @@ pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// Reads what follows a backslash.
+/// Parses the escape sequence after a backslash.
 fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     let c = text.chars().next()?;
     let left = &text[c.len_utf8()..];
@@ -107,7 +107,7 @@ pub(crate) fn parse_int(text: &str, base: u32) -> Result<i64, String> {
 }
 
 pub(crate) fn parse_uint(text: &str, base: u32) -> Result<u64, String> {
-    // Rust takes a plus sign here, Go does not.
+    // Rust accepts a leading plus sign, but Go does not.
     let text_read = if text.starts_with('+') { "" } else { text };
     u64::from_str_radix(text_read, base).map_err(|error| number_error("ParseUint", text, &error))
 }
@@ -121,7 +121,7 @@ fn number_error(function: &str, text: &str, error: &std::num::ParseIntError) -> 
     format!("strconv.{function}: parsing {}: {reason}", quote(text))
 }
 
-/// Reads `1h30m`, `1.5s` and the like. A negative one is over at once, which is what it means to a timeout.
+/// Parses a duration such as `1h30m` or `1.5s`. A negative duration becomes zero, so that a timeout expires at once.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -155,9 +155,9 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Writes a duration: `1.234567ms`, `2m0.5s`.
+/// Formats a duration: `1.234567ms`, `2m0.5s`.
 pub(crate) fn duration(duration: Duration) -> String {
-    // A number with `digits` behind the point, without zeros at its end.
+    // Formats a number with up to `digits` decimal places, without trailing zeros.
     let with_fraction = |number: u128, digits: u32| {
         let unit = 10u128.pow(digits);
         let width = usize::try_from(digits).expect("a few digits");
@@ -185,7 +185,7 @@ pub(crate) fn duration(duration: Duration) -> String {
     }
 }
 
-/// A size in units of 1000, as etcdctl's tables have it: `83 MB`, `2.1 GB`.
+/// Formats a size in powers of 1000, as in etcdctl's tables: `83 MB`, `2.1 GB`.
 pub(crate) fn size(bytes: i64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = bytes.max(0).unsigned_abs();
@@ -196,11 +196,11 @@ pub(crate) fn size(bytes: i64) -> String {
     while bytes / scale >= 1000 {
         (unit, scale) = (unit + 1, scale * 1000);
     }
-    // In tenths, rounded up from the half.
+    // Convert to tenths, rounding half up.
     let tenths = (u128::from(bytes) * 10 + u128::from(scale) / 2) / u128::from(scale);
     match tenths {
         ..100 => format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit]),
-        // Halves go to the even number.
+        // Round half to even.
         _ => {
             let (whole, rest) = (tenths / 10, tenths % 10);
             let is_up = rest > 5 || (rest == 5 && whole % 2 == 1);

@@ -1,14 +1,15 @@
-//! etcdctl's command line: `tailwater get`, `put`, `watch` and so on, and the whole of it under the name `etcdctl`.
+//! etcdctl's command line, as `tailwater get`, `put`, `watch` and so on. When the program is invoked as `etcdctl`, it
+//! provides all of etcdctl's commands.
 //!
-//! Arguments, flags, `ETCDCTL_*` variables, exit codes and output are those of etcdctl 3.6, because scripts rely on them.
-//! Differences are listed in `docs/compatibility/tools.md`. Calls go through `tailwater_client`, so this crate knows neither
-//! connections nor tokens.
+//! Arguments, flags, `ETCDCTL_*` variables, exit codes and output match etcdctl 3.6, because scripts rely on them.
+//! Differences are listed in `docs/compatibility/tools.md`. Calls go through `tailwater_client`, which manages
+//! connections and tokens.
 //!
-//! Start at [`is_meant_by`], which says whether a command line is for this crate, and [`run`]. Inside, `commands/` has
-//! one module for each group of commands, each with its part of the tree that `command` walks and `usage` prints;
-//! `settings` has the flags that all of them share; `output/` has one module for each format.
+//! Start at [`is_meant_by`], which decides whether this crate handles a command line, and [`run`]. `commands/` has one
+//! module per top-level command. Each defines its part of the tree that `command` walks and `usage` prints. `settings`
+//! has the global flags, and `output/` has one module per output format.
 //!
-//! Keys and values are bytes from the command line to the output and are never interpreted on the way.
+//! Keys and values stay raw bytes from the command line to the output, and are never interpreted.
 
 mod command;
 mod commands;
@@ -35,12 +36,12 @@ pub use crate::commands::completion::{Known, completion};
 use crate::failure::Failure;
 pub use crate::terminal::without_controls;
 
-/// The etcdctl whose command line this is.
+/// The etcdctl version that this crate emulates.
 pub(crate) const ETCDCTL_VERSION: &str = "3.6.16";
-/// The version of the API that it speaks.
+/// The API version of that etcdctl.
 pub(crate) const API_VERSION: &str = "3.6";
 
-/// Whether a program that was started by this path goes by etcdctl's name.
+/// Whether the program was invoked as `etcdctl`.
 fn is_etcdctl(program: &OsStr) -> bool {
     Path::new(program).file_name().is_some_and(|name| name == "etcdctl")
 }
@@ -51,7 +52,7 @@ pub fn is_meant_by(program: &OsStr, first: Option<&OsStr>) -> bool {
     is_etcdctl(program) || first.is_some_and(|first| OWN_NAMES.iter().any(|name| first == *name))
 }
 
-/// Does what a command line says, and returns what the process ends with. `arguments` begin after the program.
+/// Runs a command line and returns the exit code. `arguments` excludes the program name.
 #[must_use]
 pub fn run(program: &OsStr, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let program = if is_etcdctl(program) { "etcdctl" } else { "tailwater" };
@@ -68,7 +69,7 @@ pub fn run(program: &OsStr, arguments: impl IntoIterator<Item = OsString>) -> Ex
     ExitCode::from(code)
 }
 
-/// The command that is meant. None: there was nothing to do but to print help.
+/// Finds the command to run. Returns `None` if it printed help instead.
 fn find(program: &'static str, arguments: Vec<Vec<u8>>) -> Result<Option<Call>, Failure> {
     let (path, arguments) = command::Path::new(program, &ETCDCTL).descend(arguments);
     let help = || settings::write(usage::usage(&path));
@@ -77,7 +78,7 @@ fn find(program: &'static str, arguments: Vec<Vec<u8>>) -> Result<Option<Call>, 
     }
     let call = path.read(&arguments).map_err(|reason| {
         complain(&format!("Error: {reason}"));
-        // etcdctl puts an empty line there.
+        // etcdctl prints an empty line here.
         complain("");
         help().err().unwrap_or(Failure::silent(failure::ERROR))
     })?;
@@ -101,14 +102,14 @@ fn work(call: Call) -> Result<(), Failure> {
     let run = call.path.command().run.expect("groups were dealt with");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(run(call));
-    // A read of the standard input may still be under way.
+    // Don't wait for a read of standard input that may still be blocked.
     runtime.shutdown_background();
     outcome
 }
 
-/// Writes to the standard error what went wrong. Servers have a part in what it says, so control characters become text.
+/// Writes an error to standard error. Control characters are escaped, because part of the text may come from a server.
 pub fn complain(text: &str) {
     let text = without_controls(text, &['\n', '\t']);
-    // Nobody is left to tell if that fails.
+    // If this write fails, there is nowhere to report it.
     writeln!(std::io::stderr().lock(), "{text}").ok();
 }

@@ -1,4 +1,4 @@
-//! Answers as a user reads them: one module for each format.
+//! Formats responses for output, with one module per format.
 
 mod fields;
 mod json;
@@ -36,12 +36,12 @@ impl Format {
     }
 }
 
-/// Prints answers.
+/// Prints responses in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
     pub(crate) format: Format,
     pub(crate) is_hex: bool,
-    /// Shows only the values of keys; for the simple format alone.
+    /// Prints values without their keys. Applies only to the simple format.
     pub(crate) is_value_only: bool,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum Answer {
     Leases(pb::LeaseLeasesResponse),
     Members(pb::MemberListResponse),
     Health(Vec<Health>),
-    /// Endpoints with what they answered.
+    /// Each endpoint with its status response.
     Status(Vec<(String, pb::StatusResponse)>),
     Hashes(Vec<(String, pb::HashKvResponse)>),
     Alarms(pb::AlarmResponse),
@@ -71,30 +71,30 @@ pub(crate) enum Answer {
         answer: pb::AuthRoleGetResponse,
     },
     Roles(pb::AuthRoleListResponse),
-    /// Any other, of which the simple format is a sentence or a few.
+    /// Any other response. Its simple format is a short, prepared text.
     Other(Other),
 }
 
-/// Whether an endpoint can serve.
+/// The result of an endpoint's health check.
 #[derive(Debug)]
 pub(crate) struct Health {
     pub(crate) endpoint: String,
     pub(crate) is_healthy: bool,
     pub(crate) took: String,
-    /// Empty: nothing is wrong.
+    /// The error message; empty if the endpoint is healthy.
     pub(crate) error: String,
 }
 
-/// An answer that says little more than that something was done.
+/// A response that mainly confirms an operation.
 #[derive(Debug)]
 pub(crate) struct Other {
     text: String,
     message: Encoded,
-    /// Shown by the fields format, which knows some of these only.
+    /// The header to print in the fields format, or `None` if that format doesn't support this response.
     header: Option<pb::ResponseHeader>,
 }
 
-/// A message with its name in etcd's package.
+/// An encoded message and its type name in etcd's protobuf package.
 #[derive(Debug)]
 struct Encoded {
     name: &'static str,
@@ -108,7 +108,7 @@ impl Encoded {
 }
 
 impl Answer {
-    /// An answer that the fields format shows by its header.
+    /// Wraps a response for which the fields format prints only the header.
     pub(crate) fn done(
         text: String,
         name: &'static str,
@@ -122,12 +122,12 @@ impl Answer {
         })
     }
 
-    /// An answer that the fields format does not know.
+    /// Wraps a response that the fields format doesn't support.
     pub(crate) fn fact(text: String, name: &'static str, message: &impl Message) -> Self {
         Self::Other(Other { text, message: Encoded::new(name, message), header: None })
     }
 
-    /// The message that it came as. None: there is more than one, or etcdctl shows it by other names.
+    /// Returns the original protobuf message, or `None` if there are several or etcdctl uses different field names.
     fn message(&self) -> Option<Encoded> {
         Some(match self {
             Self::Get(answer) => Encoded::new("RangeResponse", answer),
@@ -145,10 +145,10 @@ impl Answer {
 }
 
 impl Printer {
-    /// Writes an answer to the standard output.
+    /// Writes a response to standard output.
     ///
     /// # Errors
-    /// The format does not know such answers, or the output can't be written.
+    /// The format doesn't support this kind of response, or the output can't be written.
     pub(crate) fn print(&self, answer: &Answer) -> Result<(), Failure> {
         let unsupported =
             |format| Failure::new(failure::BAD_FEATURE, format!("{format} not supported as output format"));

@@ -1,4 +1,4 @@
-//! The flags that every command has: whom to call, as whom, and how answers are printed.
+//! The global flags: endpoints, credentials and output format.
 
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,18 +16,18 @@ use crate::flags::Flag;
 use crate::output::{Answer, Format, Printer};
 use crate::terminal;
 
-/// Variables of this prefix are flags.
+/// Environment variables with this prefix set flags.
 const PREFIX: &str = "ETCDCTL_";
-/// Variables of `watch`, which are no flags.
+/// Variables that `watch` reads directly. They don't correspond to flags.
 const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
-/// Servers close the connection of a client that asks more often whether they live. The flag's default is below it, since
-/// etcd's Go client raises it to this by itself.
+/// The minimum keepalive interval, because servers disconnect clients that ping too often. The flag's default is lower,
+/// since etcd's Go client also raises it to this value.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
-/// The largest request, unless a flag says another.
+/// The default maximum request size.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
-/// Practically for ever: a call that no server has seen goes on until the command's own time is over.
+/// Effectively no limit, so that a call that hasn't reached a server is retried until the command times out.
 const FOREVER: Duration = Duration::from_secs(1 << 32);
-/// The longest pause between two attempts to reach a server.
+/// The maximum delay between attempts to reach a server.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 pub(crate) const FLAGS: &[Flag] = &[
@@ -68,7 +68,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     Flag::text("discovery-srv-name", "", "service name to query when using DNS discovery"),
 ];
 
-/// Everything that a command needs to call servers and to print what they say.
+/// Everything that a command needs to call servers and print their responses.
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) endpoints: Vec<String>,
@@ -77,17 +77,17 @@ pub(crate) struct Settings {
     pub(crate) dial_timeout: Duration,
     keepalive: (Duration, Duration),
     request_bytes_max: usize,
-    /// None: without TLS, unless an endpoint is an https: URL.
+    /// If `None`, TLS is used only for endpoints whose URL scheme requires it.
     tls: Option<TlsFiles>,
     is_any_certificate_accepted: bool,
     user: Option<(String, String)>,
 }
 
 impl Settings {
-    /// Reads flags and environment; asks for a password that is missing.
+    /// Reads the flags and environment variables. Prompts for the password if it is missing.
     ///
     /// # Errors
-    /// They contradict each other, or name what is not there.
+    /// The settings conflict, or refer to something that doesn't exist.
     pub(crate) fn read(call: &mut Call) -> Result<Self, Failure> {
         apply_environment(call)?;
         let flags = &call.flags;
@@ -122,7 +122,7 @@ impl Settings {
         })
     }
 
-    /// A client of all endpoints.
+    /// Creates a client for all endpoints.
     ///
     /// # Errors
     /// See [`Settings::client_of`].
@@ -130,13 +130,13 @@ impl Settings {
         self.client_of(&self.endpoints).await
     }
 
-    /// A client that has logged in, if there is a user.
+    /// Creates a client for the given endpoints, and logs in if a user is set.
     ///
     /// # Errors
-    /// The TLS files can't be used, an endpoint is no URL, or the user is refused.
+    /// The TLS files can't be used, an endpoint is not a valid URL, or the login fails.
     pub(crate) async fn client_of(&self, endpoints: &[String]) -> Result<Client, Failure> {
         let urls: Vec<_> = endpoints.iter().map(|endpoint| with_scheme(endpoint, self.tls.is_some())).collect();
-        // What the machine trusts takes a while to read.
+        // Set up TLS only if needed, because loading the system's CAs is slow.
         let wants_tls = |url: &String| Target::of(url).is_some_and(|target| target.is_secure());
         let is_secure = self.tls.is_some() || urls.iter().any(wants_tls);
         let (interval, timeout) = self.keepalive;
@@ -164,7 +164,7 @@ impl Settings {
         Ok(client)
     }
 
-    /// The same for the cluster that `make-mirror` copies to.
+    /// Returns the settings for the destination cluster of `make-mirror`.
     ///
     /// # Errors
     /// See [`Settings::read`].
@@ -182,7 +182,7 @@ impl Settings {
         })
     }
 
-    /// Reads a page of an endpoint over HTTP/1.
+    /// Fetches a page from an endpoint over HTTP/1.
     pub(crate) async fn fetch(&self, endpoint: &str, path: &str) -> std::io::Result<String> {
         let url = with_scheme(endpoint, self.tls.is_some());
         let target = Target::of(&url).ok_or_else(|| std::io::Error::other(format!("{url:?} names no server")))?;
@@ -191,7 +191,7 @@ impl Settings {
             ..TlsConfig::from(self.tls.clone().unwrap_or_default())
         };
         let mut stream = target.dial(Some(&ClientTls::new(config)), Protocol::Http1).await?;
-        // The server closes it after its answer, so that the end is known.
+        // With HTTP/1.0 the server closes the connection, which marks the end of the response.
         let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", target.authority());
         stream.write_all(request.as_bytes()).await?;
         let mut answer = Vec::new();
@@ -199,10 +199,10 @@ impl Settings {
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 
-    /// Waits for an answer as long as a command may take.
+    /// Waits for a response, up to the command timeout.
     ///
     /// # Errors
-    /// A server refuses, or the time is over.
+    /// A server rejects the request, or the timeout expires.
     pub(crate) async fn timed<A>(&self, answer: impl Future<Output = Result<A, Error>>) -> Result<A, Failure> {
         within(self.command_timeout, answer).await
     }
@@ -219,7 +219,7 @@ async fn within<A>(time: Duration, answer: impl Future<Output = Result<A, Error>
     }
 }
 
-/// Gives flags that the command line leaves open the values of their variables.
+/// Sets flags that aren't on the command line from their environment variables.
 fn apply_environment(call: &mut Call) -> Result<(), Failure> {
     let variable = |flag: &Flag| format!("{PREFIX}{}", flag.name.to_uppercase().replace('-', "_"));
     let flags: Vec<&'static Flag> = call.path.inherited_flags().collect();
@@ -239,14 +239,14 @@ fn apply_environment(call: &mut Call) -> Result<(), Failure> {
             }
             Some(_) if value.is_empty() => {}
             Some(flag) => call.flags.set(flag, value.as_bytes()),
-            // Without its value: it may be a password under a misspelt name.
+            // Don't log the value: it may be a password under a misspelled name.
             None => tracing::warn!(environment_variable = %name, "unrecognized environment variable"),
         }
     }
     Ok(())
 }
 
-/// The user, whose password may stand behind the name.
+/// Returns the user name and password. The password may be given as part of `user`, as `name:password`.
 fn user(user: &str, password: &str, prompt: &str) -> Result<Option<(String, String)>, Failure> {
     if user.is_empty() {
         return Ok(None);

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::failure::Failure;
 
-/// Asks for a password without showing it.
+/// Prompts for a password without echoing it.
 ///
 /// # Errors
 /// The standard input can't be read.
@@ -25,10 +25,10 @@ pub(crate) fn ask_password(prompt: &str) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&line).trim().to_owned())
 }
 
-/// Asks for a new password, twice.
+/// Prompts for a new password and its confirmation.
 ///
 /// # Errors
-/// It is empty, or the two differ.
+/// The password is empty, or the confirmation doesn't match.
 pub(crate) fn ask_new_password(user: &str) -> Result<String, Failure> {
     let password = ask_password(&format!("Password of {user}: "))?;
     if password.is_empty() {
@@ -40,12 +40,12 @@ pub(crate) fn ask_new_password(user: &str) -> Result<String, Failure> {
     Ok(password)
 }
 
-/// The next line of the standard input without its end, and whether it has one.
+/// Reads a line from standard input. Returns it without the newline, and whether it had one.
 ///
 /// # Errors
-/// It can't be read.
+/// The standard input can't be read.
 pub(crate) fn read_line() -> io::Result<(Vec<u8>, bool)> {
-    // Byte by byte, so that nothing is taken that a program after this one is to read.
+    // Read byte by byte, so that the following lines are left for the next call.
     let (mut line, mut byte) = (Vec::new(), [0]);
     let mut input = io::stdin().lock();
     while input.read(&mut byte)? == 1 {
@@ -57,11 +57,11 @@ pub(crate) fn read_line() -> io::Result<(Vec<u8>, bool)> {
     Ok((line, false))
 }
 
-/// Replaces what a terminal would obey with `\u001b` and the like, which JSON reads as the same text. Names, keys and errors that
-/// come from others are shown through this, except in the output formats of etcdctl.
+/// Replaces terminal control characters with escapes such as `\u001b`, which JSON decodes to the same text. Untrusted
+/// names, keys and errors are printed through this function, except in etcdctl's output formats.
 #[must_use]
 pub fn without_controls<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
-    // Marks that change the direction of text hide what it says.
+    // Bidirectional formatting characters can disguise text.
     let turns = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let is_bad = |c: char| (c.is_control() || turns(c)) && !kept.contains(&c);
     if !text.contains(is_bad) {

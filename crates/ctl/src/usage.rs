@@ -4,17 +4,17 @@ use crate::command::{Command, Path};
 use crate::flags::{Flag, Kind};
 use crate::{API_VERSION, ETCDCTL_VERSION};
 
-/// Tabs stand at multiples of this.
+/// The distance between tab stops.
 const TAB: usize = 8;
 
-/// The help of a command.
+/// Returns the help text of a command.
 pub(crate) fn usage(path: &Path) -> String {
     let (command, is_root, program) = (path.command(), path.is_root(), path.program);
     let mut lines = Vec::new();
     let name = if is_root { program.to_owned() } else { path.name() };
     section(&mut lines, "NAME", [format!("{name} - {}", command.summary)]);
     let words = [program, &path.name(), command.arguments, "[flags]"];
-    // Only the completion's line says nothing of flags.
+    // Only the usage line of `completion` omits `[flags]`.
     let words = if command.name == "completion" { &words[..3] } else { &words[..] };
     let line: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
     section(&mut lines, "USAGE", [line.join(" ")]);
@@ -49,7 +49,7 @@ fn section(lines: &mut Vec<String>, title: &str, content: impl IntoIterator<Item
     lines.push(String::new());
 }
 
-/// All commands below one, by name.
+/// Lists all subcommands recursively, sorted by name.
 fn commands(prefix: &str, group: &Command) -> Vec<String> {
     let mut subcommands: Vec<_> = group.subcommands.iter().collect();
     subcommands.sort_by_key(|command| command.name);
@@ -77,7 +77,7 @@ fn sorted(rows: impl Iterator<Item = (&'static str, String)>) -> impl Iterator<I
     rows.into_iter().map(|(_, row)| row)
 }
 
-/// Puts what follows the first tab of neighbouring lines below each other.
+/// Aligns the text after the first tab across adjacent lines.
 fn aligned(lines: &[String]) -> String {
     let mut out = String::new();
     let first_cell = |line: &String| line.split_once('\t').map(|(cell, _)| cell.chars().count());

@@ -1,11 +1,11 @@
-//! Lines that a user types into a command, cut into words.
+//! Splits input lines into words.
 
 use crate::go;
 
-/// Cuts a line at its blanks. Text between quotes is one word; between double quotes it may have escapes.
+/// Splits a line at whitespace. Quoted text is one word, and double-quoted text may contain escapes.
 ///
 /// # Errors
-/// An escape is not known.
+/// An escape sequence is invalid.
 pub(crate) fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let (mut words, mut left) = (Vec::new(), line.trim_start());
     while let Some(first) = left.chars().next() {
@@ -14,7 +14,7 @@ pub(crate) fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
             '\'' => left[1..].find('\'').map(|len| len + 2),
             _ => Some(left.find(char::is_whitespace).unwrap_or(left.len())),
         };
-        // A quote that nothing closes is passed over.
+        // Skip an unmatched quote.
         let Some(end) = end else {
             left = left[1..].trim_start();
             continue;
@@ -30,7 +30,7 @@ pub(crate) fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     Ok(words)
 }
 
-/// Up to the closing double quote, with both.
+/// Returns the length of a double-quoted string, including both quotes.
 fn quoted_len(text: &str) -> Option<usize> {
     let mut is_escaped = false;
     let closing = text.char_indices().skip(1).find(|&(_, c)| {

@@ -1,7 +1,7 @@
-//! SRV records: the servers of a service, as a domain names them.
+//! Looks up the servers of a service in DNS SRV records.
 //!
-//! Start at [`Resolver::lookup`]. It asks the name servers of `/etc/resolv.conf` over UDP, and over TCP when an answer is too
-//! long for that.
+//! Start at [`Resolver::lookup`]. It queries the name servers in `/etc/resolv.conf` over UDP, and falls back to TCP if
+//! the response is truncated.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,43 +12,43 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
-/// Where a system keeps the addresses of its name servers.
+/// The file that lists the system's name servers.
 const SETTINGS: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
-/// More than a name server sends over UDP to a client that doesn't ask for more.
+/// Size of the receive buffer. It exceeds any UDP response to a client that doesn't advertise a larger size.
 const DATAGRAM_BYTES: usize = 4096;
 
-/// A server that a record names.
+/// The target of an SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Its host name, without the last dot.
+    /// The host name, without the trailing dot.
     pub host: String,
-    /// Its port.
+    /// The port.
     pub port: u16,
 }
 
-/// No name server gave an answer that helps.
+/// Why a lookup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LookupError {
-    /// No service can have this name.
+    /// The name is not a valid domain name.
     #[error("lookup {0}: not a domain name")]
     Name(String),
     /// There is no such service.
     #[error("lookup {name} on {server}: no such host")]
     Missing {
-        /// The name that was asked for.
+        /// The name that was looked up.
         name: String,
         /// The name server.
         server: SocketAddr,
     },
-    /// No name server answers.
+    /// Every name server failed or timed out.
     #[error("lookup {name} on {server}: {reason}")]
     Failed {
-        /// The name that was asked for.
+        /// The name that was looked up.
         name: String,
-        /// The last name server that was asked.
+        /// The last name server that was queried.
         server: SocketAddr,
-        /// Its failure.
+        /// The error from that name server.
         reason: String,
     },
 }
@@ -62,11 +62,11 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// The resolver that `/etc/resolv.conf` describes.
+    /// Creates a resolver from `/etc/resolv.conf`.
     #[must_use]
     pub fn system() -> Self {
         let text = std::fs::read(SETTINGS).unwrap_or_default();
-        // As the C library does, it skips the lines that it can't read.
+        // Skip invalid lines, as the C library does.
         let (settings, _) = resolv_conf::Config::parse_with_errors(&text);
         let servers = settings.nameservers.iter().map(|address| SocketAddr::new(address.into(), DNS_PORT));
         let mut servers: Vec<_> = servers.collect();
@@ -76,7 +76,7 @@ impl Resolver {
         Self { servers, timeout: Duration::from_secs(settings.timeout.into()), attempts: settings.attempts.max(1) }
     }
 
-    /// The servers of `_service._tcp.domain`, those to prefer first.
+    /// Returns the servers of `_service._tcp.domain`, in order of preference.
     ///
     /// # Errors
     /// See [`LookupError`].
@@ -97,7 +97,7 @@ impl Resolver {
     }
 }
 
-/// The name of a service with the suffix that `--discovery-srv-name` gives, if any.
+/// Appends the suffix from `--discovery-srv-name`, if any, to a service name.
 #[must_use]
 pub fn with_suffix(service: &str, suffix: &str) -> String {
     if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") }
@@ -113,7 +113,7 @@ fn question(id: u16, name: &str) -> Option<Vec<u8>> {
 async fn ask(server: SocketAddr, id: u16, question: &[u8]) -> io::Result<Vec<Server>> {
     let own: SocketAddr = if server.is_ipv4() { ([0; 4], 0).into() } else { ([0; 16], 0).into() };
     let socket = UdpSocket::bind(own).await?;
-    // From then on the system drops what others send.
+    // Once the socket is connected, the kernel drops datagrams from other senders.
     socket.connect(server).await?;
     socket.send(question).await?;
     let mut answer = vec![0; DATAGRAM_BYTES];
@@ -123,13 +123,13 @@ async fn ask(server: SocketAddr, id: u16, question: &[u8]) -> io::Result<Vec<Ser
             Some(Answer::Found(found)) => return Ok(found),
             Some(Answer::Cut) => return ask_for_all(server, id, question).await,
             Some(Answer::Refused) => return Err(io::Error::other("server misbehaving")),
-            // An answer to somebody else, or none.
+            // Ignore malformed packets and responses to other queries.
             None => {}
         }
     }
 }
 
-/// Asks over TCP, where an answer may be long.
+/// Repeats the query over TCP, which allows long responses.
 async fn ask_for_all(server: SocketAddr, id: u16, question: &[u8]) -> io::Result<Vec<Server>> {
     let mut stream = TcpStream::connect(server).await?;
     stream.write_u16(u16::try_from(question.len()).map_err(io::Error::other)?).await?;
@@ -144,12 +144,12 @@ async fn ask_for_all(server: SocketAddr, id: u16, question: &[u8]) -> io::Result
 
 enum Answer {
     Found(Vec<Server>),
-    /// The rest didn't fit.
+    /// The response was truncated.
     Cut,
     Refused,
 }
 
-/// Reads an answer to the question with this id.
+/// Parses a response to the query with this ID.
 fn read(bytes: &[u8], id: u16) -> Option<Answer> {
     let packet = Packet::parse(bytes).ok().filter(|packet| packet.id() == id)?;
     if !packet.has_flags(PacketFlag::RESPONSE) {

@@ -6,7 +6,7 @@ use super::*;
 
 const DOMAIN: &str = "example.com";
 
-/// The answer to a question for a service: its records, or how it is refused.
+/// Builds the response to an SRV query, with the given records and response code.
 fn answer(question: &[u8], records: &[(u16, u16, &'static str)], code: RCODE) -> Packet<'static> {
     let asked = Packet::parse(question).expect("a question");
     assert!(asked.has_flags(PacketFlag::RECURSION_DESIRED));
@@ -20,7 +20,7 @@ fn answer(question: &[u8], records: &[(u16, u16, &'static str)], code: RCODE) ->
     packet
 }
 
-/// Answers one question after the other over UDP.
+/// Starts a UDP name server that sends the given responses in order.
 async fn serve(answers: Vec<Packet<'static>>) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
     let address = socket.local_addr().expect("bound");

@@ -6,26 +6,26 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use crate::files::trimmed;
 
-/// The certificate that the other side has shown.
+/// The certificate that the other side presented.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCertificate {
     /// The subject's common name; empty when it has none.
     pub common_name: String,
-    /// DNS names, as they stand.
+    /// DNS names, exactly as they appear in the certificate.
     pub dns_names: Vec<String>,
     /// IP addresses.
     pub ip_addresses: Vec<IpAddr>,
-    /// Big endian, without leading zeros.
+    /// The serial number, big-endian and without leading zeros.
     pub(crate) serial: Vec<u8>,
 }
 
 impl PeerCertificate {
-    /// Reads a certificate; `None` when it can't be read.
+    /// Parses a certificate. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let mut read = Self { serial: trimmed(parsed.raw_serial()), ..Self::default() };
-        // The last one counts, as in Go.
+        // The last common name wins, as in Go.
         if let Some(name) = parsed.subject().iter_common_name().last() {
             name.as_str().unwrap_or_default().clone_into(&mut read.common_name);
         }
@@ -40,14 +40,14 @@ impl PeerCertificate {
         Some(read)
     }
 
-    /// The SubjectPublicKeyInfo of a certificate, DER; `None` when it can't be read.
+    /// Returns a certificate's SubjectPublicKeyInfo as DER, or `None` if the certificate is malformed.
     #[must_use]
     pub fn public_key_info(der: &[u8]) -> Option<Vec<u8>> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         Some(parsed.public_key().raw.to_vec())
     }
 
-    /// Whether it is valid for a host: an address, or a name that one of its names or patterns stands for.
+    /// Whether `host` matches one of the certificate's IP addresses, DNS names or wildcards.
     #[must_use]
     pub fn is_valid_for(&self, host: &str) -> bool {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
@@ -63,7 +63,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// RFC 6125 as Go reads it: a star stands for the whole first label and nothing else.
+/// Follows Go's interpretation of RFC 6125: a wildcard matches only the entire first label.
 fn matches_host(pattern: &str, host: &str) -> bool {
     let host = host.trim_end_matches('.');
     if host.is_empty() || pattern.is_empty() {

@@ -29,11 +29,11 @@ pub enum Protocol {
     Http2,
 }
 
-/// Connects to others, with the certificate of the files as they are; clones share it.
+/// Opens TLS connections using the current certificate files. Clones share the loaded state.
 #[derive(Clone)]
 pub struct ClientTls {
     config: Arc<TlsConfig>,
-    /// Read when it is needed first: a process without secure URLs needs nothing.
+    /// Loaded on first use, because a process without TLS URLs never needs it.
     state: Arc<parking_lot::Mutex<Option<Arc<Reloading<State>>>>>,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Debug for ClientTls {
 }
 
 impl ClientTls {
-    /// Nothing is read yet; see [`ClientTls::check`].
+    /// Creates the connector without reading any files; see [`ClientTls::check`].
     #[must_use]
     pub fn new(config: TlsConfig) -> Self {
         Self { config: Arc::new(config), state: Arc::default() }
@@ -59,7 +59,7 @@ impl ClientTls {
     /// Reads the files.
     ///
     /// # Errors
-    /// They can't be used, or what the configuration asks for excludes itself.
+    /// The files can't be used, or the configuration has conflicting options.
     pub fn check(&self) -> Result<(), TlsError> {
         self.current().map(drop)
     }
@@ -78,10 +78,10 @@ impl ClientTls {
         Ok(current)
     }
 
-    /// Shakes hands with `host`, a name or an address, which the certificate there must be valid for.
+    /// Performs the handshake. The server's certificate must be valid for `host`, a name or an IP address.
     ///
     /// # Errors
-    /// The handshake failed; the text says why.
+    /// The handshake failed; the message gives the reason.
     pub async fn connect(&self, host: &str, protocol: Protocol, stream: TcpStream) -> io::Result<Stream> {
         let stream = self.shake_hands(host, protocol, stream).await?;
         Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
@@ -104,10 +104,10 @@ impl ClientTls {
     }
 }
 
-/// Connects to a host, a name or an address, with TLS or without. Small messages are not held back.
+/// Connects to a host name or IP address, with or without TLS. Sets `TCP_NODELAY`.
 ///
 /// # Errors
-/// Nobody is there, or the handshake failed.
+/// The host is unreachable, or the handshake failed.
 pub async fn dial(host: &str, port: u16, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let stream = connect(bare, port).await?;
@@ -118,7 +118,7 @@ pub async fn dial(host: &str, port: u16, tls: Option<&ClientTls>, protocol: Prot
     }
 }
 
-/// Connects to a socket in the file system, with TLS or without. A certificate there must be valid for `localhost`.
+/// Connects to a Unix socket, with or without TLS. The server's certificate must be valid for `localhost`.
 pub(crate) async fn dial_socket(path: &Path, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
     let stream = UnixStream::connect(path).await?;
     let (stream, is_secure): (Box<dyn Duplex>, bool) = match tls {

@@ -1,4 +1,4 @@
-//! The settings of TLS, from the flags.
+//! TLS settings, as given by the flags.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 
-/// Suites that Go, and so etcd, knows by name and that this server does not have: without forward secrecy, without
-/// authenticated encryption, or broken.
+/// Cipher suites that Go, and therefore etcd, recognizes but this server doesn't support. They lack forward secrecy,
+/// lack authenticated encryption, or are broken.
 const UNSERVED_SUITES: &[&str] = &[
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -27,34 +27,35 @@ const UNSERVED_SUITES: &[&str] = &[
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// TLS of one side: of the client URLs, or of the peer URLs.
+/// TLS settings for either the client URLs or the peer URLs.
 #[derive(Clone, Debug, Default)]
 pub struct TlsConfig {
-    /// The certificate with its chain, as PEM. Served, and shown to others unless there is a `client_cert_file`.
+    /// The server certificate with its chain, as PEM. Also used as the client certificate unless `client_cert_file` is
+    /// set.
     pub cert_file: Option<PathBuf>,
-    /// The key of `cert_file`, as PEM.
+    /// The private key for `cert_file`, as PEM.
     pub key_file: Option<PathBuf>,
-    /// The certificate to show to others, instead of `cert_file`.
+    /// The certificate to present on outgoing connections, instead of `cert_file`.
     pub client_cert_file: Option<PathBuf>,
-    /// The key of `client_cert_file`.
+    /// The private key for `client_cert_file`.
     pub client_key_file: Option<PathBuf>,
-    /// The authorities that may sign the other side's certificate. If set, everyone who connects must have one.
+    /// The CAs that may sign the other side's certificate. If set, every client must present a certificate.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Everyone who connects must have a certificate; without `trusted_ca_file` one that the machine trusts.
+    /// Requires client certificates. Without `trusted_ca_file`, they are verified against the system's CAs.
     pub client_cert_auth: bool,
-    /// Serial numbers that are turned away, as DER or PEM.
+    /// A certificate revocation list, as DER or PEM. Its serial numbers are rejected.
     pub crl_file: Option<PathBuf>,
-    /// Common names of the other side that are let in; none: all. Excludes `allowed_hostnames`.
+    /// Allowed common names for the other side; empty allows all. Mutually exclusive with `allowed_hostnames`.
     pub allowed_cns: Vec<String>,
-    /// Host names one of which the other side's certificate must be valid for; none: all.
+    /// The other side's certificate must be valid for one of these host names; empty allows all.
     pub allowed_hostnames: Vec<String>,
-    /// Whether the address that a connection comes from must be one that its certificate names. Default off.
+    /// Whether a connection's source address must match its certificate. Default off.
     pub check_remote_address: bool,
-    /// The certificate was made by this process: those of others are made likewise, and can't be verified.
+    /// This process generated its own certificate. Other nodes do the same, so their certificates can't be verified.
     pub is_self_signed: bool,
-    /// The suites of TLS 1.2.
+    /// The allowed TLS 1.2 cipher suites.
     pub cipher_suites: CipherSuites,
-    /// The versions to speak.
+    /// The allowed TLS versions.
     pub versions: TlsVersions,
 }
 
@@ -65,13 +66,13 @@ impl TlsConfig {
         self.cert_file.is_some() && self.key_file.is_some()
     }
 
-    /// Whether everyone who connects must have a certificate.
+    /// Whether every client must present a certificate.
     #[must_use]
     pub fn wants_client_certificates(&self) -> bool {
         self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 
-    /// The cryptography to use, with the suites that are allowed.
+    /// Returns the crypto provider, restricted to the allowed cipher suites.
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = ring::default_provider();
         provider.cipher_suites.retain(|suite| self.cipher_suites.allows(suite.suite()));
@@ -79,15 +80,16 @@ impl TlsConfig {
     }
 }
 
-/// The suites of TLS 1.2 that may be used; those of TLS 1.3 are all good, and always are.
+/// The allowed TLS 1.2 cipher suites. All TLS 1.3 suites are secure, so they are always allowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CipherSuites(Option<Vec<CipherSuite>>);
 
 impl CipherSuites {
-    /// Reads names as Go spells them. Returned beside: names that are known and not served here. No names: every suite.
+    /// Parses Go's cipher suite names; an empty list allows every suite. Also returns the names that are recognized but
+    /// not supported.
     ///
     /// # Errors
-    /// A name that etcd does not know either, or no suite is left for TLS 1.2 and nothing but those was named.
+    /// A name is unknown to etcd as well, or none of the named suites is supported.
     pub fn parse(names: &[String]) -> Result<(Self, Vec<String>), String> {
         if names.is_empty() {
             return Ok((Self(None), Vec::new()));
@@ -106,7 +108,7 @@ impl CipherSuites {
         Ok((Self(Some(suites)), unserved))
     }
 
-    /// Whether any were named.
+    /// Whether the suites are restricted to an explicit list.
     #[must_use]
     pub fn is_limited(&self) -> bool {
         self.0.is_some()
@@ -118,7 +120,7 @@ impl CipherSuites {
     }
 }
 
-/// The suite that Go calls so, where it is served.
+/// Looks up a supported suite by its Go name.
 fn known(name: &str) -> Option<CipherSuite> {
     // Go's older names leave out the hash.
     let name = match name {
@@ -131,7 +133,7 @@ fn known(name: &str) -> Option<CipherSuite> {
     named.next()
 }
 
-/// The versions of TLS to speak.
+/// The allowed TLS versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsVersions {
     has_tls12: bool,
@@ -145,10 +147,10 @@ impl Default for TlsVersions {
 }
 
 impl TlsVersions {
-    /// Reads the flags' words: "TLS1.2", "TLS1.3", or nothing for no bound.
+    /// Parses the flag values: "TLS1.2", "TLS1.3", or empty for no bound.
     ///
     /// # Errors
-    /// etcd's sentence.
+    /// A version is unknown or the settings conflict. The message matches etcd's.
     pub fn parse(min: &str, max: &str, suites: &CipherSuites) -> Result<Self, String> {
         let number = |text: &str| match text {
             "TLS1.2" => Ok(12),

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::loopback;
 
-/// An address that is silent for this long has the next one tried beside it.
+/// If an address doesn't respond within this time, the next address is tried in parallel.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// Connects to the first address of `host` that answers.
@@ -25,7 +25,7 @@ pub(crate) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     }
 }
 
-/// One address of each family by turns, as a firewall may drop all of one. The first one stays first.
+/// Interleaves IPv6 and IPv4 addresses, because a firewall may block one family. The first address stays first.
 fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_ipv6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address.is_ipv6() == is_ipv6);
@@ -85,7 +85,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_address_costs_a_quarter_of_a_second_and_a_refusal_nothing() {
-        // By its last digit, an address is silent, refuses, or answers.
+        // The port decides whether an address hangs, refuses the connection or accepts it.
         let connect = |address: SocketAddr| async move {
             match address.port() {
                 1 => std::future::pending().await,

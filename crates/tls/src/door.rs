@@ -1,4 +1,4 @@
-//! The first steps with a new connection, before anything is served on it.
+//! Sets up a new connection before any requests are served on it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,77 +11,78 @@ use tokio_rustls::TlsStream;
 use crate::rejection::{Cause, Refusal, Rejected};
 use crate::{PeerCertificate, ServerTls, Stream};
 
-/// A handshake that takes longer is given up: who doesn't finish one holds no place for long.
+/// The handshake timeout. It keeps a stalled client from occupying a connection slot for long.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// The first byte of a TLS connection: a record of a handshake.
+/// The first byte of a TLS connection: the record type of a handshake.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// How a port is entered: without TLS, with it, or either, told apart by the first byte.
+/// The connections that a port accepts: plaintext, TLS, or both. The first byte distinguishes them.
 #[derive(Clone, Debug)]
 pub struct Door {
     is_plain: bool,
     tls: Option<ServerTls>,
 }
 
-/// A connection that was let in.
+/// An accepted connection.
 #[derive(Debug)]
 pub struct Accepted {
     /// The stream to serve.
     pub stream: Stream,
-    /// The verified certificate of the other side; none if it was not asked for one.
+    /// The other side's verified certificate, or `None` if none was requested.
     pub peer: Option<PeerCertificate>,
 }
 
 impl Door {
-    /// Without TLS.
+    /// Accepts only plaintext connections.
     #[must_use]
     pub fn plain() -> Self {
         Self { is_plain: true, tls: None }
     }
 
-    /// With TLS.
+    /// Accepts only TLS connections.
     #[must_use]
     pub fn secure(tls: ServerTls) -> Self {
         Self { is_plain: false, tls: Some(tls) }
     }
 
-    /// With TLS and without.
+    /// Accepts both TLS and plaintext connections.
     #[must_use]
     pub fn either(tls: ServerTls) -> Self {
         Self { is_plain: true, tls: Some(tls) }
     }
 
-    /// Whether somebody may come in without TLS.
+    /// Whether plaintext connections are accepted.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.is_plain
     }
 
-    /// Whether somebody may come in with TLS.
+    /// Whether TLS connections are accepted.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// Lets a connection in, or not.
+    /// Accepts or rejects a connection, performing the TLS handshake if needed.
     ///
     /// # Errors
-    /// Why not; the connection is closed. [`Rejected::log_client`] and [`Rejected::log_peer`] say so in etcd's words.
+    /// The connection was rejected and closed. [`Rejected::log_client`] and [`Rejected::log_peer`] log the reason as
+    /// etcd does.
     pub async fn accept(&self, stream: TcpStream, remote: SocketAddr) -> Result<Accepted, Rejected> {
         let Some(tls) = &self.tls else { return Ok(Accepted { stream: Stream::Plain(stream), peer: None }) };
         let entering = async {
             if self.is_plain && !begins_with_tls(&stream).await.map_err(|error| Refusal::early(Cause::Io(error)))? {
                 return Ok(Accepted { stream: Stream::Plain(stream), peer: None });
             }
-            // Boxed: the handshake's state would stay with the connection for as long as it lives.
+            // Boxed, or the handshake's state would take up memory for the lifetime of the connection.
             let (stream, peer) = Box::pin(tls.accept(stream, Some(remote.ip()))).await?;
             Ok(Accepted { stream: Stream::Tls(Box::new(TlsStream::Server(stream))), peer })
         };
         in_time(entering, remote).await
     }
 
-    /// The same for a connection through a socket in the file system. There it is TLS alone, or none.
+    /// Like `accept`, for a Unix socket. A Unix socket serves either TLS or plaintext, never both.
     async fn accept_local(&self, stream: UnixStream, remote: SocketAddr) -> Result<Accepted, Rejected> {
         let Some(tls) = &self.tls else {
             return Ok(Accepted { stream: Stream::Local { stream: Box::new(stream), is_secure: false }, peer: None });
@@ -94,15 +95,15 @@ impl Door {
     }
 }
 
-/// A connection that a listener has accepted and nobody has let in yet.
+/// A new connection from a listener that hasn't passed through a `Door` yet.
 pub trait Arrival: AsFd + AsRawFd + Send + Sync + 'static {
-    /// Enters through a door. From then on small messages are not held back.
+    /// Passes the connection through `door`. Sets `TCP_NODELAY` on TCP connections.
     fn enter(self, door: &Door, remote: SocketAddr) -> impl Future<Output = Result<Accepted, Rejected>> + Send;
 }
 
 impl Arrival for TcpStream {
     async fn enter(self, door: &Door, remote: SocketAddr) -> Result<Accepted, Rejected> {
-        // It fails when the other side has gone, and then reading fails too.
+        // This fails if the other side has disconnected, in which case the next read fails too.
         self.set_nodelay(true).ok();
         door.accept(self, remote).await
     }
@@ -123,7 +124,7 @@ async fn in_time(
     entered.map_err(|refusal| Rejected::new(remote, refusal))
 }
 
-/// Waits for the first byte and leaves it where it is.
+/// Waits for the first byte and checks it without consuming it.
 async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     Ok(stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE_RECORD)

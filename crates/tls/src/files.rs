@@ -1,4 +1,4 @@
-//! The files that TLS is configured by: read, and looked at for changes.
+//! Reads the TLS files and detects changes to them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
-/// TLS can't be used as it is configured. The sentences are etcd's where it has one.
+/// The TLS configuration is unusable. Messages match etcd's where etcd has an equivalent.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file can't be read.
@@ -22,15 +22,15 @@ pub enum TlsError {
         /// The system's error.
         reason: String,
     },
-    /// A file holds something else.
+    /// A file has invalid content.
     #[error("{path}: {reason}")]
     Content {
         /// The path, as given.
         path: PathBuf,
-        /// The kind of content that the file should have.
+        /// What is wrong with the content.
         reason: String,
     },
-    /// One of the two is missing.
+    /// The certificate or its key is not configured.
     #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
     Pair {
         /// The key's path, as given.
@@ -38,10 +38,10 @@ pub enum TlsError {
         /// The certificate's path, as given.
         cert: String,
     },
-    /// The key is of another certificate.
+    /// The key belongs to a different certificate.
     #[error("tls: private key does not match public key")]
     KeyMismatch,
-    /// Two rules that exclude each other.
+    /// Allowed common names and allowed host names are both set, but they are mutually exclusive.
     #[error("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns:?}, hostnames={hostnames:?})")]
     Rules {
         /// The allowed common names.
@@ -49,10 +49,10 @@ pub enum TlsError {
         /// The allowed host names.
         hostnames: Vec<String>,
     },
-    /// The machine's trusted authorities can't be read, or there are none.
+    /// The system's trusted CAs can't be read, or there are none.
     #[error("no certificate that this machine trusts was found; name a CA file")]
     NoRoots,
-    /// The library refuses the configuration.
+    /// The TLS library rejects the configuration.
     #[error("{0}")]
     Library(String),
 }
@@ -72,7 +72,7 @@ pub(crate) struct Pair {
     pub(crate) key: PrivateKeyDer<'static>,
 }
 
-/// Identifies a version of a file; another file, or other content, has another stamp.
+/// Identifies a version of a file. Replacing or modifying the file changes its stamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     inode: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// `None` while there is no file that can be looked at.
+    /// Returns `None` if the file is missing or inaccessible.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let found = fs::metadata(path).ok()?;
         Some(Self {
@@ -98,7 +98,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     fs::read(path).map_err(|error| TlsError::Open { path: path.to_owned(), reason: words(&error) })
 }
 
-/// The system's words without Rust's number.
+/// Formats an IO error, without Rust's `(os error N)` suffix for the common cases.
 fn words(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".into(),
@@ -115,7 +115,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     certificates_in(path, &read(path)?)
 }
 
-/// The certificates of a file's content.
+/// Parses the certificates in a file's content.
 pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     let found = read.map_err(|error| content(path, format!("not PEM: {error}")))?;
@@ -125,7 +125,7 @@ pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<Certifica
     Ok(found)
 }
 
-/// Reads a certificate and its key; none when neither is given.
+/// Reads a certificate and its key. Returns `None` if neither is configured.
 pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Pair>, TlsError> {
     let (cert, key) = match (cert, key) {
         (None, None) => return Ok(None),
@@ -140,13 +140,13 @@ pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Opti
     Ok(Some(Pair { chain, key }))
 }
 
-/// The key of a file's content.
+/// Parses the private key in a file's content.
 pub(crate) fn key_in(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(bytes)
         .map_err(|error| content(path, format!("holds no private key in PEM form: {error}")))
 }
 
-/// Reads who is trusted: a file, or else what the machine trusts. Returned beside: the certificates themselves.
+/// Reads the trusted CAs from a file, or from the system if no file is given. Also returns the file's certificates.
 pub(crate) fn roots(path: Option<&PathBuf>) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), TlsError> {
     let mut store = RootCertStore::empty();
     let Some(path) = path else {
@@ -166,10 +166,10 @@ pub(crate) fn revoked(path: Option<&PathBuf>) -> Result<BTreeSet<Vec<u8>>, TlsEr
     revoked_in(path, &read(path)?)
 }
 
-/// The serial numbers of a file's content.
+/// Parses the revoked serial numbers in a file's content.
 pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let pem = CertificateRevocationListDer::from_pem_slice(bytes);
-    // Not PEM: etcd's own form.
+    // Anything that isn't PEM is treated as DER, the format that etcd uses.
     let der = pem.as_ref().map_or(bytes, |der| der.as_ref());
     let (_, list) = CertificateRevocationList::from_der(der)
         .map_err(|_| content(path, "is no revocation list, neither in DER nor in PEM form"))?;
@@ -177,7 +177,7 @@ pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>,
     Ok(serials.collect())
 }
 
-/// A serial number without leading zeros, so that equal numbers are equal bytes.
+/// Strips leading zeros from a serial number, so that equal numbers have equal bytes.
 pub(crate) fn trimmed(serial: &[u8]) -> Vec<u8> {
     serial.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

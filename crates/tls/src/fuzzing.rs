@@ -1,18 +1,18 @@
-//! Checks that must hold for certificates, keys and revocation lists, whatever bytes they are. The fuzz targets call them, and
-//! so do the tests that replay earlier findings.
+//! Checks that must hold when arbitrary bytes are parsed as certificates, keys or revocation lists. Used by the fuzz
+//! targets and by the tests that replay earlier findings.
 
 use std::path::Path;
 
 use crate::PeerCertificate;
 use crate::files::{certificates_in, key_in, revoked_in, trimmed};
 
-/// Hosts and patterns that certificates are asked for.
+/// Hosts and wildcards to match each certificate against.
 const HOSTS: [&str; 6] = ["a.example.com", "localhost", "10.0.0.1", "[::1]", "", "*.example.com"];
 
-/// A certificate.
+/// Parses a certificate, and returns whether that succeeded.
 ///
 /// # Panics
-/// Its names are none that are asked for in another way.
+/// If the serial number has leading zeros, or the certificate is not valid for one of its own IP addresses.
 #[must_use]
 pub fn certificate(der: &[u8]) -> bool {
     let Some(read) = PeerCertificate::read(der) else { return false };
@@ -24,10 +24,10 @@ pub fn certificate(der: &[u8]) -> bool {
     true
 }
 
-/// Files: certificates, a key and a revocation list, in whatever form.
+/// Parses the bytes as certificates, as a key and as a revocation list. Returns whether any of these succeeded.
 ///
 /// # Panics
-/// A list in PEM form says something else than in its own.
+/// If a revoked serial number has leading zeros.
 #[must_use]
 pub fn files(bytes: &[u8]) -> bool {
     let path = Path::new("file");

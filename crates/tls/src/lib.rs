@@ -1,16 +1,16 @@
-//! TLS for the client and the peer port, as etcd configures it.
+//! TLS for the client and peer ports, configured as in etcd.
 //!
-//! It knows files, certificates and handshakes; it knows neither HTTP nor what is served. A certificate's common name is
-//! handed on; the caller decides what it may do.
+//! This crate handles files, certificates and handshakes. It knows nothing about HTTP or the services on top. It
+//! returns a certificate's common name and leaves authorization to the caller.
 //!
-//! Start at [`TlsConfig`] (what the flags say), [`Door`] (what a listener does with a new connection: plain, TLS, or
-//! either) and [`ClientTls`] (how this process reaches others). Files are looked at in every handshake and read again when
-//! they have changed; changed files that can't be used are named in the log, and the former ones stay in use.
+//! Start at [`TlsConfig`] (the settings), [`Door`] (incoming connections: plaintext, TLS or both) and [`ClientTls`]
+//! (outgoing connections). The files are checked on every handshake and reloaded if they have changed. If the new files
+//! are unusable, a warning is logged and the previous ones stay in use.
 //!
 //! Invariants:
-//! - With a CA file or `client_cert_auth` nobody gets past a [`Door`]'s TLS side without a certificate that is verified,
-//!   in time, not revoked, and of an allowed name.
-//! - No session is resumed: each connection's certificate is judged by the files of its own time.
+//! - With a CA file or `client_cert_auth`, a [`Door`] accepts a TLS connection only if its certificate is verified, is
+//!   within its validity period, is not revoked, and has an allowed name.
+//! - Sessions are never resumed, so each connection's certificate is checked against the current files.
 //! - A handshake ends within [`HANDSHAKE_MAX`].
 
 mod certificate;

@@ -1,14 +1,15 @@
-//! Whether a connection comes from where its certificate says, as etcd's members judge each other.
+//! Checks a connection's source address against its certificate, as etcd does between members.
 
 use std::net::IpAddr;
 
 use crate::{PeerCertificate, loopback};
 
-/// A certificate without names may be used anywhere; one with addresses from those; one with DNS names from where they
-/// lead to, and one with a pattern from an address whose own name it stands for.
+/// Checks that the certificate may be used from `remote`. A certificate without names or addresses may be used
+/// anywhere. Otherwise `remote` must be one of its IP addresses, be an address of one of its DNS names, or have a
+/// reverse DNS name that matches one of its wildcards.
 ///
 /// # Errors
-/// etcd's sentence.
+/// The address doesn't match. The message is the same as etcd's.
 pub(crate) async fn check_address(certificate: &PeerCertificate, remote: IpAddr) -> Result<(), String> {
     let PeerCertificate { dns_names, ip_addresses, .. } = certificate;
     if dns_names.is_empty() && ip_addresses.is_empty() {
@@ -50,7 +51,7 @@ pub(crate) async fn check_address(certificate: &PeerCertificate, remote: IpAddr)
     Err(format!("tls: \"{remote}\" does not match any of DNSNames [{}]{words}", quoted.join(" ")))
 }
 
-/// The name that the system knows an address by.
+/// Looks up the reverse DNS name of an address.
 async fn name_of(address: IpAddr) -> Result<String, String> {
     // The system's resolver blocks.
     let asked = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;

@@ -1,4 +1,4 @@
-//! Connections that were not let in, in the words that people who run etcd look for.
+//! Reports rejected connections with the messages that etcd operators search for.
 
 use std::error::Error as _;
 use std::fmt;
@@ -11,19 +11,19 @@ use time::OffsetDateTime;
 
 use crate::PeerCertificate;
 
-/// A connection was not let in.
+/// A rejected connection.
 #[derive(Debug)]
 pub struct Rejected {
     remote: SocketAddr,
     refusal: Box<Refusal>,
 }
 
-/// Why a handshake was given up.
+/// Why a handshake was aborted.
 #[derive(Debug)]
 pub(crate) struct Refusal {
-    /// The host that the other side asked for; empty when it did not say.
+    /// The server name (SNI) that the client requested; empty if it sent none.
     pub(crate) server_name: String,
-    /// The certificate that it has shown, if that was verified.
+    /// The client's certificate, if it was verified.
     pub(crate) peer: Option<PeerCertificate>,
     pub(crate) cause: Cause,
 }
@@ -34,16 +34,16 @@ pub(crate) enum Cause {
     Hello(io::Error),
     /// The handshake failed.
     Io(io::Error),
-    /// A revocation list names this serial number.
+    /// This serial number is on the revocation list.
     Revoked(Vec<u8>),
-    /// The certificate is for other addresses; the sentence.
+    /// The certificate is not valid for the source address. Holds the error message.
     Address(String),
-    /// It took too long.
+    /// The handshake timed out.
     Slow,
 }
 
 impl Refusal {
-    /// Before anything was learnt.
+    /// Creates a refusal without a server name or certificate.
     pub(crate) fn early(cause: Cause) -> Box<Self> {
         Box::new(Self { server_name: String::new(), peer: None, cause })
     }
@@ -54,12 +54,12 @@ impl Rejected {
         Self { remote, refusal }
     }
 
-    /// Writes etcd's line for a client.
+    /// Logs etcd's message for a rejected client.
     pub fn log_client(&self) {
         self.log("rejected connection on client endpoint");
     }
 
-    /// Writes etcd's line for a peer.
+    /// Logs etcd's message for a rejected peer.
     pub fn log_peer(&self) {
         self.log("rejected connection on peer endpoint");
     }
@@ -81,7 +81,7 @@ impl Rejected {
         }
     }
 
-    /// Whether the other side hung up before it said anything, as load balancers do that only look whether the port is open.
+    /// Whether the other side disconnected before sending anything, as a load balancer's port check does.
     fn is_probe(&self) -> bool {
         matches!(&self.refusal.cause, Cause::Hello(error) if library_error(error).is_none())
     }
@@ -91,7 +91,7 @@ fn addresses(peer: &PeerCertificate) -> Vec<String> {
     peer.ip_addresses.iter().map(ToString::to_string).collect()
 }
 
-/// The reason alone.
+/// Formats only the reason.
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.refusal.cause {
@@ -126,7 +126,7 @@ fn io_words(error: &io::Error, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     }
 }
 
-/// Go's words for what the library says.
+/// Translates a rustls error to Go's message.
 fn words(error: &Error) -> String {
     match error {
         Error::NoCertificatesPresented => "tls: client didn't provide a certificate".into(),
@@ -141,7 +141,7 @@ fn words(error: &Error) -> String {
             "tls: no cipher suite supported by both client and server".into()
         }
         Error::PeerIncompatible(
-            // Anyone who speaks TLS 1.2 sends it.
+            // Every TLS 1.2 client sends this extension.
             PeerIncompatible::SignatureAlgorithmsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
             | PeerIncompatible::Tls12NotOfferedOrEnabled
@@ -174,7 +174,7 @@ fn certificate_words(error: &CertificateError) -> String {
     }
 }
 
-/// Go's names of the alerts that people see.
+/// Returns Go's text for the common alerts.
 fn alert_words(alert: AlertDescription) -> String {
     let words = match alert {
         AlertDescription::BadCertificate => "bad certificate",
@@ -197,7 +197,7 @@ fn alert_words(alert: AlertDescription) -> String {
     words.into()
 }
 
-/// RFC 3339 in UTC, to the second.
+/// Formats a time as RFC 3339 in UTC, to the second.
 fn instant(time: UnixTime) -> String {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let Ok(time) = OffsetDateTime::from_unix_timestamp(seconds) else { return "the end of time".into() };

@@ -1,4 +1,4 @@
-//! A value made of files, made anew when they have changed.
+//! A value that is loaded from files and reloaded when they change.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 
 use crate::files::{Stamp, TlsError};
 
-/// Makes the value from the files.
+/// Loads the value from the files.
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
-/// The value of the files as they are.
+/// A value that tracks the current content of its files.
 pub(crate) struct Reloading<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
@@ -19,7 +19,7 @@ pub(crate) struct Reloading<T> {
 }
 
 struct State<T> {
-    /// The stamps of the files when they were last tried.
+    /// The files' stamps at the last load attempt.
     stamps: Vec<Option<Stamp>>,
     value: Arc<T>,
 }
@@ -28,20 +28,21 @@ impl<T> Reloading<T> {
     /// Reads the files.
     ///
     /// # Errors
-    /// They can't be used.
+    /// The files can't be used.
     pub(crate) fn new(
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
-        // Before they are read: a change meanwhile is seen the next time.
+        // Take the stamps first, so that a change during the load is detected next time.
         let stamps = stamps(&files);
         let value = Arc::new(load()?);
         Ok(Self { files, load: Box::new(load), state: Mutex::new(State { stamps, value }) })
     }
 
-    /// The value of the files as they are now; of files that can't be used, that of those before.
+    /// Returns the value for the current files, or the last good value if they are unusable.
     ///
-    /// Looks at each file, a few microseconds in all, so that no handshake after a change is served by what was before.
+    /// Checks every file on each call, which takes a few microseconds in total, so that no handshake uses outdated
+    /// files.
     pub(crate) fn current(&self) -> Arc<T> {
         let mut state = self.state.lock();
         let stamps = stamps(&self.files);

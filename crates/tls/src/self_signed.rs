@@ -1,4 +1,4 @@
-//! Certificates that a process makes for itself: `--auto-tls`, `--peer-auto-tls`.
+//! Generates self-signed certificates for `--auto-tls` and `--peer-auto-tls`.
 
 use std::fs;
 use std::io::Write as _;
@@ -12,11 +12,11 @@ use crate::files::TlsError;
 
 const DAYS_IN_YEAR: i64 = 365;
 
-/// The certificate and the key in `dir`, made when they are not there: valid from now for `years`, for the hosts given (names or
-/// addresses), and for both sides of a connection.
+/// Returns the paths of the certificate and key in `dir`, and generates them if they are missing. A new certificate is
+/// valid from now for `years` years, for the given host names or addresses, and for both client and server use.
 ///
 /// # Errors
-/// The directory can't be written, or a host is no name.
+/// The directory can't be written, or a host name is invalid.
 pub fn self_signed(dir: &Path, hosts: &[String], years: u32) -> Result<(PathBuf, PathBuf), TlsError> {
     let (cert_file, key_file) = (dir.join("cert.pem"), dir.join("key.pem"));
     if cert_file.exists() && key_file.exists() {
@@ -35,7 +35,7 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u32) -> Result<(PathBuf,
     let certificate = params.self_signed(&key).map_err(library)?;
     let open = |path: &Path, error: std::io::Error| TlsError::Open { path: path.to_owned(), reason: error.to_string() };
     fs::create_dir_all(dir).map_err(|error| open(dir, error))?;
-    // The key first: who finds a certificate finds its key.
+    // Write the key first, so that a certificate never exists without its key.
     for (path, text) in [(&key_file, key.serialize_pem()), (&cert_file, certificate.pem())] {
         let mut options = fs::OpenOptions::new();
         let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);

@@ -18,17 +18,17 @@ use crate::reload::Reloading;
 use crate::verify::{Clients, Names};
 use crate::{PeerCertificate, TlsConfig, names};
 
-/// Encrypted bytes that a connection may hold unsent, besides what the kernel holds.
+/// Maximum unsent encrypted bytes per connection, in addition to the kernel's buffer.
 const BUFFER_BYTES_MAX: usize = 32 << 10;
 
-/// Answers handshakes with the certificate of the files as they are; clones share it.
+/// Accepts TLS connections using the current certificate files. Clones share the loaded state.
 #[derive(Clone)]
 pub struct ServerTls {
     state: Arc<Reloading<State>>,
     check_remote_address: bool,
 }
 
-/// The configuration made from the files.
+/// The configuration loaded from the files.
 struct State {
     config: Arc<ServerConfig>,
     revoked: BTreeSet<Vec<u8>>,
@@ -44,7 +44,7 @@ impl ServerTls {
     /// Reads the files.
     ///
     /// # Errors
-    /// They can't be used, or what the configuration asks for excludes itself.
+    /// The files can't be used, or the configuration has conflicting options.
     pub fn new(config: &TlsConfig) -> Result<Self, TlsError> {
         let files: Vec<PathBuf> = [&config.cert_file, &config.key_file, &config.trusted_ca_file, &config.crl_file]
             .into_iter()
@@ -57,7 +57,7 @@ impl ServerTls {
         Ok(Self { state, check_remote_address })
     }
 
-    /// Shakes hands. The stream is given up when it fails. `remote` is the address of the other side, if it has one.
+    /// Performs the handshake, and drops the stream on failure. `remote` is the client's address, if it has one.
     pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -86,7 +86,7 @@ impl ServerTls {
 }
 
 impl State {
-    /// The serial number that a list names of the certificates shown, if it does.
+    /// Returns the serial number of the first presented certificate that is revoked, if any.
     fn revoked_of<S>(&self, stream: &server::TlsStream<S>) -> Option<Vec<u8>> {
         if self.revoked.is_empty() {
             return None;
@@ -99,14 +99,14 @@ impl State {
 
 fn shown<S>(stream: &server::TlsStream<S>) -> Option<PeerCertificate> {
     let first: &CertificateDer<'_> = stream.get_ref().1.peer_certificates()?.first()?;
-    // It was verified, so it can be read.
+    // The certificate was verified, so it can be parsed.
     Some(PeerCertificate::read(first).unwrap_or_default())
 }
 
 fn load(config: &TlsConfig) -> Result<State, TlsError> {
     let pair = files::pair(config.cert_file.as_ref(), config.key_file.as_ref())?;
     let pair = pair.ok_or_else(|| TlsError::Pair { key: String::new(), cert: String::new() })?;
-    // Also where nobody is asked for a certificate: such rules can never be what was meant.
+    // Reject conflicting name rules even if client certificates are off, because they are always a mistake.
     Names::of(config)?;
     let provider = config.provider();
     let verifier: Arc<dyn rustls::server::danger::ClientCertVerifier> = match config.wants_client_certificates() {
@@ -118,7 +118,7 @@ fn load(config: &TlsConfig) -> Result<State, TlsError> {
         .with_client_cert_verifier(verifier);
     let mut made = builder.with_single_cert(pair.chain, pair.key)?;
     made.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would not be asked for its certificate again.
+    // Disable resumption, because a resumed session skips the certificate check.
     made.session_storage = Arc::new(NoServerSessionStorage {});
     made.send_tls13_tickets = 0;
     Ok(State { config: Arc::new(made), revoked: files::revoked(config.crl_file.as_ref())? })

@@ -1,4 +1,4 @@
-//! A connection, with TLS or without.
+//! A connection with or without TLS.
 
 use std::fmt;
 use std::io;
@@ -9,29 +9,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-/// A connection, with TLS or without.
+/// A connection with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without.
+    /// Plaintext TCP.
     Plain(TcpStream),
-    /// With; boxed, since its state is large and most are not.
+    /// TLS over TCP. Boxed, because its state is large and most connections are plaintext.
     Tls(Box<TlsStream<TcpStream>>),
-    /// Through a socket in the file system.
+    /// A Unix socket.
     Local {
         /// The socket, or TLS over it.
         stream: Box<dyn Duplex>,
-        /// Whether it is TLS.
+        /// Whether the connection uses TLS.
         is_secure: bool,
     },
 }
 
-/// Something that is read and written.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + fmt::Debug + Send + Sync + Unpin> Duplex for T {}
 
 impl Stream {
-    /// Whether it is encrypted.
+    /// Whether the connection is encrypted.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         match self {

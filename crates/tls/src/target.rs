@@ -1,6 +1,7 @@
-//! The place that a URL names: a port of a host, or a socket in the file system.
+//! The destination of a URL: a host and port, or a Unix socket.
 //!
-//! The schemes are etcd's: `http` and `https` for a port, `unix` and `unixs` for a socket, each pair without TLS and with it.
+//! The schemes are etcd's: `http` and `https` for TCP, `unix` and `unixs` for Unix sockets. `https` and `unixs` use
+//! TLS.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use std::path::PathBuf;
 use crate::client::{dial, dial_socket};
 use crate::{ClientTls, Protocol, Stream};
 
-/// Where a server is, and whether it speaks TLS.
+/// A server's address, and whether the server uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     place: Place,
@@ -22,7 +23,7 @@ enum Place {
 }
 
 impl Target {
-    /// Reads a URL. `None`: it has another scheme, no host, or a port that can't be.
+    /// Parses a URL. Returns `None` for an unknown scheme, a missing host or an invalid port.
     #[must_use]
     pub fn of(url: &str) -> Option<Self> {
         if let Some((path, is_secure)) = socket_path(url) {
@@ -44,13 +45,13 @@ impl Target {
         (!host.is_empty()).then(|| Self { place: Place::Port { host: host.to_owned(), port }, is_secure })
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the server uses TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
 
-    /// The host and port as HTTP names them. A socket counts as `localhost`.
+    /// Returns the HTTP authority: `host:port`, or `localhost` for a Unix socket.
     #[must_use]
     pub fn authority(&self) -> String {
         match &self.place {
@@ -59,16 +60,16 @@ impl Target {
         }
     }
 
-    /// The same behind `http` or `https`.
+    /// Returns the authority prefixed with `http://` or `https://`.
     #[must_use]
     pub fn origin(&self) -> String {
         format!("{}://{}", if self.is_secure { "https" } else { "http" }, self.authority())
     }
 
-    /// Connects. Small messages are not held back.
+    /// Connects to the server. Sets `TCP_NODELAY` on TCP connections.
     ///
     /// # Errors
-    /// Nobody is there, TLS is wanted and `tls` is `None`, or the handshake failed.
+    /// The server is unreachable, the URL requires TLS but `tls` is `None`, or the handshake failed.
     pub async fn dial(&self, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
         if self.is_secure && tls.is_none() {
             return Err(io::Error::other("nothing is known about TLS here"));
@@ -81,8 +82,8 @@ impl Target {
     }
 }
 
-/// The path of a socket that a URL names, and whether TLS is spoken there. As etcd reads it, what would be the host belongs to
-/// the path: `unix://localhost:1` is a file in the working directory.
+/// Returns the path in a Unix socket URL, and whether the socket uses TLS. As in etcd, the host part belongs to the
+/// path: `unix://localhost:1` is a file in the working directory.
 #[must_use]
 pub fn socket_path(url: &str) -> Option<(&str, bool)> {
     let (scheme, rest) = url.split_once(':')?;
@@ -91,7 +92,7 @@ pub fn socket_path(url: &str) -> Option<(&str, bool)> {
     (is_secure || scheme.eq_ignore_ascii_case("unix")).then_some((path, is_secure)).filter(|_| !path.is_empty())
 }
 
-/// An endpoint as a URL: without a scheme it is a host and a port.
+/// Converts an endpoint to a URL. An endpoint without a scheme is treated as `host:port`.
 #[must_use]
 pub fn with_scheme(endpoint: &str, is_secure: bool) -> String {
     if endpoint.contains("://") || socket_path(endpoint).is_some() {

@@ -1,11 +1,11 @@
-//! Certificates that the library refuses and Go takes. People make them with one command:
+//! Accepts certificates that rustls rejects but Go allows. Common one-line commands generate them:
 //!
-//! * a certificate of one's own that may sign others (`CA:TRUE`),
-//! * one that is meant for any use (`anyExtendedKeyUsage`),
-//! * one that is itself among those that are trusted, no matter who signed it.
+//! * an end-entity certificate that may sign others (`CA:TRUE`),
+//! * a certificate for any purpose (`anyExtendedKeyUsage`),
+//! * a certificate that is itself in the trusted set, no matter who signed it.
 //!
-//! Certificates that the library refuses for such a reason are judged here once more, by Go's rules. A chain through an authority that may sign
-//! for some names only is left to the library.
+//! If rustls rejects a certificate for such a reason, this module verifies it again by Go's rules. Chains through a CA
+//! with name constraints are left to rustls.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use rustls::{CertificateError, Error};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate, X509Version};
 
-/// Authorities between a certificate and a trusted one.
+/// Maximum number of intermediate CAs in a chain.
 const BETWEEN_MAX: usize = 5;
-/// Signatures that are checked for one certificate: Go's limit.
+/// Maximum number of signature checks per certificate, the same as in Go.
 const SIGNATURES_MAX: usize = 100;
 
 /// The purpose of a certificate.
@@ -26,7 +26,7 @@ pub(crate) enum Use {
     Server,
 }
 
-/// The certificates that are trusted, as their file has them.
+/// The certificates from the trusted CA file.
 #[derive(Debug)]
 pub(crate) struct Trusted(Vec<CertificateDer<'static>>);
 
@@ -35,10 +35,10 @@ impl Trusted {
         Self(certificates)
     }
 
-    /// Judges again what the library has refused.
+    /// Re-verifies a certificate that rustls has rejected.
     ///
     /// # Errors
-    /// The refusal, if it stands, or what else is wrong with the certificate.
+    /// The original error if it still applies, or another problem with the certificate.
     pub(crate) fn judge_again(
         &self,
         refusal: Error,
@@ -46,7 +46,7 @@ impl Trusted {
         now: UnixTime,
         purpose: Use,
     ) -> Result<(), Error> {
-        // The library has no word of its own for a certificate that may sign others.
+        // rustls has no dedicated error for a CA certificate used as an end entity, and reports it as `Other`.
         let may_be_strict = matches!(
             refusal,
             Error::InvalidCertificate(
@@ -91,20 +91,20 @@ fn in_time(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error
     Ok(())
 }
 
-/// The search for a chain.
+/// The state of a search for a chain to a trusted certificate.
 struct Search<'a> {
     /// Seconds since 1970.
     now: i64,
     purpose: Use,
     trusted: Vec<X509Certificate<'a>>,
-    /// The certificates that the other side has shown besides its own.
+    /// The intermediate certificates that the other side presented.
     others: Vec<X509Certificate<'a>>,
     /// Number of signatures checked so far.
     signatures: usize,
 }
 
 impl Search<'_> {
-    /// Whether a trusted certificate has signed this one, or one that has signed it. `between` counts the authorities so far.
+    /// Whether `certificate` chains to a trusted certificate. `between` counts the intermediates so far.
     fn leads_to_trusted(&mut self, certificate: &X509Certificate<'_>, between: usize) -> bool {
         let issuers = |all: &[X509Certificate<'_>]| {
             let is_issuer = |other: &X509Certificate<'_>| other.subject().as_raw() == certificate.issuer().as_raw();
@@ -140,14 +140,14 @@ impl Search<'_> {
             && certificate.verify_signature(Some(issuer.public_key())).is_ok()
     }
 
-    /// Whether this is an authority now, with this many others between it and the certificate in question.
+    /// Whether `issuer` is currently a valid CA that allows `between` intermediates below it.
     fn may_sign(&self, issuer: &X509Certificate<'_>, between: usize) -> bool {
         let is_authority = match issuer.basic_constraints() {
             Ok(Some(found)) => {
                 let is_near = |limit: u32| usize::try_from(limit).is_ok_and(|limit| between <= limit);
                 found.value.ca && found.value.path_len_constraint.is_none_or(is_near)
             }
-            // Older ones couldn't say.
+            // Certificates before version 3 can't have this extension.
             Ok(None) => issuer.version() != X509Version::V3,
             Err(_) => false,
         };
@@ -157,7 +157,7 @@ impl Search<'_> {
         is_authority && signs && signs_all && self.is_usable(issuer)
     }
 
-    /// Whether it is valid now, for this purpose, and says nothing that must be understood and isn't.
+    /// Whether the certificate is currently valid, allows this purpose, and has no unknown critical extensions.
     fn is_usable(&self, certificate: &X509Certificate<'_>) -> bool {
         let validity = certificate.validity();
         let is_valid = (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&self.now);
@@ -329,7 +329,7 @@ mod tests {
             let shown = sign(&issuer, &client).0;
             assert_eq!(is_let_in(&clients, &shown, std::slice::from_ref(&between)), is_good, "{kind}");
             assert!(!is_let_in(&clients, &shown, &[]), "{kind}, not shown");
-            // One more than the root allows.
+            // Add one more intermediate than the root allows.
             let params = named("another", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
             let (another, key) = sign(&issuer, &params);
             let shown = sign(&Issuer::new(params, key), &client).0;

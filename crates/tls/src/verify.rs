@@ -1,4 +1,4 @@
-//! Decides which certificates are accepted: the checks of the library, and etcd's rules beyond them.
+//! Decides which certificates are accepted, using the checks of rustls plus etcd's additional rules.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::files::{TlsError, roots};
 use crate::trusted::{Trusted, Use};
 use crate::{PeerCertificate, TlsConfig};
 
-/// Names that certificates of the other side must have.
+/// The names allowed in the other side's certificate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
     cns: Vec<String>,
@@ -23,7 +23,7 @@ pub(crate) struct Names {
 
 impl Names {
     /// # Errors
-    /// Two rules exclude each other.
+    /// Both common names and host names are configured.
     pub(crate) fn of(config: &TlsConfig) -> Result<Self, TlsError> {
         let (cns, hostnames) = (config.allowed_cns.clone(), config.allowed_hostnames.clone());
         if !cns.is_empty() && !hostnames.is_empty() {
@@ -45,7 +45,7 @@ impl Names {
     }
 }
 
-/// Judges those who connect.
+/// Verifies client certificates.
 #[derive(Debug)]
 pub(crate) struct Clients {
     library: Arc<dyn ClientCertVerifier>,
@@ -54,10 +54,10 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Reads who is trusted.
+    /// Loads the trusted CAs.
     ///
     /// # Errors
-    /// The file can't be used, or the rules exclude each other.
+    /// The CA file can't be used, or the name rules conflict.
     pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let (store, own) = roots(config.trusted_ca_file.as_ref())?;
         let builder = WebPkiClientVerifier::builder_with_provider(store.into(), provider.clone());
@@ -108,24 +108,24 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-/// Judges those that this process connects to.
+/// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct Servers {
     library: Arc<WebPkiServerVerifier>,
     trusted: Trusted,
     names: Names,
-    /// Certificates that this process and its like have made for themselves: nobody vouches for them.
+    /// Skips verification, because the nodes use self-signed certificates that no CA vouches for.
     is_unverified: bool,
 }
 
 impl Servers {
-    /// Reads who is trusted.
+    /// Loads the trusted CAs.
     ///
     /// # Errors
-    /// The file can't be used, or the rules exclude each other.
+    /// The CA file can't be used, or the name rules conflict.
     pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let is_unverified = config.is_self_signed;
-        // Signatures of handshakes are checked in any case, for which the library wants an authority.
+        // Handshake signatures are always checked, and the rustls verifier that does so requires at least one CA.
         let ca_file = if is_unverified { config.cert_file.as_ref() } else { config.trusted_ca_file.as_ref() };
         let (store, own) = roots(ca_file)?;
         let builder = WebPkiServerVerifier::builder_with_provider(store.into(), provider.clone());

@@ -1,4 +1,4 @@
-//! A list that is being taken, and its difference from the state before.
+//! Collects a list and computes its difference from the previous state.
 
 use std::sync::Arc;
 
@@ -10,30 +10,30 @@ use tailwater_api::mvccpb::KeyValue;
 use super::{Batch, Core, decoded};
 use crate::object::{Change, Object, RelistCause, Snapshot, Stamp, Undecodable};
 
-/// An answer to a list that can't be right.
+/// An invalid response to a list request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadList {
-    /// It does not say which revision it is of.
+    /// The response has no revision.
     #[error("the list has no revision")]
     NoRevision,
-    /// A key does not come after the one before it.
+    /// The keys are not in strictly ascending order.
     #[error("the list is not in the order of keys")]
     Order,
-    /// It says that there is more, and has nothing.
+    /// The response has `more` set but contains no keys.
     #[error("the list says that there is more, and has nothing")]
     Empty,
-    /// It is of an older revision than what is held: history was lost, and what is held must not be taken for the same.
+    /// The list is older than the cache. History was lost, so the cached objects must not be reused.
     #[error("the list is of an older revision than the cache")]
     Older,
 }
 
-/// The part of a list that has come.
+/// The part of a list received so far.
 pub(super) struct Listing<T> {
-    /// None: it is the first.
+    /// The reason for the relist, or `None` for the first list.
     cause: Option<RelistCause>,
-    /// The revision in the first answer that names one; 0 before.
+    /// The revision of the first response that has one; 0 until then.
     revision: i64,
-    /// The key that the next page begins behind.
+    /// The last key received. The next page starts after it.
     last: Option<Bytes>,
     objects: OrdMap<Bytes, Arc<Object<T>>>,
     undecodable: OrdMap<Bytes, Arc<Undecodable>>,
@@ -44,21 +44,21 @@ impl<T> Listing<T> {
         Self { cause, revision: 0, last: None, objects: OrdMap::new(), undecodable: OrdMap::new() }
     }
 
-    /// Whether what is held is the same write as what was listed. Two histories may have different writes of one stamp.
+    /// Whether the cached and listed versions are the same write. After history is lost, equal stamps don't prove that.
     fn is_same(&self, held: Stamp, listed: Stamp) -> bool {
         held == listed && !matches!(self.cause, Some(RelistCause::HistoryLost { .. }))
     }
 }
 
 impl<T> Core<T> {
-    /// The list begins anew: it broke, or its revision was compacted.
+    /// Restarts the list, after it failed or its revision was compacted.
     pub(crate) fn restart_list(&mut self) {
         if let Some(listing) = &mut self.listing {
             *listing = Listing::new(listing.cause);
         }
     }
 
-    /// Whether a part of the list is here, at a revision that the rest can be read at, by any server.
+    /// Whether the list is partly received and its revision is known, so that any server can supply the rest.
     pub(crate) fn is_between_pages(&self) -> bool {
         self.listing.as_ref().is_some_and(|listing| listing.revision != 0)
     }
@@ -68,7 +68,8 @@ impl<T> Core<T> {
         RangeRequest { key: self.range.key.clone(), range_end: self.range.end.clone(), ..Default::default() }
     }
 
-    /// The request for the next page: the first at the servers' newest revision, the others at that of the first.
+    /// Builds the request for the next page. The first page reads the latest revision, and later pages are pinned to
+    /// it.
     pub(crate) fn page_request(&self) -> RangeRequest {
         let mut request = RangeRequest { limit: self.page_size, ..self.list_request() };
         if let Some(Listing { revision, last: Some(last), .. }) = &self.listing {
@@ -78,10 +79,10 @@ impl<T> Core<T> {
         request
     }
 
-    /// A page. The new state when it is the last one.
+    /// Handles a page. Returns the new state after the last page.
     ///
     /// # Errors
-    /// It can't be right; the list has to begin anew.
+    /// The page is invalid, and the list must be restarted.
     pub(crate) fn on_page(&mut self, page: RangeResponse) -> Result<Option<Batch<T>>, BadList> {
         let (is_empty, has_more) = (page.kvs.is_empty(), page.more);
         self.on_piece(page)?;
@@ -93,7 +94,7 @@ impl<T> Core<T> {
         }
     }
 
-    /// A piece of a streamed list; one of them, the last, tells the revision.
+    /// Handles a chunk of a streamed list. The last chunk carries the revision.
     ///
     /// # Errors
     /// See [`Core::on_page`].
@@ -113,7 +114,7 @@ impl<T> Core<T> {
         }
         listing.last = Some(kv.key.clone());
         let stamp = Stamp::of(&kv);
-        // What is held already is neither decoded nor stored twice.
+        // Reuse cached objects, so that they aren't decoded or stored twice.
         if let Some(held) = self.state.get(&kv.key).filter(|held| listing.is_same(held.stamp, stamp)) {
             listing.objects.insert(kv.key, held.clone());
             return Ok(());
@@ -126,7 +127,7 @@ impl<T> Core<T> {
         Ok(())
     }
 
-    /// The list is complete: the new state, and how it differs.
+    /// Finishes the list. Returns the new state and its difference from the previous state.
     ///
     /// # Errors
     /// See [`Core::on_page`].
@@ -150,12 +151,12 @@ impl<T> Core<T> {
         Ok(Batch { changes, state: self.state.clone(), is_first })
     }
 
-    /// How the list differs from the state: deletes in the order of keys, then changes in the order of revisions.
+    /// Appends the difference between the state and the list: deletes in key order, then changes in revision order.
     fn difference(&self, listing: &Listing<T>, changes: &mut Vec<Change<T>>) {
         let is_gone = |key: &Bytes| !listing.objects.contains_key(key) && !listing.undecodable.contains_key(key);
         let gone = self.state.iter().filter(|old| is_gone(&old.key));
         changes.extend(gone.map(|old| Change::Deleted { old: old.clone(), revision: listing.revision }));
-        // Whether it was told before.
+        // Whether this version was already reported.
         let is_told = |key: &Bytes, stamp| self.state.stamp(key).is_some_and(|held| listing.is_same(held, stamp));
         let mut changed: Vec<(i64, Change<T>)> = Vec::new();
         for new in listing.objects.values().filter(|new| !is_told(&new.key, new.stamp)) {

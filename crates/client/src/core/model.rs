@@ -1,4 +1,4 @@
-//! The core beside a naive server: any history, delivered in any pieces, broken off anywhere, compacted at any time.
+//! Tests the core against a naive server, with random histories, fragmentation, disconnects and compactions.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,23 @@ use super::tests::header;
 use super::*;
 
 const WATCH: i64 = 0;
-/// Values from here on can't be decoded.
+/// Values at or above this fail to decode.
 const GOOD_VALUES: u8 = 6;
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// A transaction: these keys are put, or deleted where they are there.
+    /// A transaction that puts these keys, or deletes them if they exist.
     Write(BTreeMap<u8, Option<u8>>),
-    /// The stream delivers up to this many revisions in one answer, cut into fragments of this many events, and breaks before
-    /// that fragment, if there is one of the number.
+    /// The stream delivers up to `revisions` revisions in one response, in fragments of `fragment_events` events. It
+    /// breaks before fragment number `breaks_before`, if there is one.
     Deliver { revisions: usize, fragment_events: usize, breaks_before: usize },
-    /// The server tells how far the stream is.
+    /// The server sends a progress notification.
     Progress,
-    /// The connection ends; the next one begins this many revisions further back than it was asked to.
+    /// The connection breaks. The next stream starts `repeated` revisions earlier than requested.
     Break { repeated: i64 },
-    /// So many of the newest revisions are kept.
+    /// Compacts all but the latest `kept` revisions.
     Compact { kept: i64 },
-    /// A list that is taken in pages is interrupted by a compaction.
+    /// Runs a paged list, optionally interrupted by a compaction.
     ListInPages { is_compacted: bool },
 }
 
@@ -46,10 +46,10 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
     vec(action, 1..80)
 }
 
-/// Everything that was ever written, by revision; computed from the begin for each question.
+/// Stores every write by revision, and replays them from the start for each query.
 #[derive(Default)]
 struct Server {
-    /// The changes of revision 2 and on.
+    /// The changes of each revision, starting at revision 2.
     history: Vec<BTreeMap<u8, Option<u8>>>,
     compacted: i64,
 }
@@ -113,11 +113,11 @@ impl Server {
     }
 }
 
-/// The core, driven as the driver does it, and what a subscriber is told.
+/// Drives the core like the real driver, and records what a subscriber would receive.
 struct World {
     server: Server,
     core: Core<u8>,
-    /// The next revision of the stream, where one is open.
+    /// The stream's next revision, if a stream is open.
     stream: Option<i64>,
     repeated: i64,
     told: Vec<Change<u8>>,
@@ -168,11 +168,11 @@ impl World {
         }
     }
 
-    /// A watch is open afterwards, unless its begin is compacted.
+    /// Ensures that a watch is open, unless its start revision is compacted.
     fn open(&mut self) {
         if self.core.next() == Next::List {
             let answer = self.server.range(&self.core.list_request()).expect("never compacted: it is the newest");
-            // The revision comes with the last piece.
+            // The last chunk carries the revision.
             let (header, pieces) = (answer.header, answer.kvs.chunks(2).map(<[_]>::to_vec));
             for kvs in pieces {
                 self.core.on_piece(RangeResponse { kvs, ..Default::default() }).expect("a good piece");
@@ -229,7 +229,7 @@ impl World {
         self.stream = self.stream.and(Some(last + 1));
     }
 
-    /// Only a stream that has been sent everything is told the newest revision.
+    /// Sends a progress notification, but only if the stream has caught up.
     fn progress(&mut self) {
         self.open();
         if self.stream.is_some_and(|next| next > self.server.revision()) {
@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// If a list is wanted, takes it in pages; a compaction between two of them makes it begin anew.
+    /// Runs a paged list if the core needs a list. A compaction between two pages restarts it.
     fn list_in_pages(&mut self, mut is_compacted: bool) {
         while self.core.next() == Next::List {
             match self.server.range(&self.core.page_request()) {
@@ -256,7 +256,7 @@ impl World {
         }
     }
 
-    /// Delivers what is left.
+    /// Delivers the remaining changes.
     fn finish(&mut self) {
         for _ in 0..3 {
             self.deliver(usize::MAX, usize::MAX, 0);
@@ -265,7 +265,7 @@ impl World {
     }
 }
 
-/// The state as a subscriber sees it: the revision of each object, and of each key that it was told can't be decoded.
+/// The state as a subscriber sees it: for each key, its revision and whether its value could be decoded.
 type Belief = BTreeMap<u8, (i64, bool)>;
 
 /// The true state at a revision.
@@ -274,7 +274,7 @@ fn truth(server: &Server, revision: i64) -> Belief {
     live.map(|(key, kv)| (key, (kv.mod_revision, kv.value[0] < GOOD_VALUES))).collect()
 }
 
-/// One change in short: the key and what it is believed to be then.
+/// Reduces a change to its key and the key's new state.
 fn read(change: &Change<u8>, belief: &Belief) -> (u8, Option<(i64, bool)>) {
     let (key, now, old) = match change {
         Change::Applied { old, new } => (new.key[0], Some((new.mod_revision(), true)), old.clone()),
@@ -287,7 +287,7 @@ fn read(change: &Change<u8>, belief: &Belief) -> (u8, Option<(i64, bool)>) {
     (key, now)
 }
 
-/// Revision, key, and what it is then.
+/// A revision, a key, and the key's state at that revision.
 type Told = (i64, u8, Option<(i64, bool)>);
 
 /// The changes that must be reported for the revisions after `since`, one by one.
@@ -306,11 +306,12 @@ fn expected(server: &Server, since: i64) -> Vec<Told> {
     expected
 }
 
-/// Each change was told once, in order; or a difference that is right and was called one. The number of differences.
+/// Checks that each change was reported once and in order, or covered by a correct diff that was announced as a relist.
+/// Returns the number of relists.
 fn judge(server: &Server, told: Vec<Change<u8>>) -> usize {
     let mut belief = Belief::new();
     let mut left = Vec::<Told>::new().into_iter().peekable();
-    // Where a difference, or the state at the begin, started.
+    // The base revision of the diff or initial state that is being read.
     let mut listed_since = Some(0);
     let mut lists = 0;
     for change in told {
@@ -359,7 +360,7 @@ fn set(belief: &mut Belief, key: u8, now: Option<(i64, bool)>) {
     }
 }
 
-/// Nothing is told of the end of a key that could not be decoded.
+/// Removes undecodable keys that no longer exist, because their deletion is not reported.
 fn forget_gone(belief: &mut Belief, server: &Server, revision: i64) {
     let live = truth(server, revision);
     belief.retain(|key, (_, is_good)| *is_good || live.contains_key(key));

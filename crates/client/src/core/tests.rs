@@ -1,4 +1,4 @@
-//! Each transition of the core by itself.
+//! Tests each transition of the core in isolation.
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::{RangeResponse, ResponseHeader, WatchResponse};
@@ -45,13 +45,13 @@ fn list(revision: i64, kvs: Vec<KeyValue>) -> RangeResponse {
     RangeResponse { header: header(revision), count: 0, kvs, more: false }
 }
 
-/// Values are numbers; others can't be decoded.
+/// Returns a core that decodes values as numbers. Other values are undecodable.
 fn core() -> Core<i64> {
     let decode = |_: &[u8], value: Bytes| -> Result<i64, BoxError> { Ok(std::str::from_utf8(&value)?.parse()?) };
     Core::new(KeyRange::prefix("k"), Arc::new(decode), 2, false)
 }
 
-/// Knows `k1` = 1 (revision 3), `k2` = 2 (revision 4), is at revision 10, and watches.
+/// Returns a watching core at revision 10, with `k1` = 1 (revision 3) and `k2` = 2 (revision 4).
 fn watching() -> Core<i64> {
     let mut core = core();
     let kvs = vec![kv("k1", "1", 3, 3, 1), kv("k2", "2", 4, 4, 1)];
@@ -62,7 +62,7 @@ fn watching() -> Core<i64> {
     core
 }
 
-/// Describes a batch in short.
+/// Formats the changes of a step as short strings.
 fn told(step: Step<i64>) -> Vec<String> {
     let Step::Changed(batch) = step else { panic!("a new state was expected: {step:?}") };
     texts(&batch)
@@ -114,7 +114,7 @@ fn pages_are_pinned_to_the_revision_of_the_first() {
     assert!(core.is_between_pages());
     let request = core.page_request();
     assert_eq!((request.revision, request.key), (9, Bytes::from_static(b"k2\0")));
-    // Its header tells the servers' revision, which has gone on.
+    // This page's header has the servers' current revision, which has advanced.
     let batch = core.on_page(list(12, vec![kv("k3", "3", 5, 5, 1)])).expect("a page").expect("the last one");
     assert_eq!((batch.state.revision(), batch.state.len()), (9, 3));
 }
@@ -146,7 +146,7 @@ fn a_watch_on_a_server_that_is_behind_is_told_so() {
     let mut core = watching();
     core.on_stream_begin();
     assert!(matches!(core.on_answer(created(9)), Step::Created { is_behind: true }));
-    // The revision of that answer says nothing of what was sent.
+    // The revision of the create response says nothing about which events were sent.
     core.on_stream_begin();
     assert!(matches!(core.on_answer(created(99)), Step::Created { is_behind: false }));
     assert_eq!(core.next(), Next::Watch(11));
@@ -161,7 +161,7 @@ fn changes_are_told_with_what_was_before() {
         told,
         ["Applied(k1 at 11, before Some(3))", "Applied(k3 at 12, before None)", "Deleted(k2 at 12, before 4)"]
     );
-    // Not the 15 of the header: the server may have more on its way.
+    // The header's revision 15 is not used, because more events may be in flight.
     assert_eq!((core.state().revision(), core.next()), (12, Next::Watch(13)));
     assert_eq!(core.state().get(b"k1").expect("there").value, 11);
 }
@@ -208,7 +208,7 @@ fn of_a_revision_in_fragments_nothing_is_taken_before_it_is_whole() {
     assert_eq!(told(core.on_answer(fragment(first))), ["Applied(k1 at 11, before Some(3))"]);
     assert_eq!(core.state().revision(), 11);
     assert!(matches!(core.on_answer(fragment(vec![put(kv("k2", "12", 4, 12, 2))])), Step::Nothing));
-    // Progress cannot come here; it would be ahead of the rest.
+    // Progress is ignored here, because it would overtake the remaining fragments.
     assert!(matches!(core.on_answer(answer(12, vec![])), Step::Nothing));
     let last = told(core.on_answer(answer(12, vec![put(kv("k3", "12", 12, 12, 1))])));
     assert_eq!(last.len(), 3);
@@ -263,7 +263,7 @@ fn a_change_that_does_not_follow_the_held_version_is_a_gap() {
         let mut core = watching();
         let good = put(kv("k2", "11", 4, 11, 2));
         assert!(is_gap(core.on_answer(answer(13, vec![good, event]))));
-        // What came with it is not told twice: it is in the difference.
+        // The valid event in the same response is not applied. The diff will report it, exactly once.
         assert_eq!((core.state().revision(), core.next()), (10, Next::List));
     }
 }
@@ -285,7 +285,7 @@ fn a_compaction_leads_to_a_list_and_its_difference_is_told() {
     let step = core.on_answer(compacted(20));
     assert_eq!(cause(&step), RelistCause::Compacted { compact_revision: 20 });
     assert_eq!(core.next(), Next::List);
-    // Nobody reads less meanwhile; and what was on its way means nothing any more.
+    // The cache stays readable during the relist, and responses in flight are ignored.
     assert_eq!(core.state().len(), 3);
     assert!(matches!(core.on_answer(answer(30, vec![])), Step::Nothing));
     let kvs = vec![kv("k1", "30", 30, 30, 1), kv("k3", "3", 11, 11, 1), kv("k4", "4", 25, 25, 1)];
@@ -325,7 +325,7 @@ fn what_cannot_be_decoded_is_told_and_kept_out() {
     let [Change::Undecodable { what, old: Some(old) }] = &batch.changes[..] else { panic!("{batch:?}") };
     assert_eq!((&what.key[..], what.stamp.mod_revision, old.value), (&b"k1"[..], 11, 1));
     assert!(core.state().get(b"k1").is_none());
-    // A list has it again: it was told.
+    // A relist contains the undecodable key, but doesn't report it again.
     core.on_answer(compacted(20));
     let kvs = vec![kv("k1", "?", 3, 11, 2), kv("k2", "2", 4, 4, 1)];
     let batch = core.on_page(list(21, kvs)).expect("a page").expect("whole");
@@ -346,7 +346,7 @@ fn a_restored_backup_is_told_whole() {
     let mut core = watching();
     assert!(!core.on_current(10), "a server that is there");
     assert!(core.on_current(9));
-    // The same stamp may be another write there.
+    // In the restored history, the same stamp may belong to a different write.
     let batch = core.on_page(list(9, vec![kv("k1", "5", 3, 3, 1)])).expect("a page").expect("whole");
     assert_eq!(
         texts(&batch),

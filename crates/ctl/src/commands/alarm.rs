@@ -40,7 +40,7 @@ async fn disarm(mut call: Call) -> Result<(), Failure> {
         }
         Ok(alarms)
     });
-    // Of several answers, so without a header.
+    // The result combines several responses, so it has no header.
     settings.print(&Answer::Alarms(pb::AlarmResponse { header: None, alarms: disarmed.await? }))
 }
 

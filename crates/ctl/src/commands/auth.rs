@@ -42,7 +42,7 @@ async fn enable(mut call: Call) -> Result<(), Failure> {
     settings::write("Authentication Enabled\n")
 }
 
-/// Enables authentication; a user root who lacks the role root is given it.
+/// Enables authentication. If the root user lacks the root role, creates and grants that role.
 async fn enable_with_root(client: &Client) -> Result<(), Error> {
     let enabled = client.auth_enable(pb::AuthEnableRequest {}).await;
     match &enabled {

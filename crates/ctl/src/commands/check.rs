@@ -1,4 +1,4 @@
-//! `check`: puts load on servers and judges what they make of it.
+//! `check`: puts load on the servers and evaluates the result.
 
 mod datascale;
 mod load;

@@ -1,4 +1,4 @@
-//! `completion`: scripts that let a shell complete names of commands and flags.
+//! `completion`: generates shell completion scripts for commands and flags.
 
 use crate::command::{Call, Command, HELP, Path};
 use crate::commands::{ETCDCTL, OWN_NAMES};
@@ -72,8 +72,8 @@ async fn run(call: Call) -> Result<(), Failure> {
     }
 }
 
-/// The script that completes `tailwater` in a shell, or `None` for a shell that has none. `others` are the commands that
-/// the program has beside those of this crate, the program itself (an empty name) among them.
+/// Returns the completion script for `tailwater`, or `None` for an unsupported shell. `others` lists the commands
+/// defined outside this crate, including the program itself under an empty name.
 #[must_use]
 pub fn completion(shell: &[u8], others: Vec<Known>) -> Option<String> {
     let program = "tailwater";
@@ -82,7 +82,7 @@ pub fn completion(shell: &[u8], others: Vec<Known>) -> Option<String> {
         match commands.iter_mut().find(|command| command.name == other.name) {
             Some(command) => {
                 command.subcommands.extend(other.subcommands);
-                // The flags of etcdctl's commands come after the command here.
+                // Replace etcdctl's global flags, because `tailwater` accepts them only after the command.
                 command.flags = other.flags;
             }
             None => commands.push(other),
@@ -94,7 +94,7 @@ pub fn completion(shell: &[u8], others: Vec<Known>) -> Option<String> {
 fn script(program: &str, shell: &[u8], commands: &[Known]) -> Option<String> {
     match shell {
         b"bash" => Some(bash(program, commands)),
-        // It understands bash's.
+        // zsh can load the bash script.
         b"zsh" => {
             let loaded = "autoload -U +X compinit && compinit\nautoload -U +X bashcompinit && bashcompinit";
             Some(format!("#compdef {program}\n{loaded}\n{}", bash(program, commands)))
@@ -104,10 +104,10 @@ fn script(program: &str, shell: &[u8], commands: &[Known]) -> Option<String> {
     }
 }
 
-/// A command and what may follow it.
+/// A command with its possible completions.
 #[derive(Clone, Debug)]
 pub struct Known {
-    /// Its name after those of its groups, as in `snapshot save`; empty for the program.
+    /// The full command name, as in `snapshot save`; empty for the program itself.
     pub name: String,
     /// Names of its subcommands.
     pub subcommands: Vec<String>,
@@ -116,7 +116,7 @@ pub struct Known {
 }
 
 fn all(path: &Path) -> Vec<Known> {
-    // Some of etcdctl's names are other commands of tailwater's.
+    // Skip etcdctl commands whose names `tailwater` uses for different commands.
     let is_ours =
         |command: &&Command| !path.is_root() || path.program == "etcdctl" || OWN_NAMES.contains(&command.name);
     let subcommands: Vec<_> = path.command().subcommands.iter().filter(is_ours).collect();
@@ -130,7 +130,7 @@ fn all(path: &Path) -> Vec<Known> {
 }
 
 fn bash(program: &str, commands: &[Known]) -> String {
-    // Other words are values of flags.
+    // Any word that isn't a known command is treated as a flag value.
     let known: Vec<_> = commands.iter().flat_map(|of| of.subcommands.iter().map(String::as_str)).collect();
     let known = known.join(" ");
     let cases = commands.iter().map(|Known { name, subcommands, flags }| {

@@ -12,7 +12,7 @@ use crate::output::Answer;
 use crate::settings::Settings;
 use crate::{complain, go};
 
-/// Time to change one's mind.
+/// Delay that gives the user time to cancel a range delete.
 const DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) const COMMAND: Command = Command {
@@ -37,7 +37,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     settings.print(&Answer::Delete(answer))
 }
 
-/// Makes the request from the arguments. Waits a moment before a range is deleted without `--range`.
+/// Builds the request from the arguments. Warns and pauses if a range is given without `--range`.
 pub(crate) async fn request(call: &Call) -> Result<pb::DeleteRangeRequest, Failure> {
     let (1..=2, Some(key)) = (call.arguments.len(), call.arguments.first()) else {
         return Err(Failure::arguments("del command needs one argument as key and an optional argument as range_end"));

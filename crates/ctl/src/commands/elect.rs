@@ -10,7 +10,7 @@ use crate::flags::Flag;
 use crate::output::Answer;
 use crate::settings::Settings;
 
-/// How long a leader that is gone stays in office, in seconds.
+/// The session's TTL: how long a dead leader keeps its leadership.
 const TTL_SECONDS: i64 = 60;
 
 pub(crate) const COMMAND: Command = Command {
@@ -50,12 +50,12 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     hold::keep(session, "elect: session expired").await
 }
 
-/// Prints the leader, and each one that follows.
+/// Prints the current leader and every later leader.
 async fn observe(client: &Client, settings: &Settings, name: Vec<u8>) -> Result<(), Failure> {
     let mut newest = 0;
     loop {
         let mut leaders = client.observe(LeaderRequest { name: name.clone() }).await?;
-        // A stream that breaks begins anew, with a leader that may be known.
+        // A reopened stream starts with the current leader, which may already have been printed.
         while let Ok(Some(leader)) = leaders.message().await {
             let revision = leader.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if revision > newest {

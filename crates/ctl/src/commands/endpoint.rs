@@ -1,4 +1,4 @@
-//! `endpoint`, and which endpoints `--cluster` means.
+//! The `endpoint` command and the `--cluster` flag.
 
 use std::time::Instant;
 
@@ -46,7 +46,7 @@ The items in the lists are endpoint, ID, version, db size, is leader, is learner
     ..Command::EMPTY
 };
 
-/// The endpoints to ask one by one: those that were given, or with `--cluster` the client URLs of all members.
+/// Returns the endpoints to query one by one: the configured ones, or with `--cluster` the client URLs of all members.
 pub(super) async fn endpoints(call: &Call, settings: &Settings) -> Result<Vec<String>, Failure> {
     if !call.flags.bool(CLUSTER.name) {
         return Ok(settings.endpoints.clone());
@@ -78,7 +78,7 @@ async fn health(mut call: Call) -> Result<(), Failure> {
     if is_healthy { Ok(()) } else { Err(Failure::new(failure::ERROR, "unhealthy cluster")) }
 }
 
-/// Reads a key, for which a quorum must agree, and the alarms.
+/// Checks an endpoint's health with a linearizable read, then checks for alarms.
 async fn check(settings: &Settings, endpoint: String) -> Health {
     let client = match settings.client_of(std::slice::from_ref(&endpoint)).await {
         Ok(client) => client,
@@ -90,7 +90,7 @@ async fn check(settings: &Settings, endpoint: String) -> Health {
     let read = pb::RangeRequest { key: "health".into(), ..Default::default() };
     let read = settings.timed(client.range(read)).await;
     let took = go::duration(started.elapsed());
-    // A user who may not read the key had to be looked up, which is as good.
+    // "Permission denied" also counts as healthy, because the server had to look up the user.
     let error = match read {
         Err(failure) if failure.text() != "etcdserver: permission denied" => failure.text().to_owned(),
         _ => {

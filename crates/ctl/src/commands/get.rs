@@ -52,7 +52,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     settings.print(&Answer::Get(answer))
 }
 
-/// Makes the request from the arguments.
+/// Builds the request from the arguments.
 pub(crate) fn request(call: &Call) -> Result<pb::RangeRequest, Failure> {
     let flags = &call.flags;
     let Some(key) = call.arguments.first() else {
@@ -91,7 +91,7 @@ pub(crate) fn request(call: &Call) -> Result<pb::RangeRequest, Failure> {
     })
 }
 
-/// The keys that arguments, `--prefix` and `--from-key` name.
+/// Returns the key range selected by the arguments, `--prefix` and `--from-key`.
 pub(crate) fn range(call: &Call, key: &[u8]) -> Result<KeyRange, Failure> {
     let (is_prefix, is_from_key) = (call.flags.bool("prefix"), call.flags.bool("from-key"));
     if is_prefix && is_from_key {
@@ -134,7 +134,7 @@ fn sort(call: &Call) -> Result<(SortOrder, SortTarget), Failure> {
         "VERSION" => SortTarget::Version,
         _ => return Err(bad("target", &target)),
     };
-    // Keys come in their order anyway.
+    // Results are in ascending key order by default.
     let is_natural = sort_order == SortOrder::Ascend && sort_target == SortTarget::Key;
     Ok((if is_natural { SortOrder::None } else { sort_order }, sort_target))
 }

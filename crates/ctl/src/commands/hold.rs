@@ -1,4 +1,4 @@
-//! Shared by `lock` and `elect`, which hold something until they are told to stop.
+//! Helpers for `lock` and `elect`, which hold a lock or leadership until they receive a signal.
 
 use tailwater_client::{Session, api as pb};
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,7 +15,7 @@ pub(super) async fn stopped() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits for what others hold. A signal ends the wait, and with the session this command's place in the queue.
+/// Waits to acquire a lock or leadership. A signal revokes the session, which gives up its place in the queue.
 pub(super) async fn wait<A>(
     session: &Session,
     answer: impl Future<Output = Result<A, tailwater_client::Error>>,
@@ -30,10 +30,10 @@ pub(super) async fn wait<A>(
     }
 }
 
-/// Keeps the session until a signal comes, then ends it.
+/// Keeps the session alive until a signal arrives, then revokes it.
 ///
 /// # Errors
-/// It is lost before; `lost` says so.
+/// The session is lost first. `lost` is the error message.
 pub(super) async fn keep(session: Session, lost: &str) -> Result<(), Failure> {
     tokio::select! {
         stopped = stopped() => stopped?,
@@ -42,7 +42,7 @@ pub(super) async fn keep(session: Session, lost: &str) -> Result<(), Failure> {
     Ok(session.revoke().await?)
 }
 
-/// A read of one key.
+/// Builds a request that reads one key.
 pub(super) fn read(key: &[u8]) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_vec().into(), ..Default::default() }
 }

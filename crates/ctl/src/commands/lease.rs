@@ -117,7 +117,7 @@ async fn keep_alive(mut call: Call) -> Result<(), Failure> {
         }
         return settings.print(&Answer::LeaseKeptAlive(answer));
     }
-    // How long it lives is not known before the first answer.
+    // The lease's TTL is unknown until the first response.
     let mut ends = Instant::now() + settings.dial_timeout + Duration::from_secs(1);
     while let Ok(Ok(answer)) = timeout_at(ends, client.lease_keep_alive(id)).await {
         let Ok(ttl @ 1..) = u64::try_from(answer.ttl) else { break };

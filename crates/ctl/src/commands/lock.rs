@@ -42,7 +42,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
         ("ETCD_LOCK_REV", locked.header.map_or(0, |header| header.revision).to_string()),
     ];
     let outcome = execute::run(&command, &variables).await;
-    // The lock ends with its lease.
+    // Revoking the lease releases the lock.
     let ended = session.revoke().await;
     outcome.map_err(|(code, reason)| Failure::new(code, reason))?;
     Ok(ended?)

@@ -1,4 +1,4 @@
-//! `make-mirror`: copies a range to another cluster, and each change of it from then on.
+//! `make-mirror`: copies a range to another cluster, then replicates every later change.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::EMPTY
 };
 
-/// Keys of one page of the first copy.
+/// Number of keys per page of the initial copy.
 const PAGE_KEYS: i64 = 1000;
 /// How often the number of copied changes is printed.
 const REPORT: Duration = Duration::from_secs(30);
@@ -90,7 +90,7 @@ struct Mirror {
     to: Client,
     prefix: String,
     to_prefix: Vec<u8>,
-    /// Keys and changes that the destination has.
+    /// Number of keys and changes written to the destination.
     copied: u64,
 }
 
@@ -100,7 +100,7 @@ impl Mirror {
         [&self.to_prefix, name].concat()
     }
 
-    /// Copies the range as it is at one revision, which is returned.
+    /// Copies the range at a single revision, and returns that revision.
     async fn copy(&mut self) -> Result<i64, Failure> {
         let range = KeyRange::prefix(self.prefix.clone());
         let (mut key, range_end) = (range.start().clone(), range.end().clone());
@@ -124,14 +124,14 @@ impl Mirror {
                 self.copied += 1;
             }
             match last {
-                // The page after this one begins behind its last key.
+                // The next page starts after this page's last key.
                 Some(last) if page.more => key = [&last[..], b"\0"].concat().into(),
                 _ => return Ok(revision),
             }
         }
     }
 
-    /// Repeats each change from a revision on. Ends with an error only.
+    /// Replicates every change from `start_revision` on. Returns only on an error.
     async fn follow(&mut self, start_revision: i64, operations_max: usize) -> Result<(), Failure> {
         let range = KeyRange::prefix(self.prefix.clone());
         let (key, range_end) = (range.start().clone(), range.end().clone());
@@ -156,7 +156,7 @@ impl Mirror {
             }
             let changes: Vec<_> =
                 answer.events.into_iter().filter_map(|event| Some((event.r#type(), event.kv?))).collect();
-            // What was written together is written together there.
+            // Write the changes of one revision together, up to `operations_max` per transaction.
             for revision in changes.chunk_by(|(_, one), (_, next)| one.mod_revision == next.mod_revision) {
                 for part in revision.chunks(operations_max) {
                     let success =

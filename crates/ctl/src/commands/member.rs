@@ -77,7 +77,7 @@ fn urls(call: &Call) -> Result<Vec<String>, Failure> {
     }
 }
 
-/// `Member … removed from cluster …`.
+/// Formats a line such as `Member … removed from cluster …`.
 fn sentence(id: u64, done: &str, header: Option<&pb::ResponseHeader>) -> String {
     format!("Member {id:16x} {done} cluster {:16x}\n", header.map_or(0, |header| header.cluster_id))
 }
@@ -104,7 +104,7 @@ async fn add(mut call: Call) -> Result<(), Failure> {
     if settings.printer.format != Format::Simple {
         return Ok(());
     }
-    // What the new member is to be started with.
+    // Print the environment variables to start the new member with.
     let founders = answer.members.iter().flat_map(|member| {
         let name = if member.id == added.id { &name } else { &member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))

@@ -52,7 +52,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     settings.print(&Answer::Put(answer))
 }
 
-/// Makes the request from the arguments. A missing value comes from the standard input.
+/// Builds the request from the arguments. If no value is given, reads it from standard input.
 pub(crate) fn request(call: &Call) -> Result<pb::PutRequest, Failure> {
     let missing = || Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments");
     let key = call.arguments.first().ok_or_else(missing)?;

@@ -141,7 +141,7 @@ async fn revoke_permission(mut call: Call) -> Result<(), Failure> {
     settings.print(&Answer::done(text, "AuthRoleRevokePermissionResponse", &answer, answer.header.as_ref()))
 }
 
-/// Key and end of a permission, from the arguments beginning at `at`.
+/// Parses a permission's key and range end from the arguments, starting at index `at`.
 fn range(call: &Call, at: usize) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     let (is_prefix, is_from_key) = (call.flags.bool("prefix"), call.flags.bool("from-key"));
     let (key, end) = (call.arguments[at].clone(), call.arguments.get(at + 1));

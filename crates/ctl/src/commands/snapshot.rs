@@ -54,7 +54,7 @@ async fn save(mut call: Call) -> Result<(), Failure> {
         return Err(Failure::new(failure::INTERRUPTED, reason));
     }
     let client = settings.client().await?;
-    // It takes as long as it takes, unless somebody has said otherwise.
+    // There is no timeout unless `--command-timeout` is set explicitly.
     let saved = match call.flags.is_given("command-timeout") {
         true => tokio::time::timeout(settings.command_timeout, store(&client, &file)).await,
         false => Ok(store(&client, &file).await),

@@ -45,7 +45,7 @@ Refer to https://github.com/etcd-io/etcd/blob/main/etcdctl/README.md#txn-options
     ..Command::EMPTY
 };
 
-/// The commands that a line may have.
+/// The commands allowed in a transaction.
 static REQUESTS: Command = Command { subcommands: &[put::COMMAND, get::COMMAND, del::COMMAND], ..Command::EMPTY };
 
 async fn run(mut call: Call) -> Result<(), Failure> {
@@ -69,7 +69,7 @@ fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(failure::INVALID_INPUT, message)
 }
 
-/// Lines up to the next empty one.
+/// Reads lines from standard input up to the next empty line.
 fn lines() -> Result<Vec<String>, Failure> {
     let mut lines = Vec::new();
     loop {
@@ -84,7 +84,7 @@ fn lines() -> Result<Vec<String>, Failure> {
     }
 }
 
-/// Reads `mod("key") > "0"`.
+/// Parses a comparison like `mod("key") > "0"`.
 fn comparison(line: &str) -> Result<pb::Compare, Failure> {
     let malformed = || invalid(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
@@ -128,7 +128,7 @@ async fn requests(lines: &[String]) -> Result<Vec<pb::RequestOp>, Failure> {
     Ok(requests)
 }
 
-/// Reads a line like `put key value`.
+/// Parses a line like `put key value`.
 async fn request(line: &str) -> Result<Request, Failure> {
     let words = words(line).map_err(invalid)?;
     if words.len() < 2 {

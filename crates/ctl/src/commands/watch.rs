@@ -1,4 +1,4 @@
-//! `watch`, once or for each line that is typed.
+//! `watch`: runs a single watch, or one per input line in interactive mode.
 
 pub(super) mod execute;
 
@@ -34,7 +34,7 @@ pub(crate) const COMMAND: Command = Command {
 };
 
 const BAD_NUMBER: &str = "bad number of arguments";
-/// Questions about progress that a watch has yet to pass on.
+/// Maximum number of queued progress requests per watch.
 const QUESTIONS_MAX: usize = 16;
 
 /// The values of `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
@@ -68,7 +68,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
 
 type Words = Vec<Vec<u8>>;
 
-/// The arguments that name the range, and the command behind `--` that each event is given to.
+/// Splits the arguments into the key range and the command after `--`, which runs for each event.
 fn split(call: &Call, variables: &Variables) -> Result<(Words, Words), Failure> {
     let separator = call.line.iter().position(|argument| argument == b"--");
     let command = separator.map_or(&[][..], |at| &call.line[at + 1..]);
@@ -105,7 +105,7 @@ fn request(call: &Call, range: &[Vec<u8>]) -> Result<pb::WatchCreateRequest, Str
     })
 }
 
-/// Prints what a watch brings until it ends. `questions` ask how far it is.
+/// Prints a watch's responses until it ends. Each message on `questions` triggers a progress request.
 async fn follow(
     mut watch: Watch,
     settings: &Settings,
@@ -129,7 +129,7 @@ async fn follow(
         let Some(mut answer) = answer? else { return Ok(()) };
         if answer.canceled {
             if answer.created {
-                // It never began: there is nothing to say but that.
+                // The watch was rejected at creation, so report only the cancellation and its reason.
                 let cancel_reason = std::mem::take(&mut answer.cancel_reason);
                 answer = pb::WatchResponse { canceled: true, cancel_reason, ..Default::default() };
             }
@@ -146,7 +146,7 @@ async fn follow(
     }
 }
 
-/// Why the server has ended a watch.
+/// Formats the reason why the server canceled a watch.
 fn cancellation(answer: &pb::WatchResponse) -> String {
     match answer.cancel_reason.as_str() {
         _ if answer.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted".to_owned(),
@@ -156,7 +156,7 @@ fn cancellation(answer: &pb::WatchResponse) -> String {
     }
 }
 
-/// Reads lines: `watch` with its arguments begins one more watch, `progress` asks all of them how far they are.
+/// Runs interactive mode. A `watch` line starts another watch, and `progress` requests progress from all watches.
 async fn interact(mut call: Call, variables: &Variables) -> Result<(), Failure> {
     let settings = Settings::read(&mut call)?;
     let client = settings.client().await?;
@@ -189,7 +189,7 @@ async fn interact(mut call: Call, variables: &Variables) -> Result<(), Failure> 
                     }
                     Err(reason) => complain(&format!("Invalid command {line} ({reason})")),
                 },
-                // A watch with this many questions will answer this one with them.
+                // If a watch's queue is full, its pending progress requests cover this one.
                 Some(b"progress") => watches.borrow().iter().for_each(|watch| _ = watch.try_send(())),
                 Some(_) => complain(&format!("Invalid command {line} (only support watch)")),
             }
@@ -201,7 +201,7 @@ async fn interact(mut call: Call, variables: &Variables) -> Result<(), Failure> 
 
 type Begun = Result<(Watch, Words), String>;
 
-/// Begins the watch of a line that was typed.
+/// Starts the watch for an input line.
 fn begin(call: &Call, client: &Client, words: &[Vec<u8>], variables: &Variables) -> Result<Begun, Failure> {
     let typed = call.path.read(words).map_err(Failure::arguments)?;
     let (range, command) = split(&typed, variables)?;

@@ -9,7 +9,7 @@ use tailwater_client::api::response_op::Response;
 use super::Answer;
 use crate::go::quote;
 
-/// None: etcdctl does not show such an answer by its fields.
+/// Returns `None` if etcdctl has no fields format for this response.
 pub(super) fn text(is_hex: bool, answer: &Answer) -> Option<String> {
     let mut out = Out { is_hex, text: String::new() };
     out.answer(answer)?;
@@ -26,7 +26,7 @@ impl Out {
         writeln!(self.text, "\"{name}\" : {value}").expect("a string takes everything");
     }
 
-    /// The id of a member or a cluster.
+    /// Writes a member ID or cluster ID.
     fn id(&mut self, name: &str, id: u64) {
         if self.is_hex { self.field(name, format_args!("{id:x}")) } else { self.field(name, id) }
     }
@@ -116,7 +116,7 @@ impl Out {
             Answer::Role { answer, .. } => {
                 self.header(answer.header.as_ref());
                 for permission in &answer.perm {
-                    // With the blank that etcdctl has there.
+                    // etcdctl prints an extra space here.
                     self.field("PermType", format_args!(" {}", permission.perm_type().as_str_name()));
                     self.field("Key", quote(&permission.key));
                     self.field("RangeEnd", quote(&permission.range_end));

@@ -1,6 +1,6 @@
-//! `--write-out=json`: messages with the names of their fields in the proto files, numbers as numbers, bytes in base64.
+//! `--write-out=json`: uses the field names from the proto files, unquoted numbers, and base64 for bytes.
 //!
-//! This is not protobuf's own JSON, which a server's JSON gateway speaks.
+//! This differs from protobuf's canonical JSON mapping, which a server's JSON gateway uses.
 
 use std::sync::LazyLock;
 
@@ -24,7 +24,7 @@ pub(super) fn text(is_hex: bool, answer: &Answer) -> String {
                 answer.events.iter().map(|event| any("mvccpb.Event", &event.encode_to_vec())).collect();
             object(&[
                 ("Header", header(&answer.header)),
-                // Without a header there was no answer, and so no list.
+                // No header means that the watch never started, so the event list is null.
                 ("Events", if answer.header.is_some() { array(&events) } else { list(&events) }),
                 ("CompactRevision", answer.compact_revision.to_string()),
                 ("Canceled", answer.canceled.to_string()),
@@ -92,7 +92,7 @@ fn message(name: &str, message: &impl Message) -> String {
     any(&format!("etcdserverpb.{name}"), &message.encode_to_vec())
 }
 
-/// A message of the type with this name.
+/// Formats an encoded message of the named type.
 fn any(name: &str, bytes: &[u8]) -> String {
     let descriptor = TYPES.get_message_by_name(name).expect("a type of the proto files");
     let message = DynamicMessage::decode(descriptor, bytes).expect("bytes that were just encoded as this type");
@@ -103,7 +103,7 @@ fn dynamic(message: &DynamicMessage) -> String {
     let mut fields = Vec::new();
     for field in message.descriptor().fields().filter(|field| message.has_field(field)) {
         let text = value(&field, &message.get_field(&field));
-        // The alternatives of a choice lie one level deeper, under its name.
+        // A oneof's field is nested in an object under the oneof's name.
         match field.containing_oneof() {
             Some(choice) => fields.push((capitalized(choice.name()), object(&[(field.name(), text)]))),
             None => fields.push((field.name().to_owned(), text)),
@@ -134,7 +134,7 @@ fn value(field: &FieldDescriptor, of: &Value) -> String {
     }
 }
 
-/// Text as Go writes it: safe within HTML.
+/// Formats a string as Go does, with HTML-sensitive characters escaped.
 fn string(text: &str) -> String {
     let quoted = serde_json::Value::from(text).to_string();
     let mut out = String::with_capacity(quoted.len());
@@ -155,7 +155,7 @@ fn array(items: &[String]) -> String {
     format!("[{}]", items.join(","))
 }
 
-/// A list that is null when it is empty.
+/// Formats an array, or `null` if it is empty.
 fn list(items: &[String]) -> String {
     if items.is_empty() { "null".to_owned() } else { array(items) }
 }
@@ -165,7 +165,7 @@ fn object<N: AsRef<str>>(fields: &[(N, String)]) -> String {
     format!("{{{}}}", fields.join(","))
 }
 
-/// The fields of one object, and these after them.
+/// Appends `fields` to a JSON object.
 fn behind(object_text: &str, fields: &[(&str, String)]) -> String {
     let more = object(fields);
     match &object_text[1..object_text.len() - 1] {
@@ -174,7 +174,7 @@ fn behind(object_text: &str, fields: &[(&str, String)]) -> String {
     }
 }
 
-/// The members with ids in hexadecimal; etcdctl leaves out here which are learners.
+/// Formats the member list with hexadecimal IDs. Like etcdctl, it omits the learner flag.
 fn members_with_hex(answer: &pb::MemberListResponse) -> String {
     let hex = |id: u64| format!("\"{id:x}\"");
     let urls = |urls: &[String]| list(&urls.iter().map(|url| string(url)).collect::<Vec<_>>());

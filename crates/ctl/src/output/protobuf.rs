@@ -5,18 +5,18 @@ use tailwater_client::api as pb;
 
 use super::Answer;
 
-/// None: there is no message to show.
+/// Returns `None` if the response has no protobuf form.
 pub(super) fn bytes(answer: &Answer) -> Option<Vec<u8>> {
     if let Some(message) = answer.message() {
         return Some(message.bytes);
     }
     let header = match answer {
         Answer::Watch(answer) => {
-            // etcdctl leaves out which watch it is, and why it was ended.
+            // etcdctl omits the watch ID and the cancel reason.
             let shown = pb::WatchResponse { watch_id: 0, cancel_reason: String::new(), ..answer.clone() };
             return Some(shown.encode_to_vec());
         }
-        // Of leases it shows nothing but the header.
+        // For lease responses, etcdctl prints only the header.
         Answer::LeaseGranted(answer) => &answer.header,
         Answer::LeaseKeptAlive(answer) => &answer.header,
         Answer::LeaseTimeToLive { answer, .. } => &answer.header,

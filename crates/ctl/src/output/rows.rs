@@ -1,11 +1,11 @@
-//! Answers as rows, for tables and for lines with commas.
+//! Converts responses to rows, for tables and comma-separated lines.
 
 use tailwater_client::api as pb;
 
 use super::Health;
 use crate::go;
 
-/// The cells of a row, or the titles of all.
+/// The cells of a row, or the column titles.
 pub(super) type Row = Vec<String>;
 
 fn titles(titles: &[&str]) -> Row {

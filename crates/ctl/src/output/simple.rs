@@ -1,4 +1,4 @@
-//! `--write-out=simple`: keys and values as they are, and short sentences.
+//! `--write-out=simple`: raw keys and values, and short messages.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -76,7 +76,7 @@ impl Out<'_> {
             Answer::Status(endpoints) => self.rows(&rows::status(endpoints).1),
             Answer::Hashes(endpoints) => self.rows(&rows::hashes(endpoints).1),
             Answer::Health(endpoints) => {
-                // Those that are not are told on the standard error.
+                // Unhealthy endpoints are reported on standard error.
                 for of in endpoints.iter().filter(|of| of.error.is_empty()) {
                     let (endpoint, took) = (&of.endpoint, &of.took);
                     self.line(format_args!("{endpoint} is healthy: successfully committed proposal: took = {took}"));
@@ -152,7 +152,7 @@ impl Out<'_> {
     }
 }
 
-/// The keys of a permission.
+/// Formats the key range of a permission.
 fn range(key: &[u8], end: &[u8]) -> Vec<u8> {
     if end.is_empty() {
         return key.to_vec();

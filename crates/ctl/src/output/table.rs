@@ -1,14 +1,14 @@
-//! `--write-out=table`: rows between lines.
+//! `--write-out=table`: an ASCII table with borders.
 
 use super::Answer;
 use super::rows::{self, Row};
 
-/// Cells with more letters are broken at their spaces.
+/// Cells with more characters than this are wrapped at spaces.
 const WIDTH_MAX: usize = 30;
-/// The cost of a line that is too wide, besides the square of what it lacks.
+/// The penalty for a line that is too wide, added to its squared difference from the target width.
 const TOO_WIDE: usize = 100_000;
 
-/// None: it is no table.
+/// Returns `None` if the response has no table form.
 pub(super) fn text(answer: &Answer) -> Option<String> {
     let (titles, rows) = match answer {
         Answer::Members(answer) => rows::members(answer),
@@ -45,7 +45,7 @@ fn draw(titles: &Row, rows: &[Row]) -> String {
     out
 }
 
-/// A row of cells, each of which may have several lines.
+/// Writes a row. Each cell may have several lines.
 fn write(out: &mut String, row: &[Vec<String>], widths: &[usize], aligned: impl Fn(&str, usize) -> String) {
     for line in 0..row.iter().map(Vec::len).max().unwrap_or_default() {
         for (cell, &width) in row.iter().zip(widths) {
@@ -56,13 +56,13 @@ fn write(out: &mut String, row: &[Vec<String>], widths: &[usize], aligned: impl 
     }
 }
 
-/// Breaks a cell so that its lines differ as little as possible from the width.
+/// Wraps a cell so that its lines are as close as possible to the target width.
 fn wrap(cell: &str) -> Vec<String> {
     let words: Vec<&str> = cell.split([' ', '\n']).collect();
     let len = |word: &&str| word.chars().count();
     let width = cell.chars().count().min(WIDTH_MAX).max(words.iter().map(len).max().unwrap_or_default());
     let line_len = |from: usize, to: usize| words[from..to].iter().map(len).sum::<usize>() + to - from - 1;
-    // For each word: what the lines from it on cost, and which word the second of them begins with.
+    // For each word: the cost of wrapping the text from that word on, and the word that starts the next line.
     let mut best = vec![(0, words.len()); words.len() + 1];
     for from in (0..words.len()).rev() {
         if line_len(from, words.len()) > width {

@@ -1,4 +1,4 @@
-//! `check datascale`: how much memory a server takes for this much data.
+//! `check datascale`: measures how much memory a server needs for a given amount of data.
 
 use super::load::{self, Load};
 use crate::command::{Call, Command};
@@ -25,7 +25,7 @@ pub(super) const COMMAND: Command = Command {
     ..Command::EMPTY
 };
 
-/// Size of a key with its value.
+/// Combined size of a key and its value.
 const PAIR_BYTES: usize = 1024;
 
 async fn run(mut call: Call) -> Result<(), Failure> {
@@ -64,7 +64,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     settings::write(format!("PASS: Approximate system memory used : {:.2} MB.\n", used / f64::from(1 << 20)))
 }
 
-/// The memory of the first endpoint's process, by its metrics.
+/// Reads the resident memory of the first endpoint from its metrics.
 async fn memory_bytes(settings: &Settings, when: &str) -> Result<f64, Failure> {
     const NAME: &str = "process_resident_memory_bytes ";
     let endpoint = settings.endpoints.first().map(String::as_str).unwrap_or_default();

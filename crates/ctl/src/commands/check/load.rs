@@ -1,4 +1,4 @@
-//! Load: writes of random keys from many connections.
+//! Generates load by writing random keys over many connections.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,17 +15,17 @@ use crate::failure::{self, Failure};
 use crate::settings::{self, Settings};
 use crate::{commands::hold, go};
 
-/// Time to delete what was written.
+/// Timeout for deleting the written keys.
 const CLEANUP: Duration = Duration::from_secs(30);
 
-/// The writes of a check.
+/// The write workload of a check.
 pub(super) struct Load {
     pub(super) prefix: String,
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
     pub(super) connections: usize,
     pub(super) writes: u32,
-    /// None: as fast as the servers take them.
+    /// The write rate. `None` writes as fast as the servers allow.
     pub(super) writes_per_second: Option<u32>,
 }
 
@@ -34,12 +34,12 @@ pub(super) struct Load {
 pub(super) struct Results {
     /// How long each write took, in seconds.
     pub(super) seconds: Vec<f64>,
-    /// How often each error came.
+    /// Number of occurrences of each error message.
     pub(super) errors: BTreeMap<String, usize>,
 }
 
 impl Results {
-    /// Lines about errors; none if there were none.
+    /// Returns the output lines that report the errors; empty if there were none.
     pub(super) fn complaints(&self) -> Vec<String> {
         let errors = self.errors.iter().map(|(text, count)| format!("FAIL: ERROR({text}) -> {count}"));
         let title = (!self.errors.is_empty()).then(|| "FAIL: too many errors".to_owned());
@@ -52,7 +52,7 @@ fn range(prefix: &str) -> KeyRange {
     KeyRange::prefix(prefix.to_owned())
 }
 
-/// Refuses to work where there are keys already, because they would be deleted.
+/// Fails if the prefix already has keys, because the cleanup would delete them.
 pub(super) async fn require_empty(client: &Client, prefix: &str, quote: &str) -> Result<(), Failure> {
     let range = range(prefix);
     let (key, range_end) = (range.start().clone(), range.end().clone());
@@ -65,7 +65,7 @@ pub(super) async fn require_empty(client: &Client, prefix: &str, quote: &str) ->
     Err(Failure::new(failure::INVALID_INPUT, reason))
 }
 
-/// Writes until all is written, or a signal comes.
+/// Runs the writes until they finish or a signal arrives.
 pub(super) async fn drive(settings: &Settings, load: &Load) -> Result<Results, Failure> {
     let results = RefCell::default();
     tokio::select! {
@@ -128,7 +128,7 @@ impl Load {
     }
 }
 
-/// Shows each percent, if somebody is there to see it.
+/// Prints progress in steps of one percent, if standard error is a terminal.
 fn show_progress(done: u32, all: u32) {
     let mut out = std::io::stderr().lock();
     let step = (all / 100).max(1);
@@ -138,7 +138,7 @@ fn show_progress(done: u32, all: u32) {
     }
 }
 
-/// Deletes what was written, and does what `--auto-compact` and `--auto-defrag` ask for.
+/// Deletes the written keys, then compacts and defragments if `--auto-compact` and `--auto-defrag` are set.
 pub(super) async fn clean_up(call: &Call, settings: &Settings, client: &Client, prefix: &str) -> Result<(), Failure> {
     let range = range(prefix);
     let (key, range_end) = (range.start().clone(), range.end().clone());

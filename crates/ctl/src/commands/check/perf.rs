@@ -58,7 +58,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     judge(&results, seconds, writes_per_second)
 }
 
-/// Says whether the servers were fast enough.
+/// Reports whether the servers were fast enough.
 fn judge(results: &Results, seconds: f64, writes_per_second: u32) -> Result<(), Failure> {
     let writes = &results.seconds;
     let count = writes.len() as f64;

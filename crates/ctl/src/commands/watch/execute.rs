@@ -1,4 +1,4 @@
-//! Gives events to a command.
+//! Runs an external command for each watch event.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -10,10 +10,10 @@ use tailwater_client::api as pb;
 use crate::failure::{self, Failure};
 use crate::{complain, go};
 
-/// Runs the command for one event after the other, each in `ETCD_WATCH_*`.
+/// Runs the command once per event, in order, passing the event in the `ETCD_WATCH_*` variables.
 ///
 /// # Errors
-/// It fails.
+/// The command fails.
 pub(super) async fn for_each_event(answer: &pb::WatchResponse, command: &[Vec<u8>]) -> Result<(), Failure> {
     let revision = answer.header.as_ref().map_or(0, |header| header.revision);
     for event in &answer.events {
@@ -33,14 +33,14 @@ pub(super) async fn for_each_event(answer: &pb::WatchResponse, command: &[Vec<u8
     Ok(())
 }
 
-/// Runs a command with more variables. When it fails: its exit code and the reason.
+/// Runs a command with extra environment variables. On failure, returns its exit code and the reason.
 pub(in crate::commands) async fn run(command: &[Vec<u8>], variables: &[(&str, String)]) -> Result<(), (u8, String)> {
     let mut words = command.iter().map(|word| OsString::from_vec(word.clone()));
     let program = words.next().unwrap_or_default();
     let name = program.to_string_lossy().into_owned();
     let mut process = tokio::process::Command::new(program);
     process.args(words).envs(variables.iter().map(|(name, value)| (name, value)));
-    // etcdctl gives it nothing to read.
+    // As in etcdctl, the command gets no standard input.
     let status = process.stdin(std::process::Stdio::null()).status().await;
     let status = status.map_err(|error| {
         let is_searched = error.kind() == std::io::ErrorKind::NotFound && !name.contains('/');
