@@ -1,11 +1,11 @@
-//! Finds the commit that the program is built from: `TAILWATER_COMMIT`, else what git says of this folder.
+//! Finds the commit that the program is built from: `TAILWATER_COMMIT` if set, otherwise git's HEAD.
 //!
-//! Nothing is said when neither knows, as in an archive: not even when that was unpacked inside of another repository.
+//! A build from a source archive has no commit, even if the archive was unpacked inside another repository.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Digits of a commit that are shown.
+/// Length of the abbreviated commit hash.
 const DIGITS: usize = 12;
 
 fn main() {
@@ -22,27 +22,27 @@ fn main() {
     }
 }
 
-/// The first digits of the commit of a package that lies in `package`, where git knows it.
+/// Returns the abbreviated commit hash, if git tracks the package in the directory `package`.
 pub(crate) fn commit(package: &Path) -> Option<String> {
-    // Fails for a file that git doesn't know.
+    // Fails if the file is untracked.
     git(package, &["ls-files", "--error-unmatch", "build.rs"])?;
     Some(git(package, &["rev-parse", "HEAD"])?.chars().take(DIGITS).collect())
 }
 
-/// Files that change when there is another commit. Those that don't exist are left out: Cargo would take them as changed
+/// Returns the files that change with each commit. Missing files are omitted, because Cargo would treat them as changed
 /// in every build.
 pub(crate) fn watched(package: &Path) -> Vec<String> {
     let branch = git(package, &["symbolic-ref", "--quiet", "HEAD"]);
-    // The log of HEAD grows with each commit, also where the branch has no file of its own yet.
+    // The reflog of HEAD grows with each commit, even if the branch has no ref file yet.
     let names = ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref());
     let paths = names.filter_map(|name| git(package, &["rev-parse", "--git-path", name]));
     paths.filter(|path| package.join(path).exists()).collect()
 }
 
-/// Returns git's answer in this folder; none when it fails or isn't there.
+/// Runs git in `folder` and returns its output, or `None` if git fails or isn't installed.
 fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
     let mut command = Command::new("git");
-    // A hook that builds has them set for its own repository.
+    // If the build runs in a git hook, these variables point to the hook's repository.
     for variable in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_PREFIX"] {
         command.env_remove(variable);
     }

@@ -1,11 +1,13 @@
-//! The message for operators when a member isn't where the cluster's list says.
+//! Messages for operators when a member's address differs from the one in the member list.
 
 use tailwater_eventlog::{Member, MemberId};
 
 use crate::config::lead_to_same;
 
-/// For a member that takes part, though its flags name another peer URL than the list. While the others run they reach it all the
-/// same, because it has told them where it is. Fanouts and new members don't. `urls` are sorted. Blocks when it has to look up names.
+/// Returns a warning if this member's flags and the member list have different peer URLs. Running members still reach
+/// it, because it has sent them its address, but fanouts and new members don't.
+///
+/// `urls` must be sorted. May block on DNS lookups.
 pub(crate) fn outdated(own: MemberId, members: &[Member], urls: &[String]) -> Option<String> {
     let mut listed = members.iter().find(|member| member.id == own)?.peer_urls.clone();
     listed.sort();
@@ -20,7 +22,7 @@ pub(crate) fn outdated(own: MemberId, members: &[Member], urls: &[String]) -> Op
     })
 }
 
-/// For a member that reaches others, while none of them finds it at `tried`.
+/// Returns the warning for a member that can reach its peers, although none of them can reach it at `tried`.
 pub(crate) fn unreached(own: MemberId, members: &[Member], tried: &[String]) -> String {
     format!(
         "this member reaches others, but none of them reaches it at {}: if it has another address now, run {}, or correct \
@@ -30,7 +32,7 @@ pub(crate) fn unreached(own: MemberId, members: &[Member], tried: &[String]) -> 
     )
 }
 
-/// The command that corrects the list, for other members if there are any.
+/// Returns the command that corrects the member list. It uses the other members as endpoints, if there are any.
 fn update(own: MemberId, members: &[Member], urls: &str) -> String {
     let is_alone = members.iter().all(|member| member.id == own);
     let asked = members.iter().filter(|member| is_alone || member.id != own);

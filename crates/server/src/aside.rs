@@ -1,5 +1,5 @@
-//! A member that stands aside: the group of a member with another past goes on. Clients and fanouts must not get what only this
-//! member has, so they are sent elsewhere until the other side is gone.
+//! A member stands aside when its log has diverged from that of a cell that keeps running without it. Clients and
+//! fanouts must not see data that only this member has, so they are rejected until the other side is gone.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use tokio::sync::watch;
 use crate::upstream::TELL_INTERVAL;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// The reason that clients get.
+/// The error message that clients get.
 pub(crate) const REASON: &str = "the data of this member differs from that of its cluster, which goes on without it";
 
-/// Looks again and again; ends never. `told` has the result once clients are refused, or served again.
+/// Polls forever whether this member must stand aside. Each change is sent to `told` after it has taken effect for
+/// clients.
 pub(crate) async fn watch(
     consensus: Consensus,
     tail: TailService,

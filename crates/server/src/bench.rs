@@ -1,11 +1,12 @@
-//! `tailwater bench`: load on a server elsewhere. Built without the feature `bench`, the program says how to get it.
+//! `tailwater bench`: generates load on a running server. Without the `bench` feature, the command only explains how to
+//! build it.
 
 use std::process::ExitCode;
 
 #[cfg(feature = "bench")]
 pub(crate) use tailwater_bench::LoadArguments as BenchFlags;
 
-/// Arguments that nothing reads.
+/// Accepts any arguments and ignores them.
 #[cfg(not(feature = "bench"))]
 #[derive(Clone, Debug, clap::Args)]
 #[command(disable_help_flag = true)]

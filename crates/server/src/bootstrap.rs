@@ -1,5 +1,5 @@
-//! How a member that starts for the first time finds the others without `--initial-cluster`: in DNS ([`dns`]), or in another
-//! etcd ([`registry`]). Both find what `--initial-cluster` would say, and the rest of a start doesn't know the difference.
+//! Finds the founding members on a first start without `--initial-cluster`: in DNS ([`dns`]) or in another etcd
+//! ([`registry`]). Both produce a value for `--initial-cluster`, so the rest of startup is the same.
 
 mod dns;
 mod registry;
@@ -12,7 +12,7 @@ use crate::flags::{DiscoveryFlags, Flags};
 use crate::roles::Roles;
 use crate::telemetry::{self, LogConfig};
 
-/// Fills in `--initial-cluster` if the flags say where to find it, and the data directory doesn't know it already. Blocks until
+/// Fills in `--initial-cluster` if discovery is configured and the data directory isn't initialized yet. Blocks until
 /// all founding members are known.
 ///
 /// # Errors
@@ -41,7 +41,7 @@ pub(crate) fn find(flags: &mut Flags) -> Result<(), String> {
     let found = match is_in_dns {
         true => runtime.block_on(dns::members(&flags.discovery)),
         false => {
-            // etcd's ids follow from it too.
+            // etcd also derives its IDs from the discovery token.
             flags.initial_cluster_token.clone_from(discovery_token);
             runtime.block_on(registry::join(&flags.discovery, &flags.name, &peer_urls))
         }

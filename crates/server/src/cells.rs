@@ -1,6 +1,6 @@
-//! `tailwater cells`: the flags with which kube-apiserver keeps some resources in groups of their own.
+//! `tailwater cells`: prints the kube-apiserver flags that store some resources in separate cells.
 //!
-//! The form is kube-apiserver's: `group/resource#url;url`, separated by commas, the core group being empty.
+//! kube-apiserver expects a comma-separated list of `group/resource#url;url`. The name of the core API group is empty.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -38,7 +38,7 @@ pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
     }
 }
 
-/// A line per flag.
+/// Renders the flags, one per line.
 ///
 /// # Errors
 /// One sentence that says what to change.

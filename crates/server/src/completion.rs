@@ -1,5 +1,5 @@
-//! `tailwater completion`: etcdctl's commands and this program's own in one script. Under the name `etcdctl`, and for
-//! help and mistakes, the command is etcdctl's alone.
+//! `tailwater completion`: one script that completes both etcdctl's commands and this program's own. The etcdctl
+//! implementation handles `--help`, invalid arguments, and any call under the name `etcdctl`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
@@ -21,7 +21,7 @@ pub(crate) fn run(program: &OsStr, arguments: &[OsString]) -> Option<ExitCode> {
     Some(std::io::stdout().write_all(script.as_bytes()).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
 }
 
-/// A command, then all below it.
+/// Lists a command, followed by all its subcommands, recursively.
 fn known(name: &str, command: &clap::Command) -> Vec<Known> {
     let flags = command.get_arguments().filter(|argument| !argument.is_hide_set()).filter_map(clap::Arg::get_long);
     let own = Known {
@@ -29,7 +29,7 @@ fn known(name: &str, command: &clap::Command) -> Vec<Known> {
         subcommands: command.get_subcommands().map(|command| command.get_name().to_owned()).collect(),
         flags: flags.map(|flag| format!("--{flag}")).collect(),
     };
-    // `help` repeats all commands below itself.
+    // `help` has every other command as a subcommand.
     let below = command.get_subcommands().filter(|command| command.get_name() != "help");
     let below = below.flat_map(|command| known(format!("{name} {}", command.get_name()).trim_start(), command));
     std::iter::once(own).chain(below).collect()

@@ -1,4 +1,4 @@
-//! Flags, checked against each other once and turned into what each crate takes.
+//! Validates the flags once and converts them into each crate's configuration.
 
 mod tls;
 mod urls;
@@ -23,13 +23,13 @@ use crate::founding;
 use crate::roles::{self, Roles};
 use crate::telemetry::LogConfig;
 
-/// Default of a member's `--window-bytes`, whose reads of older events go no further than its disk.
+/// Default `--window-bytes` for a member, which reads older events from its local disk.
 const WINDOW_BYTES_OF_MEMBER: usize = 64 << 20;
-/// Default of a fanout's, which asks another node for older events.
+/// Default `--window-bytes` for a fanout, which must fetch older events from another node.
 const WINDOW_BYTES_OF_FANOUT: usize = 256 << 20;
-/// Where clients are served when nothing is said.
+/// Default URL for clients.
 pub(crate) const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
-/// Where other nodes are served when nothing is said.
+/// Default URL for other nodes.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 
 /// etcd's default quota.
@@ -38,40 +38,41 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// Bytes of recent frames that a relay keeps for its readers, as a member's tail does.
 const RELAY_BYTES_MAX: usize = 64 << 20;
 
-/// Requests beyond this hold up those behind them.
+/// Recommended maximum request size. Larger requests delay the ones queued after them.
 const REQUEST_BYTES_ADVISED: usize = 10 << 20;
 
-/// A shorter raft log would have the state flushed all the time.
+/// With a smaller raft log, the state would be flushed constantly.
 const RAFT_LOG_BYTES_MIN: u64 = 256 << 10;
 
-/// A fifth is 1 MiB, about the largest request: less would have the state flushed with each.
+/// The memtable gets a fifth of this, 1 MiB, which is about the largest request. With less, every such request would
+/// cause a flush.
 const CACHE_BYTES_MIN: usize = 5 << 20;
 
-/// Everything that `tailwater serve` was told, checked.
+/// The validated configuration of `tailwater serve`.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) name: String,
     pub(crate) roles: Roles,
-    /// Peer URLs that a node without a replica follows, the preferred first; none for a member.
+    /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
     pub(crate) upstream: Vec<String>,
     /// The ranges that a fanout holds; empty for every key.
     pub(crate) ranges: Vec<KeyRange>,
     pub(crate) data_dir: PathBuf,
     pub(crate) wal_dir: Option<PathBuf>,
     pub(crate) client_listens: Vec<Listen>,
-    /// Where only what is not gRPC is served; the client URLs serve gRPC alone then.
+    /// Listeners for everything except gRPC. If there are any, the client URLs serve only gRPC.
     pub(crate) http_listens: Vec<Listen>,
     pub(crate) metrics_listens: Vec<Listen>,
     pub(crate) client_urls: Vec<String>,
     pub(crate) peer_urls: Vec<String>,
     pub(crate) peer_listens: Vec<Listen>,
     pub(crate) tls: TlsSides,
-    /// The first contents of a member's new data directory; an existing one has its own.
+    /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
     pub(crate) reported_version: String,
     pub(crate) initial_corrupt_check: bool,
-    /// Zero: off.
+    /// Zero disables the periodic check.
     pub(crate) corrupt_check_interval: Duration,
     pub(crate) force_new_cluster: bool,
     skip_unreadable_entries: bool,
@@ -80,7 +81,7 @@ pub(crate) struct Config {
     heartbeat_interval: Duration,
     election_ticks: usize,
     request_bytes_max: usize,
-    /// The flag's value.
+    /// The value of `--max-request-bytes` before it is capped.
     requested_bytes_max: usize,
     txn_ops_max: usize,
     pub(crate) quota_bytes: u64,
@@ -95,7 +96,7 @@ pub(crate) struct Config {
     connection_age_grace: Duration,
     max_concurrent_streams: u32,
     keepalive: Keepalive,
-    /// The time that clients have to go away when the server stops.
+    /// How long clients have to disconnect when the server stops.
     pub(crate) drain_grace: Duration,
     list_memory_bytes: usize,
     slow_request: Duration,
@@ -105,12 +106,12 @@ pub(crate) struct Config {
     pub(crate) auth: AuthConfig,
 }
 
-/// The data directory that the flags name.
+/// Returns the path of the data directory.
 pub(crate) fn data_dir_of(flags: &Flags) -> PathBuf {
     PathBuf::from(flags.data_dir.clone().unwrap_or_else(|| format!("{}.tailwater", flags.name)))
 }
 
-/// Where other nodes reach this one, by its flags.
+/// Returns the peer URLs that this node advertises.
 ///
 /// # Errors
 /// One sentence that names the flag.
@@ -136,12 +137,12 @@ impl Config {
         let Urls { listen_clients, client_urls, listen_peers, peer_urls } = Urls::from_flags(roles, flags)?;
         let (heartbeat_interval, election_ticks) = ticks(flags)?;
         let data_dir = data_dir_of(flags);
-        // A directory that holds a member knows its group better than flags that were written for its first start.
+        // The membership stored in an existing directory overrides flags that were meant for the first start.
         let founding = match roles.is_member() && !DataDir::is_founded(&data_dir) {
             true => Some(founding::from_flags(flags, &peer_urls)?),
             false => None,
         };
-        // The others know this member as --initial-cluster names it.
+        // The other members know this one by its URLs in --initial-cluster.
         let peer_urls = founding.as_ref().map_or(peer_urls, |founding| founding.own_urls().to_vec());
         let client_listens = urls::listens("listen-client-urls", &listen_clients)?;
         let http_listens = urls::listens("listen-client-http-urls", &flags.listen_client_http_urls)?;
@@ -175,7 +176,7 @@ impl Config {
             strict_reconfig_check: flags.strict_reconfig_check,
             heartbeat_interval,
             election_ticks,
-            // Released versions took any number here, so a larger one is no error; `warn` tells of it.
+            // Released versions accepted any value, so a larger one is capped instead of rejected. `warn` logs this.
             request_bytes_max: (flags.max_request_bytes as usize).min(REQUEST_BYTES_MAX),
             requested_bytes_max: flags.max_request_bytes as usize,
             txn_ops_max: flags.max_txn_ops as usize,
@@ -217,12 +218,12 @@ impl Config {
         self.heartbeat_interval * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
     }
 
-    /// A proposal without an answer fails after this.
+    /// Returns the timeout for a proposal.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout()
     }
 
-    /// For the write plane.
+    /// Returns the configuration of the write plane.
     pub(crate) fn consensus(&self, data_dir: &DataDir) -> ConsensusConfig {
         let identity = data_dir.identity;
         // etcd's rule: one and a half election timeouts, in whole seconds.
@@ -249,7 +250,7 @@ impl Config {
         }
     }
 
-    /// For the read plane.
+    /// Returns the configuration of the read plane.
     pub(crate) fn fanout(&self, identity: Identity) -> FanoutConfig {
         FanoutConfig {
             cluster_id: identity.cluster_id,
@@ -267,7 +268,7 @@ impl Config {
         }
     }
 
-    /// For the gateway.
+    /// Returns the configuration of the gateway.
     pub(crate) fn gateway(&self, identity: Identity) -> GatewayConfig {
         GatewayConfig {
             cluster_id: identity.cluster_id,
@@ -287,23 +288,24 @@ impl Config {
         }
     }
 
-    /// The clients that may speak JSON; `None` for nobody.
+    /// Returns the access rules of the JSON API, or `None` if the API is disabled.
     pub(crate) fn json_access(&self) -> Option<AccessControl> {
         self.json_gateway.then(|| self.access.clone())
     }
 
-    /// Whether other nodes may follow this one's memory.
+    /// Whether this node is a fanout that other nodes can follow.
     fn is_relay(&self) -> bool {
         !self.roles.is_member() && !self.peer_listens.is_empty()
     }
 
-    /// Whether this node can't do without the secrets of auth. A relay checks logins for the fanouts below it. A fanout that holds a
-    /// part of the keys makes tokens for clients that certificates name, where it sends on their calls.
+    /// Whether this node needs the auth secrets. A relay needs them to check logins for downstream fanouts. A fanout
+    /// that holds only some keys needs them to issue tokens when it forwards calls from clients that authenticate by
+    /// certificate.
     pub(crate) fn needs_secrets(&self) -> bool {
         self.is_relay() || !self.ranges.is_empty() && self.tls.client.client_cert_auth
     }
 
-    /// Returns this node's description for others.
+    /// Returns the description that this node announces to other nodes.
     pub(crate) fn announced(&self, id: MemberId, cluster_id: u64) -> NodeDescription {
         NodeDescription {
             id,
@@ -318,12 +320,12 @@ impl Config {
         }
     }
 
-    /// Largest message that is read from a client.
+    /// Returns the maximum size of a message from a client.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.request_bytes_max + 512 * 1024
     }
 
-    /// Says what is allowed and not advised.
+    /// Logs warnings about settings that are allowed but not recommended.
     pub(crate) fn warn(&self) {
         if self.requested_bytes_max > self.request_bytes_max {
             tracing::warn!(
@@ -341,12 +343,12 @@ impl Config {
         }
     }
 
-    /// For connections to other nodes.
+    /// Returns the settings for connections to other nodes.
     pub(crate) fn link(&self) -> LinkConfig {
         LinkConfig { tls: Some(self.tls.peer_dialer.clone()), ..LinkConfig::default() }
     }
 
-    /// For connections of clients.
+    /// Returns the settings for client connections.
     pub(crate) fn connections(&self) -> ConnectionLimits {
         ConnectionLimits {
             age_max: self.connection_age_max,
@@ -358,7 +360,7 @@ impl Config {
     }
 }
 
-/// Skipping an entry on one member alone would make members differ, so it needs a group of one.
+/// Skipping an entry on only one member would make the members diverge, so the flag requires a single-member cluster.
 fn skip_unreadable_entries(flags: &Flags) -> Result<bool, String> {
     match flags.skip_unreadable_entries && !flags.force_new_cluster {
         true => Err("--skip-unreadable-entries needs --force-new-cluster: other members would not skip them".into()),

@@ -1,4 +1,4 @@
-//! One connection of a client, from its first byte to its end.
+//! Serves one client connection, from its first byte until it closes.
 
 mod unread;
 
@@ -26,50 +26,50 @@ use self::unread::Unread;
 use crate::front::Front;
 use crate::listener::Surface;
 
-/// Bytes that a client may send on one stream, and on all streams of a connection, before we have read them.
+/// HTTP/2 flow control windows: the unread bytes that a client may send per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Bytes of a request's headers: a token of some kilobytes has room in it.
+/// Maximum size of a request's headers. It leaves room for a token of several kilobytes.
 const HEADERS_BYTES_MAX: u32 = 64 * 1024;
-/// A new client must say within this time which protocol it speaks; grpc-go's limit.
+/// Timeout for the first bytes of a connection, which identify the protocol. grpc-go has the same limit.
 const HELLO_MAX: Duration = Duration::from_secs(120);
-/// A request's first line is looked at up to here.
+/// Protocol detection stops reading a request's first line after this many bytes.
 const FIRST_LINE_MAX: usize = 4096;
-/// Bytes that the kernel takes beyond what it could send at once. If a client stops reading, this much waits in the kernel, not
-/// a whole send buffer.
+/// Maximum number of unsent bytes that the kernel queues. If a client stops reading, only this much waits in the kernel
+/// instead of a whole send buffer.
 const UNSENT_BYTES: u32 = 32 * 1024;
 
-/// How connections are served.
+/// Settings for client connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
-    /// A connection older than this, 10 % more or less, is asked to end; zero: never.
+    /// Age at which a connection is shut down gracefully, with 10% jitter either way. Zero means never.
     pub(crate) age_max: Duration,
-    /// The time that its calls then have to end by themselves.
+    /// How long calls may continue after the connection has reached `age_max`.
     pub(crate) age_grace: Duration,
-    /// Calls of one connection at a time; the largest number: no limit.
+    /// Maximum number of concurrent calls per connection. `u32::MAX` means no limit.
     pub(crate) streams_max: u32,
     pub(crate) keepalive: Keepalive,
-    /// Whether the common name of a client's certificate is the user.
+    /// Whether the common name in a client's certificate identifies the user.
     pub(crate) has_named_users: bool,
 }
 
-/// How often the server asks whether a client lives, and how often a client may ask the server.
+/// How often the server pings clients, and how often clients may ping the server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Keepalive {
-    /// A client's pings must be so far apart; zero: no limit.
+    /// Minimum interval between a client's pings. Zero means no limit.
     pub(crate) pings_apart: Duration,
-    /// A client that is silent for this long is asked; zero: never.
+    /// The server pings a client that has been idle for this long. Zero means never.
     pub(crate) interval: Duration,
-    /// It has this long to answer.
+    /// How long the client has to answer a ping.
     pub(crate) timeout: Duration,
 }
 
-/// How connections are told that the server drains.
+/// Signals to connections that the server is draining.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Draining {
     #[default]
     No,
-    /// They end within this time, not all at once.
+    /// Connections shut down at random times within this period, not all at once.
     Within(Duration),
 }
 
@@ -124,7 +124,8 @@ pub(crate) async fn serve(
                 async move {
                     let mut response = answer.await;
                     if may_wait && !response.status().is_success() {
-                        // Such a client may keep its body to itself now, and what comes next couldn't be told from it.
+                        // The client may or may not send its body now, so the start of the next request would be
+                        // ambiguous.
                         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                     }
                     Ok::<_, Infallible>(response)
@@ -157,7 +158,7 @@ impl Answering {
         }
         request.extensions_mut().insert(self.identity.clone());
         let (front, surface) = (self.front.clone(), self.surface);
-        // Boxed: a watch lives for hours and would keep room for all that it took to open it.
+        // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
         Box::pin(async move {
             match surface {
                 Surface::Client => front.serve(request).await,
@@ -176,16 +177,17 @@ impl Service<Body> for Answering {
     }
 }
 
-/// Which protocol is spoken.
+/// The protocol that a client uses.
 enum Protocol {
     Http2,
-    /// HTTP/1.1, with the bytes that were read.
+    /// HTTP/1.1, with the bytes already read.
     Http1(Vec<u8>),
-    /// A protocol that isn't served. Like etcd, the server leaves such a client without an answer.
+    /// An unsupported protocol. Like etcd, the server sends no response.
     Other,
 }
 
-/// Reads what tells the protocols apart: HTTP/2 begins with its preface, HTTP/1 with a line that names it.
+/// Reads enough bytes to detect the protocol. HTTP/2 starts with its preface, HTTP/1 with a request line that contains
+/// the version.
 async fn hello<S: AsyncRead + Unpin>(mut stream: S) -> std::io::Result<(S, Protocol)> {
     let mut read = [0; PREFACE.len()];
     let mut len = 0;
@@ -207,18 +209,18 @@ async fn first_line<S: AsyncRead + Unpin>(stream: &mut S, mut read: Vec<u8>) -> 
             let is_known = version.is_some_and(|version| version.starts_with(b"HTTP/1."));
             return Ok(if is_known { Protocol::Http1(read) } else { Protocol::Other });
         }
-        // What ends here, or has a longer line, is refused where it is read.
+        // Leave a truncated or overlong line to the HTTP/1 parser.
         if read.len() >= FIRST_LINE_MAX || stream.read_buf(&mut read).await? == 0 {
             return Ok(Protocol::Http1(read));
         }
     }
 }
 
-/// A connection that can be told to end.
+/// A connection that supports graceful shutdown.
 trait Serving: Future<Output = Result<(), Self::Error>> {
     type Error: std::fmt::Debug;
 
-    /// Answers the calls that are under way, and takes no new ones.
+    /// Finishes the calls in progress and accepts no new ones.
     fn graceful_shutdown(self: Pin<&mut Self>);
 }
 
@@ -230,7 +232,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Serving for Connection<IO, Answering, B
     }
 }
 
-/// With a way to other protocols: websockets.
+/// HTTP/1 connections can be upgraded to websockets.
 impl<IO, S> Serving for http1::UpgradeableConnection<IO, S>
 where
     IO: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
@@ -244,34 +246,34 @@ where
     }
 }
 
-/// How a connection comes to its end.
+/// Decides when a connection shuts down.
 struct End<F> {
     limits: ConnectionLimits,
     draining: watch::Receiver<Draining>,
-    /// Differs from connection to connection.
+    /// A random number per connection, used for jitter.
     chance: u64,
     /// Ends the connection's watches.
     end_streams: F,
 }
 
 impl<F: FnOnce()> End<F> {
-    /// Serves until the client has left, the server drains, or the connection has grown old.
+    /// Serves until the client disconnects, the server drains, or the connection reaches its maximum age.
     async fn serve<C: Serving>(mut self, mut connection: Pin<&mut C>) {
         let grace = tokio::select! {
             ended = connection.as_mut() => return report(ended),
             within = drained(&mut self.draining) => {
-                // Spread, so that the clients do not all begin anew in one instant.
+                // Add jitter so that clients don't all reconnect at the same moment.
                 tokio::select! {
                     ended = connection.as_mut() => return report(ended),
                     () = tokio::time::sleep(part_of(within, self.chance)) => {}
                 }
-                // The server's own grace ends clients that stay.
+                // Remaining clients are disconnected when the server's own grace period ends.
                 Duration::MAX
             }
             () = grown_old(self.limits.age_max, self.chance) => self.limits.age_grace,
         };
-        // HTTP/2: GOAWAY, so that the client opens its next stream elsewhere. Its watches come next, in this order: what it
-        // resumes must not come back here.
+        // On HTTP/2, send GOAWAY first, so that the client opens its next stream elsewhere. End the watches only after
+        // that, or the client would resume them on this connection.
         connection.as_mut().graceful_shutdown();
         (self.end_streams)();
         tokio::select! {
@@ -293,7 +295,7 @@ fn bound_socket(stream: &impl AsFd, bytes: usize) -> std::io::Result<()> {
     socket.set_tcp_notsent_lowat(UNSENT_BYTES)
 }
 
-/// Resolves with the time to drain in when the server drains, or is gone.
+/// Waits until the server drains or is dropped. Returns the period over which connections should shut down.
 async fn drained(draining: &mut watch::Receiver<Draining>) -> Duration {
     match draining.wait_for(|draining| matches!(draining, Draining::Within(_))).await.as_deref() {
         Ok(Draining::Within(within)) => *within,
@@ -305,11 +307,11 @@ async fn grown_old(age_max: Duration, chance: u64) {
     if age_max.is_zero() {
         std::future::pending::<()>().await;
     }
-    // From 90 % to 110 %: connections that began together end apart.
+    // Use 90% to 110% of the age, so that connections opened together don't close together.
     tokio::time::sleep(age_max * 9 / 10 + part_of(age_max / 5, chance)).await;
 }
 
-/// The part of `whole` that falls to a connection.
+/// Returns a fraction of `whole`, chosen by the connection's random number.
 fn part_of(whole: Duration, chance: u64) -> Duration {
     whole * u32::try_from(chance % 1000).expect("below 1000") / 1000
 }

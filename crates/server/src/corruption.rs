@@ -1,5 +1,6 @@
-//! Whether the members hold the same: their hashes at one revision, compared at a member's start and then, by the leader,
-//! as often as `--corrupt-check-time` says. Who disagrees is named in a CORRUPT alarm, which ends writes.
+//! Checks that all members hold the same data by comparing their hashes at one revision. Each member checks at startup,
+//! and the leader repeats the check every `--corrupt-check-time`. The leader raises a CORRUPT alarm for each member
+//! that disagrees, which blocks writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +34,11 @@ pub(crate) struct Findings {
 }
 
 impl CorruptionCheck {
-    /// At a member's start, before it serves clients: one that disagrees with a majority of the group must not serve.
+    /// Runs the check at startup, before clients are served. A member that disagrees with most of its peers must not
+    /// serve.
     ///
     /// # Errors
-    /// It does, or its own storage can't be read.
+    /// This member disagrees with most of its peers, or its storage can't be read.
     pub(crate) async fn at_start(&self) -> anyhow::Result<()> {
         let Some(findings) = self.compare().await? else { return Ok(()) };
         let others = self.others().len();
@@ -50,7 +52,7 @@ impl CorruptionCheck {
         Ok(())
     }
 
-    /// Compares at each interval while this member leads; runs until dropped.
+    /// Runs the check at every interval while this member is the leader. Never returns.
     pub(crate) async fn run(self, interval: Duration) {
         if interval.is_zero() {
             return std::future::pending().await;
@@ -61,7 +63,7 @@ impl CorruptionCheck {
             if check.consensus.status().leader != check.consensus.member_id() {
                 continue;
             }
-            // In a task of its own: tokio panics when it can't start a thread, and a panic here would end the member.
+            // Use a separate task: tokio panics if it can't start a thread, and a panic here would stop the member.
             let comparing = check.clone();
             let compared = tokio::spawn(async move { comparing.compare().await }).await;
             match compared.unwrap_or_else(|error| Err(error.into())) {
@@ -72,7 +74,7 @@ impl CorruptionCheck {
         }
     }
 
-    /// `None` when there is nobody to compare with, or compaction went on meanwhile.
+    /// Compares hashes. Returns `None` if there are no other members or a compaction interfered.
     async fn compare(&self) -> anyhow::Result<Option<Findings>> {
         let others = self.others();
         if others.is_empty() {
@@ -85,7 +87,7 @@ impl CorruptionCheck {
             Err(HashError::Storage(error)) => return Err(error.into()),
         };
         let mut findings = Findings::default();
-        // All at the same time: a start must not take longer with each member that is silent.
+        // Query all members concurrently, so that the timeouts of unresponsive members don't add up.
         let asked = others.iter().map(|member| self.hash_of(member, own.revision));
         for (member, answer) in others.iter().zip(join_all(asked).await) {
             match answer {
@@ -124,7 +126,8 @@ impl CorruptionCheck {
         None
     }
 
-    /// Raises CORRUPT for the smaller side, as etcd does: for this leader itself when most others agree against it.
+    /// Raises CORRUPT for the minority, as etcd does. If most members disagree with the leader, that is the leader
+    /// itself.
     async fn alarm(&self, findings: Findings) {
         for member in findings.corrupt(self.consensus.member_id()) {
             tracing::error!(member = format!("{:x}", member.0), "members disagree about the data; raising CORRUPT");
@@ -142,16 +145,16 @@ impl CorruptionCheck {
 
 impl Findings {
     fn add(&mut self, member: MemberId, own: &StoreHash, other: &StoreHash) {
-        // Compacted at different revisions, they hold different things and may both be right.
+        // Members that compacted at different revisions hold different data, and both may be correct.
         if own.compacted != other.compacted || own.revision != other.revision {
             return;
         }
         if own.hash == other.hash { self.agree.push(member) } else { self.disagree.push(member) }
     }
 
-    /// Returns the members to name.
+    /// Returns the members to report as corrupt.
     fn corrupt(self, own: MemberId) -> Vec<MemberId> {
-        // This member counts with those that agree with it.
+        // Count this member together with the members that agree with it.
         if self.disagree.len() > self.agree.len() + 1 { vec![own] } else { self.disagree }
     }
 }

@@ -1,13 +1,13 @@
-//! The data directory: who it belongs to, and that one process uses it.
+//! The data directory: records which member owns it, and ensures that only one process uses it.
 //!
-//! People keep other things there: it may be a user's home, the root of a volume, or hold backups. Nobody's file is
-//! written over, and what is not ours is left alone.
+//! The directory may contain unrelated files: it can be a home directory or the root of a volume, or hold backups. Such
+//! files are never overwritten or changed.
 //!
 //! `IDENTITY` is one line of JSON, `{"format":1,"group":{"member_id":"<hex>","cluster_id":"<hex>","founds":<bool>,
 //! "members":[{"id":"<hex>","name":"…","peer_urls":["…"],"is_learner":<bool>}]},"check":"<hex>"}`; `check` is the first
-//! eight bytes of the SHA-1 of the group's JSON in hex. The members are those that the directory began with: what the
-//! command line says later changes nothing. `LOCK` is locked while the process lives, and has a format of its own.
-//! `raft/` and `state/` belong to the consensus and eventlog crates; `raft` may be a link (`log_place`).
+//! eight bytes of the SHA-1 of the JSON of `group`, in hex. `members` is the initial membership; later changes to the
+//! flags don't affect it. `LOCK` stays locked while the process runs, and has its own format. `raft/` and `state/`
+//! belong to the consensus and eventlog crates. `raft` may be a symlink (see `log_place`).
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -29,15 +29,15 @@ pub(crate) use log_place::move_to as move_log_to;
 
 const FORMAT: u32 = 1;
 const IDENTITY_FILE: &str = "IDENTITY";
-/// The same until it is whole.
+/// Temporary name of the identity file until it is complete.
 const IDENTITY_STAGED: &str = "IDENTITY.tmp";
-/// Certificates that are made at the first start.
+/// Directory for the certificates generated on first start.
 pub(crate) const CERTIFICATES: &str = "fixtures";
-/// Where an etcd keeps its database.
+/// Path of the database in an etcd data directory.
 pub(crate) const ETCD_DATABASE: &str = "member/snap/db";
-/// Where an etcd keeps its log.
+/// Path of the write-ahead log in an etcd data directory.
 const ETCD_LOG: &str = "member/wal";
-/// Holds what a repair of the file system has found; a fresh volume has it.
+/// Directory for files recovered by fsck. It exists even on a fresh volume.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// The data directory can't be used.
@@ -86,9 +86,9 @@ fn remedy(reason: &std::io::Error) -> &'static str {
 /// A data directory that this process has locked.
 #[derive(Debug)]
 pub(crate) enum Locked {
-    /// A member has begun there.
+    /// The directory belongs to a member.
     Begun(DataDir),
-    /// No member has.
+    /// The directory has not been initialized yet.
     Empty(EmptyDir),
 }
 
@@ -96,22 +96,22 @@ pub(crate) enum Locked {
 #[derive(Debug)]
 pub(crate) struct DataDir {
     pub(crate) identity: Identity,
-    /// Whether it began together with its group; else it joined one.
+    /// Whether this is a founding member, as opposed to one that joined later.
     pub(crate) founds: bool,
-    /// The members that it began with, by id.
+    /// The initial members, sorted by ID.
     pub(crate) members: Vec<Member>,
-    /// Whether it held data before.
+    /// Whether the directory was already initialized before this start.
     pub(crate) is_existing: bool,
-    /// The member's promises to others before its group began.
+    /// What this member promised its peers before the cell was founded.
     pub(crate) told: Told,
     _lock: LockFile,
 }
 
-/// A data directory in which no member has begun, locked until this is dropped.
+/// An uninitialized data directory, locked until this is dropped.
 #[derive(Debug)]
 pub(crate) struct EmptyDir {
     pub(crate) path: PathBuf,
-    /// The member's promises to others so far.
+    /// What this member has promised its peers so far.
     pub(crate) told: Told,
     lock: LockFile,
 }
@@ -143,12 +143,12 @@ struct StoredMember {
 }
 
 impl DataDir {
-    /// Whether a member has begun here.
+    /// Whether the directory has been initialized for a member.
     pub(crate) fn is_founded(path: &Path) -> bool {
         path.join(IDENTITY_FILE).exists()
     }
 
-    /// Locks the directory, which is made if it doesn't exist.
+    /// Locks the directory, creating it if necessary.
     ///
     /// # Errors
     /// See [`DataDirError`].
@@ -173,7 +173,7 @@ impl DataDir {
             return Ok(Locked::Empty(EmptyDir { path: path.to_owned(), told, lock }));
         }
         let told = told.unwrap_or_else(|reason| {
-            // Only others that start with empty directories ask for it.
+            // Not fatal: only peers that start with an empty directory need this record.
             tracing::warn!(reason, "the LOCK file is damaged; this member does not know any more how its group began");
             Told::default()
         });
@@ -181,11 +181,12 @@ impl DataDir {
         Ok(Locked::Begun(Self { identity, founds, members, is_existing, told, _lock: lock }))
     }
 
-    /// Makes the directory of a member that founds its group, over what `fill` puts into it first. Until all of that is
-    /// there, no start takes it for one.
+    /// Creates the data directory of a founding member. `fill` writes the data first, and the identity is written last,
+    /// so a server never starts from an incomplete directory.
     ///
     /// # Errors
-    /// See [`DataDirError`]; the directory holds a member's data already; or `fill` fails, whose traces are left.
+    /// See [`DataDirError`]. Also fails if the directory already holds a member's data, or if `fill` fails. Files that
+    /// `fill` has written are not removed.
     pub(crate) fn found<T>(
         path: &Path,
         founding: &Founding,
@@ -198,7 +199,7 @@ impl DataDir {
         }
         refuse_data(path)?;
         access::close(path);
-        // Until the identity is whole, its place shows that this has begun.
+        // Until the identity is written, the temporary file marks the restore as in progress.
         File::create(path.join(IDENTITY_STAGED)).map_err(unusable)?;
         let filled = fill()?;
         write(path, &path.join(IDENTITY_FILE), &founding.beginning()).map_err(unusable)?;
@@ -207,7 +208,7 @@ impl DataDir {
 }
 
 impl EmptyDir {
-    /// Notes what others are told from now on. Durable when it returns.
+    /// Records what this member reports to its peers from now on. Durable when it returns.
     ///
     /// # Errors
     /// The directory can't be written.
@@ -218,7 +219,7 @@ impl EmptyDir {
         Ok(())
     }
 
-    /// Makes it the directory of a member. Durable when it returns.
+    /// Initializes the directory for a member. Durable when it returns.
     ///
     /// # Errors
     /// The directory can't be written.
@@ -231,29 +232,30 @@ impl EmptyDir {
     }
 }
 
-/// Why no member can be restored where one has begun.
+/// Returns the error for a restore into a directory that already belongs to a member.
 pub(crate) fn has_member(path: &Path) -> anyhow::Error {
     occupied(path, IDENTITY_FILE)
 }
 
-/// Why no member can be restored here. Begins as etcdutl's message does.
+/// Returns the error for a restore into a directory that contains `found`. The message starts like etcdutl's.
 fn occupied(path: &Path, found: &str) -> anyhow::Error {
     let path = path.display().to_string();
     anyhow::anyhow!("data-dir {path:?} not empty or could not be read: it holds {found:?}; change --data-dir")
 }
 
-/// Whether a member writes something of this name into its data directory, beside its identity and its lock.
+/// Whether a member stores data under this name in its directory. Excludes the identity and lock files.
 fn is_written_here(name: &str) -> bool {
     let is_generation = |suffix: &str| suffix.starts_with("generation") || suffix.parse::<u64>().is_ok();
     matches!(name, "raft" | "state") || name.strip_prefix("state.").is_some_and(is_generation)
 }
 
-/// Refuses a directory without an identity that holds data: a member's, an etcd's, or whatever a new member would write over.
+/// Rejects a directory that has no identity but contains member data, etcd data, or files that a new member would
+/// overwrite.
 fn refuse_data(path: &Path) -> Result<(), DataDirError> {
     if path.join(ETCD_DATABASE).exists() || path.join(ETCD_LOG).exists() {
         return Err(DataDirError::Etcd { path: path.display().to_string() });
     }
-    // A member has its identity before anything else, and a restored one gets it last.
+    // A new member writes its identity first, whereas a restore writes it last.
     if has_raft_log(path) {
         return Err(DataDirError::NoIdentity { path: path.display().to_string() });
     }
@@ -273,14 +275,14 @@ fn refuse_data(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Whether it is an empty directory, such as a disk of its own that is mounted for the raft log.
+/// Whether `path` is an empty directory, such as the mount point of a dedicated disk for the raft log.
 fn is_fresh_volume(path: &Path) -> bool {
     fs::read_dir(path).is_ok_and(|mut entries| {
         entries.all(|entry| entry.is_ok_and(|entry| entry.file_name().to_str() == Some(LOST_AND_FOUND)))
     })
 }
 
-/// Whether a member has written its log there. Other programs have directories named `raft`, too.
+/// Whether the directory contains raft log segments. A subdirectory named `raft` could also belong to another program.
 fn has_raft_log(path: &Path) -> bool {
     let is_segment = |name: &str| {
         let numbers = name.strip_suffix(".log").and_then(|name| name.split_once('-'));
@@ -310,7 +312,7 @@ fn read(file: &Path) -> Result<Beginning, DataDirError> {
     Ok(Beginning { identity, founds, members })
 }
 
-/// Durable when it returns: the file is synced before it gets its name, the directory after.
+/// Writes the identity file durably: syncs the file, renames it, then syncs the directory.
 fn write(directory: &Path, file: &Path, beginning: &Beginning) -> std::io::Result<()> {
     let member = |member: &Member| StoredMember {
         id: format!("{:x}", member.id.0),

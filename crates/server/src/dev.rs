@@ -1,6 +1,6 @@
 //! `tailwater dev`: three members and two fanouts on this machine, for trying things out.
 //!
-//! Each node is a process of its own, as it would be elsewhere, so any of them can be killed to see what happens.
+//! Each node is a separate process, as in production, so you can kill any of them to see what happens.
 
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -21,9 +21,9 @@ use crate::flags::refuse;
 
 mod ports;
 
-/// Between two looks at the nodes.
+/// Interval for polling the nodes.
 const PERIOD: Duration = Duration::from_millis(100);
-/// Longer than a node takes to drain and to flush.
+/// Shutdown timeout. It is longer than a node needs to drain and flush.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
 /// Flags of `tailwater dev`.
@@ -34,7 +34,7 @@ pub(crate) struct DevFlags {
     data_dir: Option<PathBuf>,
 }
 
-/// Runs the nodes until a signal comes.
+/// Runs the nodes until a signal arrives.
 pub(crate) fn run(flags: &DevFlags) -> ExitCode {
     match try_run(flags) {
         Ok(()) => ExitCode::SUCCESS,
@@ -44,7 +44,7 @@ pub(crate) fn run(flags: &DevFlags) -> ExitCode {
 
 #[expect(clippy::print_stdout, reason = "a command for a terminal")]
 fn try_run(flags: &DevFlags) -> anyhow::Result<()> {
-    // First, so that no signal leaves a directory or a process behind.
+    // Register the handlers first, so that a signal can't leave a directory or a process behind.
     let told = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, told.clone())?;
@@ -79,7 +79,7 @@ fn try_run(flags: &DevFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where data and logs are.
+/// The directory for data and logs.
 struct Home {
     path: PathBuf,
     is_temporary: bool,
@@ -90,7 +90,7 @@ impl Home {
         let is_temporary = given.is_none();
         let made = || std::env::temp_dir().join(format!("tailwater-dev-{:08x}", rand::random::<u32>()));
         let path = given.map_or_else(made, Path::to_owned);
-        // A temporary one must be new: others may write beside it.
+        // A temporary directory must not exist yet, because other users can write to its parent.
         let created = DirBuilder::new().recursive(!is_temporary).mode(0o700).create(&path);
         created.map_err(|error| anyhow!("directory {}: {error}; change --data-dir", path.display()))?;
         Ok(Self { path, is_temporary })
@@ -100,7 +100,7 @@ impl Home {
 impl Drop for Home {
     fn drop(&mut self) {
         if self.is_temporary {
-            // Nothing that is left there is of use to anybody.
+            // Ignore errors: the files are no longer needed.
             fs::remove_dir_all(&self.path).ok();
         }
     }
@@ -121,7 +121,7 @@ impl Node {
         let log = home.join(format!("{name}.log"));
         let output = File::create(&log).with_context(|| log.display().to_string())?;
         let mut command = Command::new(std::env::current_exe().context("where this program is")?);
-        // Variables for a server are not meant for five.
+        // Environment variables meant for a single server must not apply to all five.
         for (variable, _) in std::env::vars_os() {
             if variable.to_str().is_some_and(|name| name.starts_with("TAILWATER_") || name.starts_with("ETCD_")) {
                 command.env_remove(&variable);
@@ -132,7 +132,7 @@ impl Node {
         Ok(Self { name, url, log, child, is_ready: false, is_gone: false })
     }
 
-    /// Looks at the process and its log.
+    /// Updates the node's state from its process and log. Returns whether the process has exited.
     fn has_ended(&mut self) -> anyhow::Result<bool> {
         self.is_gone = self.child.try_wait()?.is_some();
         self.is_ready = self.is_ready || self.read_log().contains("ready to serve client requests");
@@ -143,7 +143,7 @@ impl Node {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Why it ended.
+    /// Returns the reason for the exit, taken from the last log line.
     fn last_words(&self) -> String {
         let log = self.read_log();
         let line = log.lines().last().unwrap_or("it said nothing");
@@ -160,7 +160,7 @@ impl Drop for Nodes {
     fn drop(&mut self) {
         let running = self.0.iter().filter(|node| !node.is_gone);
         for id in running.filter_map(|node| Pid::from_raw(i32::try_from(node.child.id()).ok()?)) {
-            // Fails only for one that has just ended.
+            // Fails only if the process has just exited.
             kill_process(id, Signal::TERM).ok();
         }
         let end = Instant::now() + STOP_MAX;

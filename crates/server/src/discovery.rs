@@ -1,5 +1,5 @@
-//! The replicas that calls can be sent to, by a gateway without a store or a fanout that holds a part. They are found from node
-//! to node, by what each says of itself and of those that follow it.
+//! Discovers the replicas that calls can be forwarded to, for a gateway without a store or a fanout that holds only
+//! some keys. Discovery walks from node to node: each node describes itself and the nodes that follow it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::upstream::Upstream;
 
 /// How long one node may take to answer.
 const TIMEOUT: Duration = Duration::from_millis(900);
-/// Nodes asked in one round.
+/// Maximum number of nodes queried in one round.
 const NODES_MAX: usize = 256;
 
-/// Between two rounds of questions.
+/// Interval between discovery rounds.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Keeps what `forwarder` knows of the replicas of a cluster, which is found through `upstream`. `clients` drives its
-/// connections. `on_answer` gets the cluster as the node describes it that knows the newest term, once a round while any node
-/// answers.
+/// Keeps the replica list of `forwarder` up to date, starting from `upstream`. The forwarder's connections run on
+/// `clients`. After each round in which any node responds, `on_answer` receives the description from the node with the
+/// newest term.
 pub(crate) async fn keep(
     forwarder: &Forwarder,
     (upstream, cluster_id): (&Upstream, u64),
@@ -39,7 +39,8 @@ pub(crate) async fn keep(
     let mut was_ready = false;
     loop {
         rounds.tick().await;
-        // Who can't be asked now may still serve: what was known stays, and a call that fails says more.
+        // If no node responds, keep the old list. The replicas may still be serving, and a failed call is a better
+        // signal.
         if let Some(mut seen) = discovery.round().await {
             seen.newest.take().into_iter().for_each(|(_, described)| on_answer(described));
             let _inside = clients.enter();
@@ -53,13 +54,13 @@ pub(crate) async fn keep(
     }
 }
 
-/// The results of earlier rounds.
+/// State that is kept between rounds.
 #[derive(Debug)]
 struct Discovery {
-    /// The URLs in the flags; asked in every round.
+    /// The URLs from `--upstream`, queried in every round.
     upstream: Vec<String>,
     link: LinkConfig,
-    /// Peer URLs of the members, so that the group is found again when all upstreams are gone.
+    /// Peer URLs of the members, so that the cluster can still be found when all upstreams are gone.
     members: BTreeSet<String>,
     /// Nodes of other clusters refuse to answer.
     cluster_id: u64,
@@ -68,20 +69,20 @@ struct Discovery {
 /// The answers of one round.
 #[derive(Debug, Default)]
 struct Seen {
-    /// By their own word, by id.
+    /// Nodes that described themselves, by ID.
     described: BTreeMap<u64, NodeDescription>,
-    /// By their source's word.
+    /// Nodes as described by the node that they follow, by ID.
     followers: BTreeMap<u64, NodeDescription>,
     members: BTreeSet<String>,
-    /// The best description of the cluster, and how good it is.
+    /// The best description of the cluster, and its rank.
     newest: Option<(Rank, Description)>,
 }
 
-/// Whether a node takes part, the term that it knows, and whether it knows the leader.
+/// Ranks a node's description: whether the node takes part in the cluster, its term, and whether it knows the leader.
 type Rank = (bool, Term, bool);
 
 impl Discovery {
-    /// Asks all nodes that can be found; `None` when nobody answers.
+    /// Queries all nodes that can be found. Returns `None` if none of them responds.
     async fn round(&mut self) -> Option<Seen> {
         let mut seen = Seen::default();
         let mut asked = BTreeSet::new();
@@ -114,7 +115,7 @@ impl Discovery {
 }
 
 impl Seen {
-    /// Takes an answer; the peer URLs that it names.
+    /// Records a response and returns the peer URLs in it.
     fn add(&mut self, described: Description) -> Vec<String> {
         let mut own = described.turned_away.iter().filter(|away| away.id == described.node.id);
         let is_aside = own.any(|away| stands_aside(&away.kind, away.other_goes_on));
@@ -132,13 +133,13 @@ impl Seen {
             urls.extend(reader.peer_urls.iter().cloned());
             self.followers.insert(reader.id.0, reader);
         }
-        // One that stands aside refuses every call.
+        // A member that stands aside rejects every call.
         self.described.insert(node.id.0, NodeDescription { ready: node.ready && !is_aside, ..node });
         urls
     }
 
-    /// Those that serve clients from a store of their own. One that can't be asked is known by its source: what follows
-    /// a tail has its state.
+    /// Returns the nodes that serve clients from a local store. A node without a peer URL can't be queried, so its
+    /// source's description is used. It counts as ready, because a node that follows a tail has loaded its state.
     fn replicas(self) -> Vec<ReplicaInfo> {
         let mut followers = self.followers;
         followers.retain(|id, follower| !self.described.contains_key(id) && follower.peer_urls.is_empty());
@@ -227,7 +228,7 @@ mod tests {
         seen.add(Description { node: node(9, &["consensus"], &["http://p:9"], true), ..Default::default() });
         let found: Vec<_> =
             seen.replicas().into_iter().map(|found| (found.id, found.is_member, found.is_ready)).collect();
-        // Node 5 serves other nodes and did not answer: it is gone, or cut off.
+        // Node 5 has a peer URL but did not respond, so it is down or unreachable.
         assert_eq!(found, [(1, true, true), (2, false, false), (3, false, true)]);
     }
 }

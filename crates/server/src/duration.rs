@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Reads a duration.
+/// Parses a duration.
 ///
 /// # Errors
 /// One sentence that says what is expected.

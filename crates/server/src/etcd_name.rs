@@ -1,5 +1,5 @@
-//! This program under etcd's name: its command line, its variables, its configuration file, and its words when they are
-//! wrong. What comes out is our own command line.
+//! Handles running this program under the name `etcd`. Translates etcd's flags, environment variables and configuration
+//! file into our own command line, and reports mistakes with etcd's messages.
 
 pub(crate) mod config_file;
 mod table;
@@ -16,21 +16,21 @@ use crate::config::CLIENT_URL_DEFAULT;
 use crate::flags;
 use crate::telemetry::{self, LogConfig};
 
-/// Variables of this prefix are flags.
+/// Prefix of the environment variables that set flags.
 const PREFIX: &str = "ETCD_";
-/// Variables of etcd that are no flags.
+/// etcd's environment variables that don't correspond to flags.
 const OTHER_VARIABLES: &[&str] = &["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
 
-/// The request of a command line.
+/// The action that a command line asks for.
 #[derive(Debug)]
 pub(crate) enum Asked {
-    /// To serve, with these of our flags, and what is to be said about how they came about.
+    /// Serve with these translated flags, and log the notes about the translation.
     Serve(Vec<String>, Vec<Note>),
-    /// To print this.
+    /// Print this text.
     Print(String),
-    /// Nothing that can be understood: exit code 2.
+    /// The command line can't be parsed. Exit with code 2.
     Misspelt(String),
-    /// It can't be done: exit code 1, with a line in the log.
+    /// The configuration is rejected. Log the reason and exit with code 1.
     Refused(Refused),
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Refused {
     variable: String,
 }
 
-/// Something to tell once there is a log.
+/// A message to log once logging has started.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     Recognized { variable: String, value: String },
@@ -82,7 +82,7 @@ impl Refused {
         Self { message: "failed to verify flags", error: error.into(), variable: String::new() }
     }
 
-    /// Writes etcd's line.
+    /// Logs the error in etcd's format.
     pub(crate) fn log(&self) {
         match self.variable.as_str() {
             "" => tracing::warn!(error = self.error, "{}", self.message),
@@ -91,14 +91,14 @@ impl Refused {
     }
 }
 
-/// Says why a configuration is not accepted, as etcd does; the process then ends with exit code 1.
+/// Logs why a configuration is rejected, as etcd does, and returns exit code 1.
 pub(crate) fn refuse(reason: &str) -> ExitCode {
     telemetry::start_log(&LogConfig::json());
     Refused::flags(reason).log();
     ExitCode::FAILURE
 }
 
-/// Whether a program that was started by this path goes by etcd's name.
+/// Whether the program was invoked under the name `etcd`.
 pub(crate) fn is_meant_by(program: &str) -> bool {
     Path::new(program).file_name().is_some_and(|name| name == "etcd")
 }
@@ -108,7 +108,7 @@ fn is_ours(name: &str) -> bool {
     flags::names().contains(&name.to_owned())
 }
 
-/// Reads the arguments without the program's name, and the environment.
+/// Parses the arguments (without the program name) and the environment.
 pub(crate) fn read(
     arguments: &[String],
     environment: &[(String, String)],
@@ -139,10 +139,11 @@ pub(crate) fn read(
     }
 }
 
-/// Flags and their values, and what is to be told.
+/// Flags with their values, and the notes to log.
 type Found = (BTreeMap<String, String>, Vec<Note>);
 
-/// Go's flag package: one dash or two, the value behind `=` or as the next argument, the last one wins.
+/// Parses like Go's flag package. A flag has one or two dashes, its value follows `=` or is the next argument, and the
+/// last occurrence wins.
 fn parse(arguments: &[String]) -> Result<BTreeMap<String, String>, Asked> {
     let mut given = BTreeMap::new();
     let mut rest = arguments.iter();
@@ -197,7 +198,7 @@ fn misspelt(reason: &str) -> Asked {
     Asked::Misspelt(format!("{reason}\n{}", usage()))
 }
 
-/// The variables beside the flags: none may say what a flag says as well.
+/// Merges environment variables into the flags. Setting both a flag and its variable is an error.
 fn from_line(given: &BTreeMap<String, String>, environment: &[(String, String)]) -> Result<Found, Refused> {
     let (mut flags, mut notes) = (given.clone(), Vec::new());
     for (variable, text) in environment {
@@ -215,7 +216,7 @@ fn from_line(given: &BTreeMap<String, String>, environment: &[(String, String)])
         }
         if !is_known || text.is_empty() {
             if !OTHER_VARIABLES.contains(&variable.as_str()) {
-                // Its value may be a password.
+                // Omit the value, which may be a password.
                 notes.push(Note::Unrecognized { variable: variable.clone() });
             }
             continue;
@@ -230,7 +231,7 @@ fn from_line(given: &BTreeMap<String, String>, environment: &[(String, String)])
     Ok((flags, notes))
 }
 
-/// A value as the log may show it.
+/// Returns the value to log, with passwords redacted.
 fn told(name: &str, text: &str) -> String {
     if name.contains("password") { "<redacted>".into() } else { text.to_owned() }
 }
@@ -244,19 +245,19 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
     let mut notes = vec![Note::File { path: path.to_owned() }];
     notes.extend(read.unknown.into_iter().map(|key| Note::Unknown { key }));
     for (name, text) in &read.flags {
-        // The sample that etcd ships sets fallbacks that it no longer has.
+        // etcd's sample configuration sets fallback options that etcd no longer has.
         let Some(row) = table::find(name).filter(|row| row.kind != Kind::Text) else { continue };
         value::check(row.kind, text).map_err(|reason| Refused::flags(format!("{name}: {text:?}: {reason}")))?;
     }
     let mut flags: BTreeMap<String, String> = read.flags.into_iter().collect();
     if flags.contains_key("listen-client-urls") {
-        // A command line must name both.
+        // Our command line requires both flags, but a file may omit this one.
         flags.entry("advertise-client-urls".into()).or_insert_with(|| CLIENT_URL_DEFAULT.into());
     }
     Ok((flags, notes))
 }
 
-/// Our own command line for etcd's flags.
+/// Translates etcd's flags into our own command line.
 fn translate(flags: &BTreeMap<String, String>, mut notes: Vec<Note>) -> Result<(Vec<String>, Vec<Note>), Refused> {
     let mut line = Vec::new();
     let ours: BTreeSet<String> = flags::names().into_iter().collect();
@@ -276,7 +277,7 @@ fn translate(flags: &BTreeMap<String, String>, mut notes: Vec<Note>) -> Result<(
             Meaning::Ours => notes.push(Note::Meaningless { flag: name.clone(), why: "this build does not serve it" }),
             Meaning::As(to) => {
                 notes.push(Note::Renamed { flag: name.clone(), to });
-                // The flag of today wins over the one of yesterday.
+                // The current flag name takes precedence over the deprecated one.
                 if !flags.contains_key(to) {
                     line.push(format!("--{to}={}", plain(row, text)));
                 }
@@ -289,7 +290,7 @@ fn translate(flags: &BTreeMap<String, String>, mut notes: Vec<Note>) -> Result<(
     Ok((line, notes))
 }
 
-/// A value as our own flags take it: they know two words for yes and no.
+/// Normalizes a value for our own flags, which accept only `true` and `false` as booleans.
 fn plain(row: &Row, text: &str) -> String {
     match (row.kind, value::boolean(text)) {
         (Kind::Bool, Some(is)) => is.to_string(),

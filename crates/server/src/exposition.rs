@@ -1,10 +1,10 @@
-//! The text of `/metrics` as Prometheus's own clients write it: families by name, series by their labels, labels by name.
+//! Sorts `/metrics` like the official Prometheus clients: families by name, series by their labels, and labels by name.
 //!
-//! The recorder gives them in an order that changes. People compare such texts, and so do scripts that look for a line.
+//! The recorder's order is not stable, but people diff this output and scripts search it for exact lines.
 
 use std::collections::BTreeMap;
 
-/// Labels that tell the parts of a histogram or summary apart; they come last.
+/// Labels that identify a histogram bucket or summary quantile. They come last.
 const OF_PARTS: [&str; 2] = ["le", "quantile"];
 
 #[derive(Default)]
@@ -14,12 +14,13 @@ struct Family<'a> {
 }
 
 struct Sample {
-    /// Its labels, but for those of parts: the parts of a series stay together, in the order given.
+    /// Sort key: the labels without `le` and `quantile`, so that the buckets of a series stay together in their
+    /// original order.
     series: String,
     line: String,
 }
 
-/// Puts a text into order.
+/// Sorts the metrics in `text`.
 pub(crate) fn arrange(text: &str) -> String {
     let mut families: BTreeMap<&str, Family<'_>> = BTreeMap::new();
     let mut name = "";
@@ -61,7 +62,7 @@ impl Sample {
     }
 }
 
-/// `name="value"` by `name="value"`. Values may hold commas, and quotes behind a backslash.
+/// Splits labels into `name="value"` pairs. Values may contain commas and escaped quotes.
 fn split(labels: &str) -> Vec<&str> {
     let (mut found, mut start) = (Vec::new(), 0);
     let (mut is_quoted, mut is_escaped) = (false, false);

@@ -1,5 +1,5 @@
-//! A process without a replica: it finds its group through its upstream, follows the tail, and serves clients from
-//! memory. It keeps nothing on disk.
+//! A fanout process. It finds its cluster through its upstream, follows the tail, and serves clients from memory. It
+//! has no replica and keeps nothing on disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -30,38 +30,38 @@ const WAITING: &str = "tailwater: waiting for an upstream";
 const TRANSFERRING: &str = "tailwater: the state is being transferred";
 const NOT_LIVE: &str = "tailwater: no live tail from any upstream";
 
-/// How often the tail is looked at.
+/// Interval for checking the tail.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
 /// A tail that was silent for this many election timeouts is not live.
 const SILENT_TIMEOUTS_MAX: u32 = 3;
 
-/// The parts of a fanout's process.
+/// The components of a fanout process.
 pub(crate) struct FanoutNode {
     config: Config,
-    /// Random: it names this run of the process and nothing else.
+    /// Random ID that identifies only this run of the process.
     id: MemberId,
     host: Host,
     front: Front,
     peer_listeners: parking_lot::Mutex<Vec<Bound>>,
-    /// Streams to leaders, and what is served to other nodes.
+    /// Runs the streams to the leader and the services for other nodes.
     peers: Runtime,
     started: OnceLock<Started>,
     turned_away: Known,
 }
 
-/// The parts that run once the group is known.
+/// The components that start once the cluster has been found.
 struct Started {
     remote: Arc<RemoteSource>,
     fanout: Fanout,
     gateway: Gateway,
-    /// Takes what is not held here; none where everything is.
+    /// Forwards requests for keys that this node doesn't hold. `None` if it holds all keys.
     forwarder: Option<Forwarder>,
     relay: RelaySide,
-    /// Whether clients are answered.
+    /// Whether this node is ready to serve clients.
     is_ready: Arc<AtomicBool>,
 }
 
-/// Serves clients before that.
+/// Responds to clients and probes until the cluster has been found.
 struct Waiting;
 
 impl Plain for Waiting {
@@ -100,10 +100,10 @@ impl FanoutNode {
         Ok(Self { config, id, host, front, peer_listeners, peers, started, turned_away: Known::default() })
     }
 
-    /// Serves until a signal comes.
+    /// Serves until a signal arrives or the cluster is replaced by another one.
     ///
     /// # Errors
-    /// Why this node could not begin to serve, or can't go on.
+    /// This node could not start or continue serving.
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             tokio::select! {
@@ -133,7 +133,7 @@ impl FanoutNode {
         }
     }
 
-    /// Keeps whom to ask for what is not held here.
+    /// Keeps discovering the replicas that hold the keys that this node doesn't.
     async fn forward_rest(&self, started: &Started, upstream: &Upstream, found: &Found) {
         match &started.forwarder {
             Some(forwarder) => {
@@ -149,7 +149,7 @@ impl FanoutNode {
         let remote = Arc::new(RemoteSource::new(self.remote_config(found))?);
         let directory = Arc::new(Directory::new(found.cluster_id));
         directory.set_members(&found.members);
-        // As no member: its requests may come from anywhere.
+        // ID 0 identifies this node as a non-member, which may connect from any address.
         let greeter = Greeter::new(MemberId(0), directory.clone());
         let router_config =
             RouterConfig { link: self.config.link(), ..RouterConfig::new(self.config.request_timeout()) };
@@ -233,7 +233,7 @@ impl FanoutNode {
             ranges: self.config.ranges.clone(),
             announced: self.config.announced(self.id, found.cluster_id),
             without_secrets: !self.config.needs_secrets(),
-            // Before this node itself counts as cut off, so that there is time for another source.
+            // These expire before this node counts as disconnected, which leaves time to switch to another source.
             silence_max: election_timeout,
             core_age_max: election_timeout * 2,
             link: self.config.link(),
@@ -241,7 +241,7 @@ impl FanoutNode {
         }
     }
 
-    /// Says what this node waits for until it is caught up.
+    /// Logs the progress of the state transfer whenever this node is not caught up.
     async fn tell_progress(&self, started: &Started, found: &Found) {
         loop {
             tokio::time::sleep(TELL_INTERVAL).await;
@@ -255,14 +255,14 @@ impl FanoutNode {
         }
     }
 
-    /// How many keys there are to be had, where a source tells.
+    /// Returns the number of keys at the preferred upstream, if it responds.
     async fn upstream_keys(&self, found: &Found) -> Option<u64> {
         let url = found.urls.first()?;
         let answer = describe(url, found.cluster_id, Duration::from_secs(1), &self.config.link()).await;
         answer.ok().map(|described| described.node.load.keys)
     }
 
-    /// Opens and closes the gateway with the tail.
+    /// Marks the gateway ready or unready, depending on whether the tail is live.
     async fn watch_tail(&self, started: &Started) -> anyhow::Result<()> {
         let silence_max = self.config.election_timeout() * SILENT_TIMEOUTS_MAX;
         let (mut unready, mut history) = (Some(TRANSFERRING), None::<HistoryId>);
@@ -273,7 +273,7 @@ impl FanoutNode {
             let snapshot = started.fanout.snapshot();
             let word = started.remote.core_word();
             if let Some(word) = &word {
-                // Here and not where the word comes in, since it ages while nothing comes.
+                // Set the gauge here rather than on receipt, because the age keeps growing while nothing arrives.
                 metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(word.age.as_secs_f64());
             }
             let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
@@ -287,7 +287,7 @@ impl FanoutNode {
             }
             let now = match (started.fanout.is_ready(), is_quiet) {
                 (false, _) => Some(TRANSFERRING),
-                // The tail that follows a transfer is not there yet.
+                // The transfer is complete, but the tail has not started yet.
                 (true, true) if unready == Some(TRANSFERRING) => unready,
                 (true, true) => Some(NOT_LIVE),
                 (true, false) => None,
@@ -321,7 +321,7 @@ impl FanoutNode {
         }
     }
 
-    /// Stops accepting and lets clients go.
+    /// Stops accepting connections and drains the existing ones.
     pub(crate) fn drain(self) {
         let Self { host, started, peers, .. } = self;
         let started = started.into_inner();
@@ -342,8 +342,9 @@ impl FanoutNode {
     }
 }
 
-/// Whether a fanout is behind for too long: nothing has come from its source for `silence`, and what has come says that the core
-/// was heard `core_age` ago. A core without a leader is told of by the tail itself, and is no reason to send clients elsewhere.
+/// Whether a fanout has been out of date for too long. `silence` is the time since the last message from its source,
+/// and `core_age` is the age of the latest news from the leader. The age is ignored while there is no leader: the tail
+/// itself reports that state, and it is no reason to send clients elsewhere.
 fn is_cut_off(silence: Duration, core_age: Duration, is_leaderless: bool, silence_max: Duration) -> bool {
     silence >= silence_max || (core_age >= silence_max && !is_leaderless)
 }

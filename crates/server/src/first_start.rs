@@ -1,7 +1,7 @@
-//! The first start of a member, in an empty data directory: it founds a group with the others, or joins one, and never
-//! takes part under an ID that has started before.
+//! The first start of a member with an empty data directory. The member either founds a cell with its peers or joins an
+//! existing one. It never reuses the ID of a member that has started before.
 //!
-//! It asks all others on their peer URLs, and answers them on its own. [`first_start`] decides; here is the IO.
+//! The members query each other on their peer URLs. [`first_start`] makes the decisions, and this module does the IO.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,39 +26,39 @@ use crate::host::{Bound, serve_nodes};
 
 /// How long one node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The first and the longest pause between two questions to one node.
+/// Initial and maximum delay between two queries to the same node.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
-/// A member that joins a group gives up after this, and the service manager starts it again.
+/// Timeout for joining a cell. The member then exits, and the service manager restarts it.
 const JOIN_PATIENCE: Duration = Duration::from_secs(10);
-/// Between two log lines of a member that waits. The first comes sooner.
+/// Interval between log lines while the member waits. The first line comes sooner.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_TELL: Duration = Duration::from_secs(3);
-/// How long others may take to hear that this member was refused.
+/// Timeout for notifying the peers that this member was refused.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long others may take to hang up.
+/// How long peers have to disconnect when the waiting port closes.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// The answer to others until this member runs.
+/// The error message that other nodes get until this member is running.
 const NO_GROUP: &str = "this member waits for the others to found their cluster";
 
-/// The peer port of a member that doesn't run yet. It goes on answering until the member itself does.
+/// Serves the peer port until the member is running and takes over.
 pub(crate) struct WaitingPort {
     server: PortServer,
     handle: Handle,
 }
 
 impl WaitingPort {
-    /// Leaves the listeners to the member. Blocks.
+    /// Stops serving, so that the member can use the listeners. Blocks.
     pub(crate) fn close(self) {
         self.handle.block_on(self.server.stop(GRACE));
     }
 }
 
-/// The data directory of a member that may start now: at once if one has begun there, else after its group was founded or
-/// found. Blocks.
+/// Blocks until the member may start, and returns its data directory. Returns immediately if the directory is already
+/// initialized. Otherwise waits until the cell has been founded or joined.
 ///
 /// # Errors
-/// This member may not start, with what to do about it.
+/// This member is not allowed to start. The message suggests a fix.
 pub(crate) fn begin(
     locked: Locked,
     config: &Config,
@@ -74,10 +74,10 @@ pub(crate) fn begin(
     }
     let founding = config.founding.clone().context("the data directory was emptied while this member started")?;
     if !founding.joins && founding.members.len() == 1 {
-        // Nobody else could know better.
+        // There are no other members to consult.
         return Ok((empty.begin(founding.beginning())?, None));
     }
-    // As the others know it, which differs from --name if they are found in DNS.
+    // Use the name that the peers know. With DNS discovery, it differs from --name.
     let listed = founding.members.iter().find(|member| member.id.0 == founding.identity.member_id);
     let own = Own {
         name: listed.map_or(&config.name, |member| &member.name).clone(),
@@ -99,15 +99,15 @@ struct Starting {
     core: FirstStart,
     empty: EmptyDir,
     joins: bool,
-    /// This member's statement about itself, for others that ask.
+    /// How this member identifies itself in its queries to other nodes.
     asker: Arc<Mutex<Asker>>,
 }
 
-/// The answer of the port.
+/// The state that the waiting port reports.
 type Shown = Arc<Mutex<Standing>>;
 
 impl Starting {
-    /// Answers others from now on.
+    /// Starts answering queries from peers.
     fn serve(&mut self, ports: &[Bound], handle: &Handle) -> anyhow::Result<(Shown, WaitingPort)> {
         if self.empty.told.disk == 0 {
             let disk = rand::random_range(1..=u64::MAX);
@@ -123,14 +123,14 @@ impl Starting {
         Ok((shown, WaitingPort { server, handle: handle.clone() }))
     }
 
-    /// Durable before anybody hears it.
+    /// Makes `told` durable before any peer can see it.
     fn tell(&mut self, told: Told) -> anyhow::Result<()> {
         self.empty.tell(told.clone())?;
         self.core.on_written(told);
         Ok(())
     }
 
-    /// Asks the others until it is clear how this member begins.
+    /// Queries the peers until it is clear how this member should start.
     async fn decide(&mut self, link: &LinkConfig, shown: Option<&Shown>) -> anyhow::Result<Beginning> {
         let (words, mut heard) = mpsc::channel(16);
         let (mut asked, mut asking) = (BTreeSet::new(), JoinSet::new());
@@ -165,19 +165,20 @@ impl Starting {
                 tell(&waits);
                 self.asker.lock().start = Start::Waits;
             }
-            // Time alone can settle it too.
+            // Wake up regularly, because elapsed time alone can change the decision.
             if let Ok(Some((urls, word))) = tokio::time::timeout(PAUSES.1, heard.recv()).await {
                 self.core.hear(&urls, word, begun.elapsed());
             }
         }
     }
 
-    /// Lets the others tell operators that this member can't start. Its log has the reason.
+    /// Notifies the peers that this member can't start, so that they can report it to operators. The reason is in this
+    /// member's log.
     async fn tell_refused(&self, link: &LinkConfig) {
         let asker = Asker { start: Start::Refused, ..self.asker.lock().clone() };
         let urls = self.core.nodes().flatten();
         let told = urls.map(|url| ask_standing_as(&asker, url, REFUSED_TIMEOUT, link));
-        // A process that doesn't hear it may be told at the next start.
+        // Ignore failures: the next start notifies the peers again.
         join_all(told).await;
     }
 }
@@ -203,7 +204,7 @@ fn tell(waits: &Waits) {
     }
 }
 
-/// Asks one node again and again, by all of its URLs, until nobody listens to its words.
+/// Polls one node on all of its URLs until the receiver of `words` is dropped.
 async fn ask(urls: Vec<String>, asker: Arc<Mutex<Asker>>, link: LinkConfig, words: mpsc::Sender<(Vec<String>, Word)>) {
     let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     loop {
@@ -249,8 +250,8 @@ async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, S
     Ok(Word::Running(Box::new(Running { founders, is_caught_up, group })))
 }
 
-/// The list with this member at its `own` URLs, if it stands there with the names of its addresses or the addresses of its names.
-/// Blocks when it has to look them up.
+/// Sets this member's URLs in the list to `own` if they differ but resolve to the same addresses, such as a host name
+/// and its IP address. May block on DNS lookups.
 fn as_named(mut members: Vec<Member>, own: Vec<String>) -> Vec<Member> {
     for member in &mut members {
         member.peer_urls.sort();

@@ -1,5 +1,5 @@
-//! The group as the command line names it: `--initial-cluster`, state and token. An existing data directory needs none
-//! of it.
+//! The initial cluster, as given by `--initial-cluster` and its state and token flags. An existing data directory
+//! doesn't need these flags.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::data_dir::{Founding, Identity};
 use crate::flags::Flags;
 use crate::ids;
 
-/// Checks the flags; `peer_urls` is what this member advertises, sorted.
+/// Validates the flags. `peer_urls` are this member's advertised URLs, sorted.
 ///
 /// # Errors
 /// One sentence that names the flag and says what to change.
@@ -47,7 +47,7 @@ pub(crate) fn from_flags(flags: &Flags, peer_urls: &[String]) -> Result<Founding
     Ok(Founding { members, identity: Identity { member_id, cluster_id: ids::cluster_id(&ids) }, joins })
 }
 
-/// This member's URLs in the list.
+/// Finds this member's URLs in the list.
 fn own_urls<'a>(
     flags: &Flags,
     named: &'a BTreeMap<String, Vec<String>>,
@@ -55,7 +55,7 @@ fn own_urls<'a>(
 ) -> Result<&'a Vec<String>, String> {
     let (name, domain) = (&flags.name, &flags.discovery.discovery_srv);
     if !domain.is_empty() {
-        // DNS doesn't know members by their names.
+        // SRV records carry no member names, so match by address.
         let own = named.values().find(|urls| lead_to_same(urls, peer_urls));
         let none = || format!("no SRV record of {domain} leads to this member at {}", peer_urls.join(","));
         return own.ok_or_else(none);
@@ -73,7 +73,7 @@ fn own_urls<'a>(
     Ok(own)
 }
 
-/// URLs by name; a member with several URLs is named once for each.
+/// Parses `--initial-cluster` into URLs by member name. A member with several URLs appears in the flag once per URL.
 fn named_members(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut named = BTreeMap::<String, Vec<String>>::new();
     for entry in text.split(',') {

@@ -1,4 +1,4 @@
-//! The service behind the listeners: the gateway once there is one, before that the reason why there is none.
+//! Routes requests from the listeners to the gateway. While there is no gateway, responds with the reason.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,20 +24,21 @@ use crate::{exposition, histogram, process};
 const TEXT: &str = "text/plain; charset=utf-8";
 const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
 
-/// How long nodes may take to answer for `/ui`, which asks every second, and how many are asked.
+/// Limits for the survey that `/ui` runs every second: the timeout per node, the total timeout, and the number of
+/// nodes.
 const PATIENCE: Duration = Duration::from_millis(700);
 const PATIENCE_IN_ALL: Duration = Duration::from_millis(900);
 const NODES_MAX: usize = 256;
 
-/// Answers HTTP requests of clients, operators and probes; clones share it.
+/// Handles HTTP requests from clients, operators and probes. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Front {
     gateway: Arc<RwLock<Option<Gateway>>>,
-    /// Takes calls where there is no gateway with a store.
+    /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
-    /// Answers while there is no gateway: for a member that serves no clients, always.
+    /// Responds while there is no gateway, which is always the case on a member that serves no clients.
     plain: Arc<dyn Plain>,
-    /// Whether connections for calls are turned away.
+    /// Whether new HTTP/2 connections are rejected.
     is_shut: Arc<AtomicBool>,
     description: Arc<OnceLock<Describe>>,
     /// `--reported-version`.
@@ -46,15 +47,15 @@ pub(crate) struct Front {
     metrics: PrometheusHandle,
 }
 
-/// Tells what this process is now.
+/// Returns the current description of this process.
 type Describe = Box<dyn Fn() -> Description + Send + Sync>;
 
-/// A process that has no gateway, as operators see it.
+/// Health and metrics of a process that has no gateway.
 pub(crate) trait Plain: Send + Sync {
-    /// Why calls are not answered.
+    /// Returns the status code and message with which calls are rejected.
     fn unserved(&self) -> (Code, String);
 
-    /// Why this process can't do its work now, if it can't.
+    /// Returns the reason why this process is not ready, if any.
     fn unready(&self) -> Option<String>;
 
     /// The problem, even if calls are still served.
@@ -62,12 +63,12 @@ pub(crate) trait Plain: Send + Sync {
         self.unready()
     }
 
-    /// Sets gauges that are read rather than counted.
+    /// Updates the gauges that are sampled on each scrape.
     fn refresh_gauges(&self) {}
 }
 
 impl Front {
-    /// `control` is where `/ui` is drawn.
+    /// Creates a front without a gateway. The surveys for `/ui` run on `control`.
     pub(crate) fn new(plain: Arc<dyn Plain>, metrics: PrometheusHandle, config: &Config, control: &Handle) -> Self {
         let gateway: Arc<RwLock<Option<Gateway>>> = Arc::default();
         let description = Arc::default();
@@ -78,16 +79,16 @@ impl Front {
         Self { gateway, forwarder: Arc::default(), plain, is_shut: Arc::default(), description, version, ui, metrics }
     }
 
-    /// Answers `/status` from now on.
+    /// Starts serving `/status`.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> Description + Send + Sync + 'static) {
         assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");
     }
 
-    /// Turns connections for calls away, or takes them again. A client counts a connection as good as soon as HTTP/2 has
-    /// begun on it, and gives it its share of calls; only one that does not come about sends it elsewhere.
+    /// Sets whether new HTTP/2 connections are rejected. A client considers a connection healthy after the HTTP/2
+    /// handshake and sends it a share of its calls. Only a failed connection makes the client use another endpoint.
     pub(crate) fn shut(&self, is_shut: bool) {
         self.is_shut.store(is_shut, Ordering::Relaxed);
     }
@@ -96,31 +97,31 @@ impl Front {
         self.is_shut.load(Ordering::Relaxed)
     }
 
-    /// Serves this gateway from now on.
+    /// Starts routing requests to `gateway`.
     pub(crate) fn open(&self, gateway: Gateway) {
         *self.gateway.write() = Some(gateway);
     }
 
-    /// Passes calls on from now on, those in JSON too where it is said who may make them.
+    /// Starts forwarding calls. JSON calls are also forwarded if `json` provides access rules for them.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called twice.
     pub(crate) fn forward(&self, forwarder: Forwarder, json: Option<AccessControl>) {
         assert!(self.forwarder.set((forwarder, json)).is_ok(), "a process forwards in one way");
     }
 
-    /// The body of `/metrics`.
+    /// Returns a function that renders the body of `/metrics`.
     pub(crate) fn render_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
         let metrics = self.metrics.clone();
         move || exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
     }
 
-    /// The send buffer of a new connection, where there is a bound to count it towards.
+    /// Reserves memory for the send buffer of a new connection, if this node has a budget for it.
     pub(crate) fn share_for_socket(&self) -> Option<SocketShare> {
         self.gateway.read().as_ref().map(Gateway::share_for_socket)
     }
 
-    /// Ends the watches of a client's connection, and what it looks at.
+    /// Ends the watches and `/ui` event streams of a client connection.
     pub(crate) fn end_streams_of(&self, peer: SocketAddr) {
         self.ui.end_streams_of(peer);
         if let Some(gateway) = &*self.gateway.read() {
@@ -151,7 +152,7 @@ impl Front {
         }
     }
 
-    /// Answers a client's request on a listener for gRPC alone, or for all but gRPC.
+    /// Answers a client's request on a listener that serves either only gRPC or everything except gRPC.
     pub(crate) async fn serve_one(&self, request: Request<Body>, grpc: bool) -> Response<Body> {
         if is_call(&request) == grpc {
             return self.serve(request).await;
@@ -159,9 +160,9 @@ impl Front {
         response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into())
     }
 
-    /// Answers a request on a listener for metrics and health alone.
+    /// Answers a request on a listener that serves only metrics and health.
     pub(crate) async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
-        // Who reads metrics may not read keys.
+        // Access to metrics doesn't imply access to keys.
         if let Some(seen) = self.overview(&request, false) {
             return seen;
         }
@@ -172,7 +173,7 @@ impl Front {
         }
     }
 
-    /// Answers a request on a client port that has no room for another client: the last one on its connection.
+    /// Answers a request on a client port that has reached its connection limit, then closes the connection.
     pub(crate) async fn serve_full(&self, request: Request<Body>) -> Response<Body> {
         let mut answer = self.serve_metrics(request).await;
         if answer.status() == StatusCode::NOT_FOUND {
@@ -211,11 +212,11 @@ impl Front {
         }
     }
 
-    /// Returns the pages about this process and its cluster, for every port that speaks HTTP. Callers that are `admitted` see keys
-    /// and clients too, as long as everyone who is admitted may read every key.
+    /// Serves `/status` and `/ui`, which exist on every HTTP port. They include keys and client addresses only if the
+    /// caller is `admitted` and all admitted callers may read every key.
     fn overview(&self, request: &Request<Body>, admitted: bool) -> Option<Response<Body>> {
         match (request.method(), request.uri().path()) {
-            // Everybody else gets etcd's answer.
+            // Clients other than browsers get the same response as from etcd.
             (&Method::GET, "/") if is_browser(request) => Some(to_ui()),
             (&Method::GET, "/status") => Some(self.status(admitted)),
             (&Method::GET, _) => self.ui.serve(request, admitted),
@@ -233,7 +234,7 @@ impl Front {
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")
     }
 
-    /// An answer that consists of its status alone.
+    /// Rejects a gRPC call with a trailers-only response.
     fn refuse_call(&self) -> Response<Body> {
         let (code, text) = self.plain.unserved();
         let mut response = Response::new(Body::empty());
@@ -249,13 +250,13 @@ fn is_call(request: &Request<Body>) -> bool {
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// Whether a page is asked for.
+/// Whether the request asks for HTML.
 fn is_browser(request: &Request<Body>) -> bool {
     let mut accepted = request.headers().get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     accepted.any(|value| value.to_ascii_lowercase().contains("text/html"))
 }
 
-/// Sends a browser to the page.
+/// Redirects a browser to `/ui`.
 fn to_ui() -> Response<Body> {
     let mut response = response(StatusCode::FOUND, TEXT, String::new());
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(ui::PAGE));
@@ -263,7 +264,8 @@ fn to_ui() -> Response<Body> {
     response
 }
 
-/// Asks the nodes of the cluster, from what this process knows of it; before it knows anything, from its upstream.
+/// Returns a function that surveys the cluster. It starts from the nodes that this process knows, or from the upstreams
+/// if no members are known yet.
 fn surveyor(config: &Config, description: &Arc<OnceLock<Describe>>) -> impl Fn() -> Surveying + Send + Sync + 'static {
     let asking = Asking {
         clients: LinkConfig::for_client_urls(config.tls.client_dialer.clone()),

@@ -6,17 +6,17 @@ use std::time::Duration;
 use crate::etcd_name::{self, Asked, config_file};
 use crate::{config, duration, flags};
 
-/// A value of a flag: a duration, a URL.
+/// Parses `text` as a duration and as a URL. Returns whether either succeeded.
 ///
 /// # Panics
-/// A duration is another when it is written and read again.
+/// If a value changes when it is formatted and parsed again.
 #[must_use]
 pub fn value(text: &str) -> bool {
     let found = duration::parse(text);
     if let Ok(found) = found
         && found <= Duration::from_secs(1 << 20)
     {
-        // Not all of nanoseconds can be told by the fractions that are read.
+        // The parser uses floating point, so it is not exact to the nanosecond.
         let again = duration::parse(&format!("{}ns", found.as_nanos())).expect("whole nanoseconds");
         assert!(again.abs_diff(found) <= Duration::from_micros(1), "{text:?}: {found:?}, then {again:?}");
     }
@@ -28,14 +28,14 @@ pub fn value(text: &str) -> bool {
     found.is_ok() || authority.is_some()
 }
 
-/// A configuration file.
+/// Parses `text` as a configuration file. Returns whether it sets any flags.
 #[must_use]
 pub fn config_file(text: &str) -> bool {
     config_file::read(text.as_bytes()).is_ok_and(|found| !found.flags.is_empty())
 }
 
-/// A command line as etcd takes it, one argument a line; behind an empty line variables, `NAME=VALUE` each; behind
-/// another the configuration file. `true` when it asks to serve.
+/// Parses an etcd command line and returns whether it asks to serve. `text` has three sections, separated by empty
+/// lines: arguments (one per line), environment variables (`NAME=VALUE`), and the configuration file.
 #[must_use]
 pub fn command_line(text: &str) -> bool {
     let mut parts = text.splitn(3, "\n\n");
@@ -46,7 +46,7 @@ pub fn command_line(text: &str) -> bool {
     let file = parts.next().unwrap_or_default();
     let asked = etcd_name::read(&arguments, &variables, |_| Ok(file.as_bytes().to_vec()));
     let Asked::Serve(line, _) = asked else { return false };
-    // It need not be one that we serve, but one that can be read.
+    // The translated flags may be rejected, but parsing them must not panic.
     drop(flags::serve_flags(&line));
     true
 }

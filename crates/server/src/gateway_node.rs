@@ -16,13 +16,13 @@ use crate::{process, telemetry};
 
 const UNREADY: &str = "tailwater: no replica is known that answers reads";
 
-/// The parts of a gateway's process.
+/// The components of a gateway process.
 pub(crate) struct GatewayNode {
     host: Host,
     front: Front,
     forwarder: Forwarder,
     upstream: Upstream,
-    /// This node's description; its cluster is filled in once that is known.
+    /// This node's description. The cluster ID is filled in once it is known.
     announced: NodeDescription,
 }
 
@@ -57,15 +57,15 @@ impl GatewayNode {
             version = env!("CARGO_PKG_VERSION"),
             "starting a tailwater server"
         );
-        // Random: it names this run of the process and nothing else.
+        // The random ID identifies only this run of the process.
         let announced = config.announced(MemberId(rand::random_range(1..=u64::MAX)), 0);
         Ok(Self { host, front, forwarder, upstream: Upstream::new(config), announced })
     }
 
-    /// Serves until a signal comes, or the cluster is replaced by another one.
+    /// Serves until a signal arrives or the cluster is replaced by another one.
     ///
     /// # Errors
-    /// A listener can't be used, signals can't be awaited, or the upstreams belong to two clusters.
+    /// A listener is unusable, signal handlers can't be installed, or the upstreams belong to two clusters.
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             tokio::select! {
@@ -92,7 +92,7 @@ impl GatewayNode {
         let at = (&self.upstream, found.cluster_id);
         tokio::select! {
             () = discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell) => Ok(Ending::Own),
-            // No tail would tell it that the cluster is gone, so it always looks.
+            // A gateway follows no tail that would reveal that the cluster is gone, so it always polls.
             moved = self.upstream.moved(&found, || false) => {
                 moved?;
                 Ok(Ending::Again)
@@ -100,7 +100,7 @@ impl GatewayNode {
         }
     }
 
-    /// Answers `/status` from now on: this node, and the cluster as others describe it.
+    /// Starts serving `/status`, which combines this node's state with the cluster as other nodes describe it.
     fn describe_with(&self, cluster: Arc<Mutex<Option<Description>>>) {
         let (announced, forwarder) = (self.announced.clone(), self.forwarder.clone());
         self.front.describe_with(move || {
@@ -112,12 +112,12 @@ impl GatewayNode {
                 load: NodeLoad { resident_bytes: process::resident_bytes(), ..Default::default() },
                 ..announced.clone()
             };
-            // Nobody follows a node without a store.
+            // A node without a store has no readers.
             Description { node, readers: Vec::new(), ..cluster }
         });
     }
 
-    /// Stops accepting and lets clients go.
+    /// Stops accepting connections and drains the existing ones.
     pub(crate) fn drain(self) {
         let Self { host, forwarder, .. } = self;
         host.drain(|| forwarder.drain());

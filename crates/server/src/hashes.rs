@@ -1,4 +1,4 @@
-//! Hashes of members' storage, for nodes that have none.
+//! Fetches the hash of a member's store, for nodes that have no storage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,18 @@ use crate::in_turn;
 /// How long a member may take to read its whole store.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the hash of any other node's store.
+/// Returns the store hash from the first node that provides one.
 ///
 /// # Errors
-/// No node gives it, or the revision is compacted: the others have compacted it as well.
+/// No node provides a hash, or the revision is compacted. The latter is not retried, because all nodes compact the same
+/// revisions.
 pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig, at: Revision) -> Result<StoreHash, HashFailed> {
     let (directory, link) = (directory.as_ref(), &link);
     let question = |url: String| async move { fetch_hash_kv(&url, directory.cluster_id(), at, TIMEOUT, link).await };
     in_turn::ask(directory, question, |failed| matches!(failed, HashFailed::Compacted(_))).await
 }
 
-/// Returns the error for clients.
+/// Converts a failure into the error that clients get.
 pub(crate) fn fault(failed: HashFailed) -> Fault {
     match failed {
         HashFailed::Compacted(_) => Fault::Compacted,

@@ -1,6 +1,6 @@
-//! The HELP line of each metric. docs/operating/metrics.md says more: what is normal, and what to do otherwise.
+//! The HELP line of each metric. See docs/operating/metrics.md for normal values and what to do about abnormal ones.
 
-/// Names and texts.
+/// Metric names and their help texts.
 const HELP: &[(&str, &str)] = &[
     ("etcd_cluster_version", "1, with what the label says"),
     ("etcd_debugging_auth_revision", "Revision of users and roles"),
@@ -127,15 +127,15 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_write_stream_breaks_total", "Ways to the leader that broke with requests on them"),
 ];
 
-/// Gives the recorder the texts, which it shows with every metric that it has.
+/// Registers the help texts with the recorder.
 pub(crate) fn describe() {
     for &(name, text) in HELP {
-        // The kind is that of the metric, whichever it is described as.
+        // This works for every metric type: the description doesn't affect the exported type.
         metrics::describe_gauge!(name, text);
     }
 }
 
-/// The text of one metric.
+/// Returns the help text of a metric.
 pub(crate) fn of(name: &str) -> Option<&'static str> {
     HELP.iter().find(|(known, _)| *known == name).map(|&(_, text)| text)
 }

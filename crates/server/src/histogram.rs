@@ -1,11 +1,12 @@
-//! Histograms that are counted elsewhere and reach the recorder as counters, since it only takes single values.
+//! Histograms that are aggregated elsewhere. They reach the recorder as counters, because its own histograms accept
+//! only individual samples.
 
 use std::fmt::Write as _;
 
-/// Their names. The recorder holds `NAME_bucket`, `NAME_count` and `NAME_sum`.
+/// Names of these histograms. The recorder holds `NAME_bucket`, `NAME_count` and `NAME_sum`.
 const NAMES: [&str; 1] = ["tailwater_fanout_delivery_seconds"];
 
-/// Rewrites what the recorder says of them as Prometheus wants a histogram: one family with all of its lines, by their order.
+/// Merges the counters of each histogram into a single Prometheus histogram family, with its buckets in order.
 pub(crate) fn gather(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut samples = [const { Vec::new() }; NAMES.len()];
@@ -30,7 +31,7 @@ pub(crate) fn gather(text: &str) -> String {
     out
 }
 
-/// The upper end of a bucket; the count and the sum come after all buckets.
+/// Returns the upper bound of a bucket. The count and the sum sort after all buckets.
 fn end(sample: &str) -> f64 {
     let label = sample.split_once("le=\"").and_then(|(_, rest)| rest.split('"').next());
     label.and_then(|end| end.parse().ok()).unwrap_or(f64::NAN)

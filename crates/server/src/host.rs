@@ -1,4 +1,4 @@
-//! The parts that every process has, whatever its roles: listeners, the runtimes that serve them, and how they end.
+//! The parts that every process has, whatever its roles: listeners, their runtimes, and shutdown.
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -24,27 +24,28 @@ use crate::front::Front;
 use crate::listener::{Connections, Surface, bind};
 use crate::welcome;
 
-/// Connections are told to end so far apart when the server stops, and all of them within a second.
+/// On shutdown, connections are drained this far apart on average, but all within one second.
 const DRAIN_STEP: Duration = Duration::from_millis(10);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Sockets and runtimes.
 pub(crate) struct Host {
-    /// Bound before anything else is started, so that a taken port is the first thing to be known.
+    /// Bound before anything else starts, so that a port conflict is reported first.
     client_listeners: Vec<Bound>,
     /// Listeners for everything that is not gRPC; empty if the client listeners serve it too.
     http_listeners: Vec<Bound>,
     metrics_listeners: Vec<Bound>,
     limits: ConnectionLimits,
-    /// The time that clients have to go away when the server stops.
+    /// How long clients have to disconnect when the server stops.
     drain_grace: Duration,
     draining: watch::Sender<Draining>,
     connections: TaskTracker,
-    /// The text for a person at the terminal, shown when clients are served for the first time.
+    /// The welcome message for a terminal, printed when the server first becomes ready.
     welcome: Mutex<Option<String>>,
-    /// Signals, publication, compaction and metrics: small, and never behind a client's request.
+    /// A small runtime for signals, member publication, compaction and metrics, so that they never queue behind client
+    /// requests.
     pub(crate) control: Runtime,
-    /// Client connections. A burst of them costs the write plane CPU share at worst.
+    /// The runtime for client connections. At worst, a burst of them takes CPU time from the write plane.
     pub(crate) clients: Runtime,
 }
 
@@ -68,7 +69,7 @@ impl Host {
         })
     }
 
-    /// Accepts clients and probes from now on.
+    /// Starts accepting clients and probes.
     ///
     /// # Errors
     /// A listener can't be used.
@@ -107,8 +108,8 @@ impl Host {
         Ok(())
     }
 
-    /// Says that clients are served: in the log, to a person at the terminal, and to the service manager that started this
-    /// process, if it wants to know.
+    /// Announces that the server is ready: in the log, on the terminal, and to the service manager if `NOTIFY_SOCKET`
+    /// is set.
     #[expect(clippy::print_stderr, reason = "for a person, and no line of the log")]
     pub(crate) fn tell_ready(&self, revision: Option<i64>) {
         tracing::info!(revision, "ready to serve client requests");
@@ -121,8 +122,8 @@ impl Host {
         }
     }
 
-    /// Stops accepting and lets clients go, each connection a little after another: GOAWAY, then the end of its watches.
-    /// `end_streams` is called once all have been told.
+    /// Stops accepting connections and drains the existing ones at staggered times. Each connection gets a GOAWAY, and
+    /// then its watches end. `end_streams` is called after all connections have been notified.
     pub(crate) fn drain(self, end_streams: impl FnOnce()) {
         let count = u32::try_from(self.connections.len()).unwrap_or(u32::MAX);
         let within = DRAIN_STEP.saturating_mul(count).min(DRAIN_MAX).min(self.drain_grace / 2);
@@ -140,13 +141,13 @@ impl Host {
     }
 }
 
-/// A port or a socket that is bound, and how it is entered.
+/// A bound port or Unix socket, with its TLS settings.
 pub(crate) struct Bound {
     pub(crate) listener: Listener,
     pub(crate) door: Door,
 }
 
-/// Accepts other nodes from now on.
+/// Starts accepting connections from other nodes.
 ///
 /// # Errors
 /// The system has no file descriptors left.
@@ -157,10 +158,10 @@ pub(crate) fn serve_nodes(server: &PortServer, listeners: &[Bound], runtime: &Ha
     Ok(())
 }
 
-/// Binds each address; the files of TLS are read where one is secure.
+/// Binds each address. Loads the TLS files if any address uses TLS.
 ///
 /// # Errors
-/// One is taken or not of this machine, or the files can't be used.
+/// An address is in use or doesn't belong to this machine, or the TLS files are unusable.
 pub(crate) fn bind_all(listens: &[Listen], tls: &TlsConfig) -> anyhow::Result<Vec<Bound>> {
     let is_secure = listens.iter().any(|listen| listen.is_secure);
     let server = match is_secure {
@@ -178,21 +179,21 @@ pub(crate) fn bind_all(listens: &[Listen], tls: &TlsConfig) -> anyhow::Result<Ve
     listens.iter().map(bind_one).collect()
 }
 
-/// How a process came to its end.
+/// The reason why a process stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// By itself: this member was removed.
+    /// This member was removed from the cluster.
     Own,
-    /// By itself, to start again: a fanout whose cluster was replaced by another one.
+    /// The cluster was replaced by another one, so this fanout or gateway restarts.
     Again,
-    /// By this signal.
+    /// The process received this signal.
     Signal(i32),
 }
 
-/// Resolves when the process is told to end.
+/// Waits for SIGTERM or SIGINT.
 ///
 /// # Errors
-/// Signals can't be awaited here.
+/// The signal handlers can't be installed.
 pub(crate) async fn told_to_end() -> anyhow::Result<Ending> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -204,8 +205,8 @@ pub(crate) async fn told_to_end() -> anyhow::Result<Ending> {
     Ok(Ending::Signal(kind.as_raw_value()))
 }
 
-/// Ends this process without taking it down: what has to be closed is closed by now. A thread that still reads the database
-/// would meet what is already gone, and end the process by a signal.
+/// Exits without running exit handlers; everything that needs closing is already closed. Otherwise a thread that is
+/// still reading the database could access destroyed objects and crash the process.
 pub(crate) fn end_at_once(status: i32) -> ! {
     std::io::stdout().flush().ok();
     signal_hook::low_level::exit(status)
@@ -215,12 +216,12 @@ pub(crate) fn end_at_once(status: i32) -> ! {
 pub(crate) fn begin_again() -> std::io::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    // Also where the file was replaced meanwhile.
+    // This path works even if the executable has been replaced since startup.
     Command::new("/proc/self/exe").arg0(name).args(arguments).exec()
 }
 
-/// Ends this process as the signal would have without anybody listening for it. The first process of a container can't
-/// be ended so, and ends well.
+/// Terminates this process with the signal's default action. That doesn't work for PID 1 in a container, which exits
+/// successfully instead.
 pub(crate) fn end_by(signal: i32) -> ExitCode {
     if std::process::id() != 1 {
         signal_hook::low_level::emulate_default_handler(signal).ok();

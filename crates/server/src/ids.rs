@@ -1,16 +1,17 @@
-//! Member and cluster ids, as etcd computes them: both follow from the URLs and the token, so that every founding
-//! member finds the same without asking.
+//! Member and cluster IDs, computed as in etcd. Both derive from the peer URLs and the token, so all founding members
+//! get the same IDs without coordination.
 
 use sha1::{Digest, Sha1};
 
-/// The id of a founding member: SHA-1 over its sorted peer URLs and the cluster's token, its first eight bytes.
+/// Returns the ID of a founding member: the first eight bytes of the SHA-1 of its sorted peer URLs and the cluster
+/// token.
 pub(crate) fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut urls = peer_urls.to_vec();
     urls.sort();
     first_u64(&Sha1::digest(urls.concat() + token))
 }
 
-/// The id of a group: SHA-1 over the sorted member ids.
+/// Returns the cluster ID: the first eight bytes of the SHA-1 of the sorted member IDs.
 pub(crate) fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut ids = member_ids.to_vec();
     ids.sort_unstable();

@@ -1,12 +1,12 @@
-//! Questions that any other node can answer.
+//! Sends a request that any node can answer to one node after another.
 
 use tailwater_transport::{Directory, HashFailed};
 
-/// Returns the answer of the first node in the directory that gives one. If this node follows a relay, the relay comes first: it
-/// passes questions on, and may be the only node that can be reached.
+/// Returns the first successful response from the nodes in the directory. If this node follows a relay, the relay is
+/// tried first: it forwards requests, and may be the only reachable node.
 ///
 /// # Errors
-/// The first failure that `is_final`, else the last one.
+/// Returns the first error for which `is_final` is true, or else the last error.
 pub(crate) async fn ask<A, F: Future<Output = Result<A, HashFailed>>>(
     directory: &Directory,
     question: impl Fn(String) -> F,

@@ -1,8 +1,8 @@
-//! `LOCK`: one process uses a data directory while it holds the lock on this file. The file also keeps what the member has
-//! told others before its group began.
+//! The `LOCK` file. A process must hold the lock on it to use the data directory. The file also records what the member
+//! promised its peers before the cell was founded.
 //!
 //! Each line is JSON, `{"told":{"disk":"<hex>","founders":[{"name":"…","id":"<hex>","disk":"<hex>"}]},"check":"<hex>"}`, with
-//! `check` as in `IDENTITY`. The last line counts. Older versions use the same file for their lock, and empty it.
+//! `check` as in `IDENTITY`. The last line wins. Older versions lock the same file and truncate it.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -15,7 +15,7 @@ use tailwater_eventlog::MemberId;
 use crate::data_dir::check;
 
 pub(crate) const LOCK_FILE: &str = "LOCK";
-/// Each line begins so.
+/// The prefix of every line.
 const LINE_START: &[u8] = b"{\"told\":";
 
 #[derive(Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub(crate) struct LockFile {
 }
 
 impl LockFile {
-    /// `None`: another process holds the lock.
+    /// Opens and locks the file. Returns `None` if another process holds the lock.
     ///
     /// # Errors
     /// The file can't be opened or read.
@@ -57,7 +57,7 @@ impl LockFile {
         }
         let mut text = Vec::new();
         file.read_to_end(&mut text)?;
-        // A start that was killed may leave an unfinished line. Nobody was told of it.
+        // A killed process may leave an incomplete line. It is safe to drop, because no peer has seen its contents.
         let whole = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let unfinished = &text[whole..];
         if !unfinished.iter().zip(LINE_START).all(|(found, own)| found == own) {
@@ -72,15 +72,15 @@ impl LockFile {
     }
 
     /// # Errors
-    /// How the file is damaged.
+    /// The file is corrupt.
     pub(crate) fn told(&self) -> Result<&Told, &str> {
         self.told.as_ref().map_err(String::as_str)
     }
 
-    /// Adds what others are told from now on. Durable when it returns.
+    /// Appends what this member reports to its peers from now on. Durable when it returns.
     ///
     /// # Errors
-    /// The disk refuses it, and nobody may be told.
+    /// The write failed. The caller must not report `told` to any peer.
     pub(crate) fn write(&mut self, told: Told) -> std::io::Result<()> {
         let founder = |founder: &Founder| StoredFounder {
             name: founder.name.clone(),
@@ -99,10 +99,10 @@ impl LockFile {
     }
 }
 
-/// Whether this process has the lock, by what the system said when it was asked for it. False: another process has it.
+/// Interprets the result of `try_lock`: true if this process got the lock, false if another process holds it.
 ///
 /// # Errors
-/// Files can't be locked there.
+/// The file system doesn't support locks.
 fn is_free(locked: Result<(), TryLockError>) -> std::io::Result<bool> {
     match locked {
         Ok(()) => Ok(true),
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(open(directory.path()).told(), Ok(&told(2)));
     }
 
-    /// NFS without a lock daemon says this to everybody.
+    /// NFS without a lock daemon returns ENOLCK to every process.
     #[test]
     fn a_file_system_without_locks_is_not_taken_for_another_process() {
         const ENOLCK: i32 = 37;

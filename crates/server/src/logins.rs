@@ -1,4 +1,5 @@
-//! Logins at nodes that have marks in place of the secrets of auth: checked by a member or a relay, which has them.
+//! Logins at nodes that hold only placeholders (marks) for the auth secrets. A member or relay that has the secrets
+//! checks the credentials for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tailwater_transport::{Directory, HashFailed, LinkConfig, VouchAnswerer, fetc
 
 use crate::snapshots::{fault, status};
 
-/// How long a node may take: passwords wait for each other where they are checked.
+/// Timeout per node. It allows for password checks queuing up on that node.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The auth state of a member, with or without a read plane.
@@ -31,7 +32,7 @@ pub(crate) fn of_relay(fanout: Fanout) -> AuthTeller {
     })
 }
 
-/// Answers other nodes.
+/// Returns the handler that checks credentials for other nodes.
 pub(crate) fn answer(voucher: Voucher) -> VouchAnswerer {
     let voucher = Arc::new(voucher);
     Box::new(move |at, shown| {
@@ -40,8 +41,8 @@ pub(crate) fn answer(voucher: Voucher) -> VouchAnswerer {
     })
 }
 
-/// The nodes that may be asked, the preferred first. A relay that is followed may be the only one that can be reached. Members take
-/// turns, and the leader has enough to do.
+/// Sorts the nodes by preference. The upstream relay comes first, because it may be the only reachable node. Members
+/// follow in random order to spread the load. The leader is the busiest, so it comes last.
 fn preferred(known: Vec<Member>, seen: &ReadSnapshot) -> Vec<Member> {
     let rank = |node: &Member| match seen.members.iter().any(|member| member.id == node.id) {
         false => 0,
@@ -54,10 +55,10 @@ fn preferred(known: Vec<Member>, seen: &ReadSnapshot) -> Vec<Member> {
     nodes
 }
 
-/// Asks one node after the other until one can tell who a client is.
+/// Tries one node after another until one of them can check the client's credentials.
 ///
 /// # Errors
-/// The reason why the last of them can't, as clients are told.
+/// All nodes failed. Returns the last failure as an error for the client.
 pub(crate) async fn ask(
     seen: Arc<ReadSnapshot>,
     directory: Arc<Directory>,

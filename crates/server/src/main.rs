@@ -1,4 +1,4 @@
-//! The program `tailwater`; see the library beside it.
+//! The `tailwater` binary. All logic is in the library.
 
 use std::process::ExitCode;
 

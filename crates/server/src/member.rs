@@ -1,5 +1,4 @@
-//! A member of the group, with the read plane and the gateway beside it or alone: built, run until something ends it,
-//! drained.
+//! Builds, runs and drains a member process, with or without a read plane and gateway.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,34 +28,34 @@ use crate::peer_side::PeerSide;
 use crate::telemetry;
 use crate::upstream::TELL_INTERVAL;
 
-/// Between attempts to publish this member while no leader is elected.
+/// Delay between attempts to publish this member while there is no leader.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
-/// Smaller values take less than what is held in their place would save.
+/// Smaller values stay in memory, because replacing them with a reference to the log would save too little.
 const UNREAD_VALUE_BYTES_MIN: usize = 128;
 
-/// Why the write plane does not start, and what to do where that is known.
+/// Explains why the write plane can't start, and suggests a fix if one is known.
 fn unstartable(error: &StartError) -> anyhow::Error {
     let text = format!("cannot start the write plane: {error}");
-    // The storage gives its reasons as text.
+    // Storage errors are only available as text.
     let remedy = if text.contains("No space left on device") { "; free some space or change --data-dir" } else { "" };
     anyhow!("{text}{remedy}")
 }
 
-/// Says why a removed member ends, and that it does so for good. Its process ends well, as etcd's does: a supervisor that
-/// restarts what has failed would start it again and again.
+/// Logs that this member was removed and is stopping permanently. Like etcd, the process exits with code 0, because a
+/// supervisor that restarts on failure would otherwise restart it forever.
 fn tell_removed() {
     tracing::warn!("this member was removed from the cluster and ends; its data directory is of no more use");
 }
 
-/// The members besides this one, as name=URL.
+/// Formats the other members as name=URL pairs.
 fn others(data_dir: &DataDir) -> String {
     let others = data_dir.members.iter().filter(|member| member.id.0 != data_dir.identity.member_id);
     let named = others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
     named.collect::<Vec<_>>().join(",")
 }
 
-/// Says every few seconds that this member has no leader, until what is returned is dropped.
+/// Logs a warning every few seconds while this member has no leader, until the returned handle is dropped.
 fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &str) -> AbortOnDropHandle<()> {
     let (consensus, unreached, others) = (consensus.clone(), peer.unreached(), others.to_owned());
     AbortOnDropHandle::new(host.control.spawn(async move {
@@ -73,23 +72,23 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
     }))
 }
 
-/// The planes of a member.
+/// The components of a member process.
 pub(crate) struct MemberNode {
     config: Config,
     identity: Identity,
-    /// Looks whether this member must stand aside, and who else doesn't take part.
+    /// Tasks that track which nodes are turned away and whether this member must stand aside.
     _watching: [AbortOnDropHandle<()>; 2],
-    /// Whether this member stands aside, and refuses its clients for that.
+    /// Whether this member stands aside and therefore rejects clients.
     stands_aside: watch::Receiver<bool>,
-    /// Locked as long as this lives.
+    /// Keeps the data directory locked.
     _data_dir: DataDir,
-    /// The other members that this one began with, and where they are.
+    /// Names and peer URLs of the other initial members.
     others: String,
     consensus: Consensus,
     source: LocalSource,
-    /// Where this member's own proposals go: to the leader, wherever it is.
+    /// Routes this member's proposals to the current leader.
     write_plane: Arc<dyn WritePlane>,
-    /// Unless this process serves no clients.
+    /// The read plane and gateway. `None` if this process serves no clients.
     read: Option<(Fanout, Gateway)>,
     front: Front,
     peer: PeerSide,
@@ -97,9 +96,9 @@ pub(crate) struct MemberNode {
 }
 
 impl MemberNode {
-    /// Opens the storage, starts the planes and serves the other members; clients are not served yet. Returns once
-    /// this member knows a history: at once where the data directory holds one, else when the group has founded it. `None`:
-    /// this member was removed from the cluster, and has nothing to do any more.
+    /// Opens the storage, starts the planes and serves the other members, but not yet clients. Blocks until this member
+    /// has a history, either from its data directory or from the newly founded cell. Returns `None` if this member has
+    /// been removed from the cluster.
     ///
     /// # Errors
     /// A port is taken, the storage can't be used, or this member may not start in an empty directory.
@@ -153,7 +152,7 @@ impl MemberNode {
         front.describe_with(peer.description(&consensus));
         let read = config.roles.serves_clients().then(|| {
             let _inside = host.clients.enter();
-            // What nobody asks for lies in the log beside it; docs/design/0010.
+            // Values that no client reads are kept only in the local event log. See docs/design/0010.
             let fanout = FanoutConfig {
                 unread_value_bytes_min: Some(UNREAD_VALUE_BYTES_MIN),
                 is_beside_writes: true,
@@ -189,10 +188,10 @@ impl MemberNode {
         }))
     }
 
-    /// Serves until a signal comes, this member is removed from the cluster, or the write plane stops by itself.
+    /// Serves until a signal arrives, this member is removed from the cluster, or the write plane stops.
     ///
     /// # Errors
-    /// Why the write plane stopped, or why this member could not begin to serve.
+    /// The write plane failed, or this member could not start serving.
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             let serving = async {
@@ -229,8 +228,8 @@ impl MemberNode {
         })
     }
 
-    /// Joins. A member that stands aside can't, and meanwhile tells its clients and probes why. Returns whether it listens
-    /// already.
+    /// Joins the cluster. A member that stands aside can't join yet, so it starts listening early to report the reason
+    /// to clients and probes. Returns whether it is already listening.
     async fn join_or_say_why_not(&self) -> anyhow::Result<bool> {
         let mut joining = pin!(self.join());
         let mut stands_aside = self.stands_aside.clone();
@@ -242,7 +241,7 @@ impl MemberNode {
         joining.await.map(|()| true)
     }
 
-    /// Listens for clients from now on.
+    /// Starts listening for clients.
     fn open(&self) -> anyhow::Result<()> {
         if let Some((_, gateway)) = &self.read {
             self.front.open(gateway.clone());
@@ -267,13 +266,13 @@ impl MemberNode {
         tracing::info!(name = self.config.name, "published local member to cluster through raft");
         let (own, members) = (MemberId(self.identity.member_id), self.peer.directory().members());
         let urls = self.config.peer_urls.clone();
-        // It may look names up.
+        // This may block on DNS lookups.
         let outdated = move || address::outdated(own, &members, &urls);
         if let Some(remedy) = tokio::task::spawn_blocking(outdated).await? {
             tracing::warn!("{remedy}");
         }
         if self.consensus.catch_up_wanted().borrow().is_none() {
-            // Up without it: a copy that an earlier run began is of no use any more.
+            // The member has caught up without a state copy, so a partial copy from an earlier run is obsolete.
             if let Err(error) = self.consensus.event_log().discard_staging() {
                 tracing::warn!(%error, "an interrupted copy was not removed; the next start tries again");
             }
@@ -291,16 +290,16 @@ impl MemberNode {
         Ok(())
     }
 
-    /// Proposes until it is answered: the lack of a leader and a long replay are waited out.
+    /// Proposes a command, and retries while there is no leader or a long log replay is in progress.
     async fn propose(&self, command: Command) -> Result<(), ProposeError> {
         loop {
             match self.write_plane.propose(command.clone()).await {
                 Ok(applied) => {
-                    // What was set is seen by the first client.
+                    // Wait for the read plane, so that even the first client sees the change.
                     let Some((fanout, _)) = &self.read else { return Ok(()) };
                     return fanout.reach(applied.position).await.map_err(|_| ProposeError::Stopped);
                 }
-                // Also while what the raft log holds above the stored state is applied: after a crash that may be much.
+                // These errors also occur while the raft log is replayed, which can take a long time after a crash.
                 Err(
                     ProposeError::NoLeader
                     | ProposeError::LeaderChanged
@@ -321,7 +320,7 @@ impl MemberNode {
         }
     }
 
-    /// Hands over leadership, stops accepting, lets clients go, syncs, and closes the files.
+    /// Transfers leadership, drains client connections, then syncs and closes the files.
     pub(crate) fn drain(self) {
         if let Some((_, gateway)) = &self.read {
             gateway.drain();
@@ -338,7 +337,7 @@ impl MemberNode {
         tracing::info!("server stopped");
     }
 
-    /// A leader that goes names its successor, so that writes need not wait for an election.
+    /// Transfers leadership before shutdown, so that writes don't have to wait for an election.
     async fn hand_over(&self) {
         let own = MemberId(self.identity.member_id);
         if self.consensus.status().leader != own {

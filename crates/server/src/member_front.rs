@@ -1,4 +1,4 @@
-//! A member that serves no clients, as operators see it.
+//! Health checks and metrics for a member that serves no clients.
 
 use metrics::gauge;
 use tailwater_consensus::Consensus;
@@ -9,7 +9,7 @@ use crate::aside;
 use crate::config::Config;
 use crate::front::Plain;
 
-/// Health and gauges from the write plane alone.
+/// Derives health and gauges from the write plane only.
 pub(crate) struct MemberFront {
     consensus: Consensus,
     source: LocalSource,
@@ -24,7 +24,7 @@ impl MemberFront {
         Self { consensus: consensus.clone(), source: source.clone(), reported_version, quota_bytes }
     }
 
-    /// The first alarm of a kind that matters.
+    /// Returns the message for the first alarm whose kind satisfies `matters`.
     fn alarmed(&self, matters: impl Fn(AlarmKind) -> bool) -> Option<String> {
         let facts = self.source.transfer_begin().map(|(_, facts)| facts).unwrap_or_default();
         let alarms = facts.into_iter().find_map(|fact| match fact {
@@ -52,12 +52,12 @@ impl Plain for MemberFront {
         (Code::Unavailable, text.to_owned())
     }
 
-    /// A full quota keeps no read from being served, as with etcd's `/readyz`.
+    /// Ignores NOSPACE, like etcd's `/readyz`, because reads still work when the quota is exceeded.
     fn unready(&self) -> Option<String> {
         self.alarmed(|kind| kind == AlarmKind::Corrupt).or_else(|| self.leaderless())
     }
 
-    /// Alarms first, then the leader, as etcd looks at them.
+    /// Checks alarms first and then the leader, as etcd does.
     fn unhealthy(&self) -> Option<String> {
         self.alarmed(|_| true).or_else(|| self.leaderless())
     }

@@ -1,4 +1,4 @@
-//! The tail of a member before it knows a history: nothing yet.
+//! A placeholder source for a member that has no history yet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tailwater_eventlog::{
 
 const REASON: &str = "this member does not know the history yet";
 
-/// Sends every reader elsewhere.
+/// Rejects every request, so that readers try another node.
 pub(crate) struct NoSource;
 
 impl History for NoSource {

@@ -3,13 +3,14 @@
 use anyhow::ensure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// A server needs this many: about 40 for itself, 96 for its storage, 40 for other nodes and probes, and some for clients.
+/// Minimum limit for a server: about 40 files for the process itself, 96 for storage, 40 for other nodes and probes,
+/// and some for clients.
 const LIMIT_MIN: u64 = 192;
 
-/// Raises this process's soft limit to its hard limit, as every program in Go does. Service managers keep the soft limit
+/// Raises this process's soft limit to its hard limit, as every Go program does. Service managers keep the soft limit
 /// at 1,024 for old programs that use `select`.
 ///
-/// Returns the limit that counts from now on.
+/// Returns the limit now in effect.
 pub(crate) fn raise_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
@@ -23,7 +24,7 @@ pub(crate) fn raise_limit() -> u64 {
 /// Raises the limit for a server.
 ///
 /// # Errors
-/// It is too low for one.
+/// The limit is still too low to run a server.
 pub(crate) fn prepare() -> anyhow::Result<()> {
     let limit = raise_limit();
     ensure!(

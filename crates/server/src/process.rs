@@ -1,14 +1,14 @@
-//! The metrics that every Prometheus client has about its process, read from /proc when metrics are asked for.
+//! The standard Prometheus process metrics, read from /proc on each scrape.
 //!
-//! Written as text: the recorder's counters are whole numbers, and CPU seconds are not.
+//! They are rendered directly as text, because the recorder's counters are integers and CPU seconds are not.
 
 use std::fmt::Write as _;
 use std::fs;
 
-/// Units of times in /proc per second: `USER_HZ`, which Linux fixes at 100 for every architecture it is built for today.
+/// Clock ticks per second in /proc. This is `USER_HZ`, which is 100 on all current Linux architectures.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The figures as lines of Prometheus's text format; what /proc does not tell is left out.
+/// Renders the metrics in Prometheus's text format. Omits values that /proc doesn't provide.
 pub(crate) fn render() -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let (stat, status, limits) = (read("/proc/self/stat"), read("/proc/self/status"), read("/proc/self/limits"));
@@ -33,7 +33,7 @@ pub(crate) fn render() -> String {
     out
 }
 
-/// Bytes of memory that this process holds; 0 where /proc does not tell.
+/// Returns the resident memory of this process in bytes, or 0 if /proc doesn't provide it.
 pub(crate) fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -46,7 +46,8 @@ fn count(files: usize) -> f64 {
     files as f64
 }
 
-/// Field `number` of a process's `stat`, counted from 1 as in proc(5). The second, the program's name, may hold blanks.
+/// Returns field `number` of a process's `stat`, counted from 1 as in proc(5). Field 2, the program name, may contain
+/// spaces.
 fn stat_field(stat: &str, number: usize) -> Option<f64> {
     let (_, after_name) = stat.rsplit_once(") ")?;
     after_name.split(' ').nth(number.checked_sub(3)?)?.trim().parse().ok()
@@ -56,20 +57,20 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
     Some((stat_field(stat, 14)? + stat_field(stat, 15)?) / TICKS_PER_SECOND)
 }
 
-/// Since 1970: when the machine started, and the process after it.
+/// Returns the start time in Unix seconds: the boot time plus the process's offset from it.
 fn start_seconds(stat: &str, machine: &str) -> Option<f64> {
     let boot: f64 = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
     Some(boot + stat_field(stat, 22)? / TICKS_PER_SECOND)
 }
 
-/// A line of a process's `status` that tells KiB.
+/// Reads a value in KiB from a process's `status` and converts it to bytes.
 fn status_bytes(status: &str, label: &str) -> Option<f64> {
     let line = status.lines().find_map(|line| line.strip_prefix(label))?;
     let kib: f64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib * 1024.0)
 }
 
-/// The soft limit of open files; none when it is unlimited.
+/// Returns the soft limit on open files, or `None` if it is unlimited.
 fn file_limit(limits: &str) -> Option<f64> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     line.split_whitespace().next()?.parse().ok()

@@ -2,21 +2,21 @@
 
 use tailwater_eventlog::KeyRange;
 
-/// Which parts run in this process. Everything else about it follows from this.
+/// The components that run in this process. All other setup depends on this choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Roles {
     /// A member that serves clients too; the default.
     All,
     /// A member without an API for clients.
     Consensus,
-    /// No member: follows a tail and serves clients from memory.
+    /// A non-member that follows a tail and serves clients from memory.
     Fanout,
-    /// Neither: forwards calls to those that serve them.
+    /// A node without a store that forwards calls to members and fanouts.
     Gateway,
 }
 
 impl Roles {
-    /// From a list in any order.
+    /// Parses a comma-separated list of roles in any order.
     ///
     /// # Errors
     /// One sentence that names the flag and says what to change.
@@ -33,7 +33,7 @@ impl Roles {
         }
     }
 
-    /// Whether this process is a member of the group.
+    /// Whether this process is a member of the cell.
     pub(crate) fn is_member(self) -> bool {
         matches!(self, Self::All | Self::Consensus)
     }
@@ -55,7 +55,8 @@ impl Roles {
     }
 }
 
-/// The ranges of `--prefixes`, in order and without those that lie in others; none: every key.
+/// Parses `--prefixes` into sorted ranges, dropping any prefix that another one covers. An empty result means every
+/// key.
 ///
 /// # Errors
 /// One sentence that names the flag and says what to change.
@@ -77,10 +78,10 @@ pub(crate) fn ranges(prefixes: &str) -> Result<Vec<KeyRange>, String> {
     Ok(kept.into_iter().map(prefix_range).collect())
 }
 
-/// The keys with this prefix.
+/// Returns the range of all keys with this prefix.
 fn prefix_range(prefix: &str) -> KeyRange {
     let mut end = prefix.as_bytes().to_vec();
-    // Text holds no byte 0xff, so there is always a next one.
+    // UTF-8 never contains the byte 0xff, so this can't overflow.
     *end.last_mut().expect("the prefix is not empty") += 1;
     KeyRange::from_etcd(prefix.as_bytes().to_vec().into(), end.into())
 }

@@ -1,4 +1,4 @@
-//! `tailwater snapshot save|status|restore`: backups in etcd's format, and the way from an etcd to here.
+//! `tailwater snapshot save|status|restore`: backups in etcd's format, and migration from etcd.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ mod restore;
 mod save;
 mod status;
 
-/// Runs one of them.
+/// Runs a snapshot subcommand.
 pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {
     telemetry::start_log(&LogConfig::default());
     keep_new_files_private();
@@ -28,7 +28,7 @@ pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {
     }
 }
 
-/// Bytes as etcd's tools print them: in thousands, one digit behind the point below ten.
+/// Formats a size as etcd's tools do: in powers of 1000, with one decimal place for values below ten.
 #[expect(clippy::cast_precision_loss, reason = "two digits are shown")]
 fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];

@@ -1,4 +1,4 @@
-//! Snapshots of members' stores: served to other nodes, and asked for by nodes that have no store.
+//! Serves snapshots of a member's store to other nodes, and fetches them for nodes that have no store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tonic::Status;
 
 use crate::in_turn;
 
-/// A node that does not begin within this is left for another.
+/// How long a node may take to start the stream before the next node is tried.
 const BEGIN_MAX: Duration = Duration::from_secs(30);
-/// Messages on their way through.
+/// Maximum number of messages buffered while forwarding.
 const PIECES_MAX: usize = 4;
 
-/// Hands out this member's own.
+/// Serves snapshots of this member's store.
 pub(crate) fn own(snapshots: Snapshots) -> SnapshotOpener {
     Box::new(move || {
         let opened = snapshots.open().map(messages).map_err(|fault| status(&fault));
@@ -25,7 +25,7 @@ pub(crate) fn own(snapshots: Snapshots) -> SnapshotOpener {
     })
 }
 
-/// Hands out that of a node in the directory.
+/// Serves snapshots by fetching them from another node in the directory.
 pub(crate) fn elsewhere(directory: Arc<Directory>, link: LinkConfig) -> SnapshotOpener {
     Box::new(move || {
         let asked = ask(directory.clone(), link.clone());
@@ -33,10 +33,10 @@ pub(crate) fn elsewhere(directory: Arc<Directory>, link: LinkConfig) -> Snapshot
     })
 }
 
-/// Returns the snapshot of any other node's store.
+/// Returns a snapshot stream from the first node that provides one.
 ///
 /// # Errors
-/// No node begins one; the reason as clients are told.
+/// All nodes failed. Returns the last failure as an error for the client.
 pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig) -> Result<SnapshotPieces, Fault> {
     let (directory, link) = (directory.as_ref(), &link);
     let question = |url: String| async move {
@@ -52,7 +52,7 @@ pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig) -> Result<S
     }
 }
 
-/// Passed on by a task, which ends with either side.
+/// Spawns a task that forwards the messages until either side closes.
 fn pieces(mut messages: tonic::Streaming<tailwater_api::etcdserverpb::SnapshotResponse>) -> SnapshotPieces {
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
     tokio::spawn(async move {

@@ -1,5 +1,5 @@
-//! Asks every node that can be found: members, fanouts as a tree, what each carries. `tailwater status` prints it, `/ui`
-//! draws it.
+//! Queries every node that can be found, and collects the members, the tree of fanouts, and each node's load.
+//! `tailwater status` prints the result, and `/ui` draws it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -18,52 +18,52 @@ use crate::status::{self, Away, Load, MemberStatus, Node, Prefix, Slow, Status};
 mod apart;
 mod table;
 
-/// How long one node may take to answer a command, and all of them together.
+/// Timeouts of `tailwater status`: per node and in total.
 const PATIENCE: Duration = Duration::from_secs(3);
 const PATIENCE_IN_ALL: Duration = Duration::from_secs(60);
-/// How long a node is remembered that nobody names any more.
+/// How long a node is remembered after it was last reported.
 const LATELY: Duration = Duration::from_secs(10);
-/// Nodes that are asked in all; anyone who has more asks for parts.
+/// Maximum number of nodes to query. Larger clusters must be surveyed in parts.
 const NODES_MAX: usize = 4096;
 
-/// Everything that was found.
+/// The result of a survey.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Survey {
     pub(crate) cluster_id: String,
-    /// Empty: nobody leads, as far as those know that were asked.
+    /// The leader's ID. Empty if the queried nodes know of no leader.
     pub(crate) leader: String,
     pub(crate) term: u64,
     /// The newest revision that any node has.
     pub(crate) revision: i64,
-    /// The highest that a member has applied; 0: none tells.
+    /// The highest format level that any member has applied, or 0 if none reports one.
     pub(crate) format_level: u32,
-    /// A parent before its children.
+    /// All nodes in tree order, with parents before their children.
     pub(crate) nodes: Vec<Surveyed>,
     /// Endpoints that did not answer, and why.
     pub(crate) errors: Vec<Unanswered>,
-    /// Nodes that don't take part because of their data.
+    /// Nodes that are excluded because their data differs or is missing.
     pub(crate) turned_away: Vec<Away>,
 }
 
-/// A node and its place.
+/// A node and its position in the tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Surveyed {
     pub(crate) node: Node,
     pub(crate) is_member: bool,
     pub(crate) is_leader: bool,
     pub(crate) is_learner: bool,
-    /// Whether it answered itself; else this is what others know of it.
+    /// Whether the node responded. If not, this entry is based on reports from other nodes.
     pub(crate) answered: bool,
-    /// Whether its cluster goes on without it, because their data differs.
+    /// Whether the cluster continues without this node because their data differs.
     pub(crate) stands_aside: bool,
-    /// Whether nobody knows of it now.
+    /// Whether the node is known only from an earlier survey.
     #[serde(skip)]
     pub(crate) is_only_remembered: bool,
-    /// The node that it follows; none for a member.
+    /// ID of the node that this one follows. `None` for a member.
     pub(crate) parent: Option<String>,
-    /// Steps to a member.
+    /// Number of hops to a member.
     pub(crate) depth: usize,
-    /// Revisions behind the newest.
+    /// Number of revisions by which this node trails the most up-to-date node.
     pub(crate) lag_revisions: i64,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Unanswered {
 }
 
 impl Surveyed {
-    /// In a word.
+    /// Returns a short label for the node's state.
     pub(crate) fn state(&self) -> &'static str {
         match (self.answered, self.node.ready) {
             (false, _) => "no answer",
@@ -88,7 +88,7 @@ impl Surveyed {
 }
 
 impl Survey {
-    /// Streams of all nodes, the furthest behind first.
+    /// Returns the slowest watch streams across all nodes, largest backlog first.
     pub(crate) fn slowest(&self, count_max: usize) -> Vec<(&Surveyed, &Slow)> {
         let all = self.nodes.iter().flat_map(|surveyed| {
             let slowest = surveyed.node.load.slowest.iter();
@@ -100,8 +100,8 @@ impl Survey {
         streams
     }
 
-    /// Where most watchers look, of all nodes together, the most first. What only a few watch on each of many nodes may be
-    /// missing: each tells its own first few.
+    /// Returns the most watched prefixes across all nodes, in descending order. Each node reports only its top
+    /// prefixes, so a prefix with a few watchers on each of many nodes may be missing.
     pub(crate) fn prefixes(&self, count_max: usize) -> Vec<Prefix> {
         let mut sums = BTreeMap::<&str, u64>::new();
         for load in self.nodes.iter().flat_map(|surveyed| &surveyed.node.load.prefixes) {
@@ -115,57 +115,58 @@ impl Survey {
     }
 }
 
-/// Where a node may be asked.
+/// A URL at which a node can be queried.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Door {
     Client(String),
     Peer(String),
 }
 
-/// A node that is to be asked: where, the best way first.
+/// The URLs of one node, in order of preference.
 pub(crate) type Doors = Vec<Door>;
 
-/// How nodes are asked.
+/// Settings for a survey.
 #[derive(Clone, Debug)]
 pub(crate) struct Asking {
-    /// To client URLs.
+    /// Settings for connections to client URLs.
     pub(crate) clients: LinkConfig,
-    /// To peer URLs.
+    /// Settings for connections to peer URLs.
     pub(crate) peers: LinkConfig,
-    /// Whether peer URLs come first: nodes of a cluster reach each other there, others may not.
+    /// Whether to try peer URLs first. Nodes of the cluster can reach them, but outside tools may not.
     pub(crate) prefers_peers: bool,
-    /// A node may take this long to answer at one URL.
+    /// Timeout for one node at one URL.
     pub(crate) patience: Duration,
-    /// All of them together; who has not answered by then is shown as others know it.
+    /// Timeout for the whole survey. Nodes that haven't responded by then are shown as other nodes report them.
     pub(crate) patience_in_all: Duration,
     pub(crate) nodes_max: usize,
 }
 
-/// Nodes that were found a moment ago. They are asked even if nobody names them now: the source of a fanout may have died, or
-/// be silent, while the fanout lives.
+/// Recently seen nodes. They are queried even if no other node reports them now, because a fanout may still be running
+/// when its source is down or unresponsive.
 #[derive(Debug, Default)]
 pub(crate) struct Lately {
     nodes: BTreeMap<String, (Node, Instant)>,
 }
 
 impl Lately {
-    /// Remembers who answered or was named by who did; who was not for a while is forgotten.
+    /// Remembers the nodes that responded or were reported by another node, and forgets nodes that haven't been seen
+    /// for a while.
     pub(crate) fn note(&mut self, survey: &Survey, now: Instant) {
         for surveyed in survey.nodes.iter().filter(|surveyed| !surveyed.is_only_remembered && !surveyed.is_member) {
-            // What it carried then may be elsewhere by now.
+            // Don't remember the load, because the clients may move to other nodes.
             let node = Node { load: Load::default(), ..surveyed.node.clone() };
             self.nodes.insert(node.id.clone(), (node, now));
         }
         self.nodes.retain(|_, (_, found)| now.duration_since(*found) < LATELY);
     }
 
-    /// Those that are remembered.
+    /// Returns the remembered nodes.
     pub(crate) fn nodes(&self) -> Vec<Node> {
         self.nodes.values().map(|(node, _)| node.clone()).collect()
     }
 }
 
-/// `tailwater status`.
+/// Runs `tailwater status`.
 #[expect(clippy::print_stdout, reason = "a command for a terminal")]
 pub(crate) fn run(flags: &StatusFlags) -> ExitCode {
     let endpoints: Vec<String> = flags.endpoints.split(',').map(|url| with_scheme(url.trim(), false)).collect();
@@ -184,7 +185,7 @@ pub(crate) fn run(flags: &StatusFlags) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Reads etcdctl's flags.
+/// Builds the connection settings from the etcdctl-style TLS flags.
 fn link(flags: &StatusFlags) -> LinkConfig {
     let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
     let tls = TlsConfig {
@@ -196,7 +197,7 @@ fn link(flags: &StatusFlags) -> LinkConfig {
     LinkConfig::for_client_urls(ClientTls::new(tls))
 }
 
-/// Asks the nodes at these client URLs, and all that they name.
+/// Queries the nodes at these client URLs, and every node that they report.
 ///
 /// # Errors
 /// None of the endpoints answers.
@@ -218,7 +219,8 @@ async fn survey(endpoints: &[String], link: LinkConfig) -> Result<Survey, String
     Err(format!("no endpoint answers; {}", reasons.join("; ")))
 }
 
-/// Asks the nodes at `doors`, those found `lately`, and all that they or `own`, the description of who asks, name.
+/// Queries the nodes at `doors`, the recently seen nodes in `lately`, and every node that they or `own` report. `own`
+/// is the status of the calling node.
 pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, asking: &Asking) -> Survey {
     let until = Instant::now() + asking.patience_in_all;
     let mut answers = BTreeMap::<String, Status>::new();
@@ -245,7 +247,7 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
             }
             Ok(Some(Ok(Err(unanswered)))) => errors.push(unanswered),
             Ok(Some(Err(_))) => {}
-            // All have answered, or are not waited for any longer.
+            // All queries have finished, or the survey has timed out.
             Ok(None) | Err(_) => break,
         }
     }
@@ -253,7 +255,7 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
     compose(&answers, lately, errors)
 }
 
-/// The nodes that an answer names, by id, and where they are asked.
+/// Returns the ID and URLs of each node listed in a response.
 fn named(status: &Status, asking: &Asking) -> impl Iterator<Item = (String, Doors)> {
     let readers = status.readers.iter().map(|node| (&node.id, &node.client_urls, &node.peer_urls));
     let members = status.members.iter().map(|member| (&member.id, &member.client_urls, &member.peer_urls));
@@ -288,10 +290,10 @@ async fn ask(doors: Doors, asking: Asking) -> Result<Status, Unanswered> {
     Err(last)
 }
 
-/// Puts the answers together: what a node says of itself counts before what others say of it, and that before what is
-/// remembered of it.
+/// Merges the responses. A node's own report takes precedence over reports from other nodes, which take precedence over
+/// remembered data.
 fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Unanswered>) -> Survey {
-    // Any node that has heard of the newest term tells it. One that stands aside knows another cluster.
+    // Take the leader from a node with the newest term. Avoid nodes that stand aside, since their data has diverged.
     let rank = |status: &&Status| (!apart::stands_aside(status), status.term, !status.leader.is_empty());
     let newest = answers.values().max_by_key(rank);
     let (leader, term) = newest.map(|status| (status.leader.clone(), status.term)).unwrap_or_default();
@@ -338,12 +340,13 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
     Survey { cluster_id, leader, term, revision, format_level, nodes: in_tree_order(nodes), errors, turned_away }
 }
 
-/// Returns the node that this one follows: the last but one on its path to the core. A member's path holds itself alone.
+/// Returns the node that this one follows: the second-to-last entry of its path, which starts at a member. A member's
+/// path contains only itself.
 fn parent_of(node: &Node) -> Option<String> {
     node.path.iter().rev().nth(1).cloned()
 }
 
-/// Parents before children, siblings by name; who follows a node that is not known stands at the root.
+/// Sorts parents before their children, and siblings by name. A node with an unknown parent becomes a root.
 fn in_tree_order(mut nodes: BTreeMap<String, Surveyed>) -> Vec<Surveyed> {
     let mut children = BTreeMap::<Option<String>, Vec<(String, String)>>::new();
     for (id, surveyed) in &nodes {
@@ -364,7 +367,7 @@ fn in_tree_order(mut nodes: BTreeMap<String, Surveyed>) -> Vec<Surveyed> {
             push(&mut walk, depth + 1, Some(id));
         }
     }
-    // Stale answers may show a ring for a moment; nobody is left out.
+    // Stale responses may briefly form a cycle. Include those nodes too.
     ordered.extend(nodes.into_values());
     ordered
 }

@@ -1,7 +1,7 @@
-//! The log, and the metrics recorder.
+//! Logging and the metrics recorder.
 //!
-//! The log is lines of JSON in etcd's shape. A terminal gets lines that are made for reading instead, unless
-//! `--log-format` asks for a format.
+//! The log consists of JSON lines in etcd's format. A terminal gets human-readable lines instead, unless `--log-format`
+//! is set.
 
 mod rotation;
 mod terminal;
@@ -31,7 +31,7 @@ use crate::flags::Flags;
 #[derive(Clone, Debug)]
 pub(crate) struct LogConfig {
     level: Level,
-    /// The format that was asked for; none: a terminal gets [`Format::Terminal`], everything else JSON.
+    /// The requested format. By default, terminals get [`Format::Terminal`] and all other outputs get JSON.
     format: Option<Format>,
     outputs: Vec<Output>,
 }
@@ -39,9 +39,9 @@ pub(crate) struct LogConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Json,
-    /// Time, level, caller and message between tabs, the other fields as JSON at the end.
+    /// Tab-separated time, level, caller and message, followed by the other fields as JSON.
     Console,
-    /// Lines for a person.
+    /// Human-readable lines.
     Terminal,
 }
 
@@ -49,9 +49,9 @@ enum Format {
 enum Output {
     Stderr,
     Stdout,
-    /// Opened for appending when the flags are read; clones share it.
+    /// A file that is opened for appending when the flags are parsed. Clones share it.
     File(Arc<File>),
-    /// The same, with a new file whenever one is full.
+    /// A file that is rotated when it reaches its size limit.
     Rotated(Arc<Rotated>),
 }
 
@@ -62,12 +62,12 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// JSON on stderr, whatever stderr is.
+    /// Logs JSON to stderr, even if stderr is a terminal.
     pub(crate) fn json() -> Self {
         Self { format: Some(Format::Json), ..Self::default() }
     }
 
-    /// Opens the files.
+    /// Parses the logging flags and opens the log files.
     ///
     /// # Errors
     /// One sentence that names the flag.
@@ -84,7 +84,8 @@ impl LogConfig {
         Ok(Self { level: level(&flags.log_level)?, format, outputs: outputs? })
     }
 
-    /// Whether a person reads stderr: it is a terminal, and no format was asked for, which a program may want to read.
+    /// Whether stderr is a terminal and no format was requested. An explicit format suggests that a program reads the
+    /// log.
     pub(crate) fn is_for_a_person(&self) -> bool {
         self.format.is_none() && std::io::stderr().is_terminal()
     }
@@ -100,7 +101,7 @@ fn level(text: &str) -> Result<Level, String> {
     }
 }
 
-/// How log files give way to new ones, if they do.
+/// Returns the rotation settings, or `None` if rotation is disabled.
 fn rotation(flags: &Flags) -> Result<Option<Settings>, String> {
     if !flags.enable_log_rotation {
         return Ok(None);
@@ -116,7 +117,7 @@ fn rotation(flags: &Flags) -> Result<Option<Settings>, String> {
 
 fn output(text: &str, rotation: Option<&Settings>) -> Result<Output, String> {
     match text {
-        // The journal takes what a unit writes to stderr.
+        // systemd sends a unit's stderr to the journal.
         "default" | "stderr" | "systemd/journal" => Ok(Output::Stderr),
         "stdout" => Ok(Output::Stdout),
         "" => Err("--log-outputs: an output has no name; give stderr, stdout or a file".into()),
@@ -130,14 +131,15 @@ fn output(text: &str, rotation: Option<&Settings>) -> Result<Output, String> {
     }
 }
 
-/// Starts logging: our own crates at the level asked for, libraries from warnings on. Only the first call counts.
+/// Starts logging. Our crates log at the configured level, and libraries log only warnings and errors. Later calls have
+/// no effect.
 pub(crate) fn start_log(config: &LogConfig) {
     let filter = Targets::new().with_default(Level::WARN).with_target("tailwater", config.level);
     let sinks = config.outputs.iter().cloned().map(|output| Sink::new(output, config.format)).collect();
     Registry::default().with(Lines(sinks).with_filter(filter)).try_init().ok();
 }
 
-/// An output, and how lines are written to it.
+/// A log output and its format.
 struct Sink {
     output: Output,
     format: Format,
@@ -163,7 +165,7 @@ impl Sink {
             Format::Terminal => terminal::render(line, self.has_colours),
             format => written(line, format),
         };
-        // A log that can't be written has nobody left to tell.
+        // Ignore write errors, since there is nowhere to report them.
         match &self.output {
             Output::Stderr => std::io::stderr().lock().write_all(text.as_bytes()).ok(),
             Output::Stdout => std::io::stdout().lock().write_all(text.as_bytes()).ok(),
@@ -173,7 +175,8 @@ impl Sink {
     }
 }
 
-/// A line for programs. People read it too, and a file may be shown at a terminal later.
+/// Formats a machine-readable line. Control characters are still escaped, because the log may be viewed in a terminal
+/// later.
 fn written(line: &Line, format: Format) -> String {
     let text = if format == Format::Console { line.console() } else { line.json() };
     without_controls(&text, &['\n', '\t']).into_owned()
@@ -202,9 +205,9 @@ struct Line {
 }
 
 impl Line {
-    /// {level, ts, caller, msg, fields…}.
+    /// Formats the event as a JSON object: `level`, `ts`, `caller`, `msg`, then the other fields.
     fn json(&self) -> String {
-        // By hand rather than as a map, which would sort the four that a reader looks for first.
+        // Formatted by hand to keep these four keys first. A map would sort them among the others.
         let mut text = format!(
             "{{\"level\":{},\"ts\":{},\"caller\":{},\"msg\":{}",
             Value::from(self.level.as_str().to_lowercase()),
@@ -222,7 +225,7 @@ impl Line {
     fn console(&self) -> String {
         let Self { level, ts, caller, fields } = self;
         let others = serde_json::to_string(&fields.others).expect("numbers and strings are JSON");
-        // A message that has line ends would look like several lines.
+        // Escape newlines, or one message would look like several log lines.
         let message = without_controls(&fields.message, &[]);
         format!("{ts}\t{}\t{caller}\t{message}\t{others}\n", level.as_str().to_lowercase())
     }
@@ -246,7 +249,7 @@ impl Visit for Fields {
         if field.name() == "message" {
             self.message = text;
         } else {
-            // A list of strings looks the same in JSON; anyone who reads the log gets it as a list.
+            // The debug output of a list of strings is valid JSON, so log it as an array.
             let list = serde_json::from_str::<Vec<String>>(&text).map(Value::from);
             self.set(field, list.unwrap_or_else(|_| text.into()));
         }
@@ -277,14 +280,14 @@ impl Visit for Fields {
     }
 }
 
-/// "gateway/src/http.rs:120"; without the part of the path that differs between build machines.
+/// Formats a source location like "gateway/src/http.rs:120", without the prefix that differs between build machines.
 fn caller(file: Option<&str>, line: Option<u32>) -> String {
     let file = file.unwrap_or("unknown");
     let short = file.rsplit_once("crates/").map_or(file, |(_, short)| short);
     format!("{short}:{}", line.unwrap_or(0))
 }
 
-/// RFC 3339 in UTC with microseconds.
+/// Formats a time as RFC 3339, in UTC with microseconds.
 fn timestamp(now: SystemTime) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
@@ -311,17 +314,17 @@ fn timestamp(now: SystemTime) -> String {
     text
 }
 
-/// Installs the recorder of metrics, with etcd's buckets for durations.
+/// Installs the metrics recorder, with etcd's buckets for durations.
 ///
 /// # Errors
 /// Another recorder is installed.
 pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
     let buckets: Vec<f64> = (0..14).map(|exponent| 0.001 * f64::from(1 << exponent)).collect();
-    // Lists are quicker than what the others measure.
+    // Range requests are faster than the other measured operations.
     let list_buckets: Vec<f64> = (0..20).map(|exponent| 0.0001 * f64::from(1 << exponent)).collect();
-    // Prometheus's own, which grpc-go's metrics keep.
+    // Prometheus's default buckets, which grpc-go's metrics use.
     let call_buckets = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-    // Of what may take minutes.
+    // For operations that may take minutes.
     let long_buckets: Vec<f64> = (0..17).map(|exponent| 0.01 * f64::from(1 << exponent)).collect();
     let defrag_buckets: Vec<f64> = (0..13).map(|exponent| 0.1 * f64::from(1 << exponent)).collect();
     let builder = PrometheusBuilder::new()

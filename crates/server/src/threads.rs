@@ -1,5 +1,5 @@
-//! The limit of threads: what a server needs is tried before it starts anything, since storage and runtimes abort the
-//! process when they get no thread.
+//! Checks at startup that the server can create enough threads. The storage engine and the runtimes would abort the
+//! process if they couldn't create one.
 
 use std::thread::{Builder, available_parallelism, scope};
 
@@ -11,12 +11,12 @@ use crate::roles::Roles;
 /// Enough for a thread that only waits.
 const STACK_BYTES: usize = 64 << 10;
 
-/// Tries to start as many threads as a server with these roles.
+/// Tries to start as many threads as a server with these roles needs.
 ///
 /// # Errors
-/// There may not be so many.
+/// The thread limit is too low.
 pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
-    // Besides one for each core, which serve clients.
+    // These are in addition to one client thread per CPU.
     let own = match roles {
         Roles::All => 15,
         Roles::Consensus => 9,
@@ -33,7 +33,7 @@ pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts up to `count` threads that live at the same time, and returns how many there were. All have ended then.
+/// Starts up to `count` concurrent threads, waits for them to exit, and returns how many started.
 fn start(count: usize) -> usize {
     let gate = RwLock::new(());
     scope(|scope| {

@@ -1,5 +1,5 @@
-//! The nodes that don't take part because of their data, as this process knows them: for `/status`, `/ui` and the metric.
-//! Nothing is decided here.
+//! Tracks the nodes that are turned away: excluded because their data differs or is missing. This module only reports
+//! them, in `/status`, `/ui` and a metric. It makes no decisions.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,7 +15,7 @@ use self::askers::Askers;
 pub(crate) mod askers;
 pub(crate) mod given_up;
 
-/// Gauge, label `kind`: nodes that this one knows not to take part because of their data.
+/// Gauge with the label `kind`: the number of turned-away nodes that this node knows of.
 const TURNED_AWAY: &str = "tailwater_turned_away";
 
 /// A member whose data differs from that of the others.
@@ -24,7 +24,7 @@ pub(crate) const OTHER_DATA: &str = "other_data";
 const LOST_ENTRIES: &str = "lost_entries";
 /// A member that can't start, because its data directory is empty.
 const EMPTY_DIRECTORY: &str = "empty_directory";
-/// A fanout that gave up its state for that of its source.
+/// A fanout that discarded its state and loaded its source's state instead.
 const OTHER_HISTORY: &str = "other_history";
 
 /// All kinds. Each is a value of the metric's label.
@@ -32,19 +32,20 @@ pub(crate) const KINDS: [&str; 4] = [OTHER_DATA, LOST_ENTRIES, EMPTY_DIRECTORY, 
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The nodes known now; clones share them.
+/// The current list of turned-away nodes. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Known {
     nodes: Arc<Mutex<Vec<TurnedAway>>>,
 }
 
 impl Known {
-    /// Returns the nodes known now.
+    /// Returns the nodes that are currently turned away.
     pub(crate) fn nodes(&self) -> Vec<TurnedAway> {
         self.nodes.lock().clone()
     }
 
-    /// Takes all that is true at this time, in seconds since 1970. What was true before keeps its beginning.
+    /// Replaces the list with `now`. New entries are stamped with the Unix time `seconds`, and existing entries keep
+    /// their start time.
     pub(crate) fn note(&self, mut now: Vec<TurnedAway>, seconds: u64) {
         let mut nodes = self.nodes.lock();
         for node in &mut now {
@@ -64,12 +65,14 @@ impl Known {
     }
 }
 
-/// Whether a node that says this of itself stands aside: its data differs from that of its cluster, which goes on without it.
+/// Whether a node that reports these values about itself stands aside: its data has diverged, and the cluster continues
+/// without it.
 pub(crate) fn stands_aside(kind: &str, other_goes_on: bool) -> bool {
     kind == OTHER_DATA && other_goes_on
 }
 
-/// Whether two entries are about the same matter. Which of two members is turned away may change with their leaders.
+/// Whether two entries describe the same problem. A pair of diverged members matches in either order, because a leader
+/// change can swap which of them is turned away.
 fn is_same(one: &TurnedAway, other: &TurnedAway) -> bool {
     let pair = |away: &TurnedAway| (away.id.min(away.other_id), away.id.max(away.other_id));
     let is_about_same = match &*one.kind {
@@ -83,7 +86,7 @@ pub(crate) fn seconds_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Looks again and again what a member knows; never ends. `active` gives the members to which a link is up.
+/// Polls a member forever to keep `known` up to date. `active` returns the members that are currently connected.
 pub(crate) async fn watch(
     (known, askers): (Known, Arc<Askers>),
     consensus: Consensus,
@@ -172,7 +175,7 @@ mod tests {
         known.note(vec![away(1, 2)], 10);
         known.note(vec![away(1, 2), away(1, 3)], 11);
         assert_eq!(since(), [10, 11]);
-        // The other side has lost its leader, and neither goes on.
+        // The other side has lost its leader, so neither side continues.
         known.note(vec![away(2, 1), away(3, 1)], 12);
         assert_eq!(since(), [10, 11]);
         known.note(Vec::new(), 13);

@@ -1,12 +1,12 @@
-//! `/ui`: the cluster on one page, and `/ui/events`, the server-sent events that the page is drawn from. `/ui/keys`: a page
-//! that shows keys and values as the JSON API gives them to its user.
+//! The web UI. `/ui` shows the cluster on one page, drawn from the server-sent events at `/ui/events`. `/ui/keys`
+//! browses keys and values through the JSON API, with the user's permissions.
 //!
-//! One task asks the nodes once a second for all who look, and only while somebody does. Viewers are few and get what
-//! is shared between them: at most [`STREAMS_MAX`] streams, each with at most [`FRAMES_WAITING_MAX`] frames on their way; who
-//! takes no more is let go and may come again.
+//! While any page is open, a single task surveys the nodes once a second, and all viewers share the result. There are
+//! at most [`STREAMS_MAX`] streams, each with at most [`FRAMES_WAITING_MAX`] queued frames. A viewer that stops reading
+//! is disconnected and may reconnect.
 //!
-//! *What is shown*: what metrics tell, and how the cluster is put together. Keys, prefixes and clients' addresses are shown
-//! only on the client port, and there only while everybody who reaches it may read every key: see [`Viewer::may_see_keys`].
+//! The cluster page shows the topology and the same information as the metrics. Keys, prefixes and client addresses
+//! appear only on the client port, and only while every client may read every key. See [`Viewer::may_see_keys`].
 
 use std::cell::LazyCell;
 use std::net::SocketAddr;
@@ -31,24 +31,24 @@ use crate::survey::Survey;
 mod frame;
 mod page;
 
-/// The cluster's page, what it is drawn from, and the key browser.
+/// Paths of the cluster page, its event stream, and the key browser.
 pub(crate) const PAGE: &str = "/ui";
 pub(crate) const EVENTS: &str = "/ui/events";
 pub(crate) const KEYS: &str = "/ui/keys";
 
-/// Pages that are open at a time.
+/// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 16;
-/// Frames that may wait for a viewer: some seconds of a slow link.
+/// Maximum number of frames queued per viewer. This tolerates a few seconds of a slow connection.
 const FRAMES_WAITING_MAX: usize = 4;
-/// Between two frames.
+/// Interval between frames.
 const PERIOD: Duration = Duration::from_secs(1);
-/// A browser that was cut off comes again after this many milliseconds.
+/// Makes a disconnected browser reconnect after this many milliseconds.
 const RETRY: &str = "retry: 1000\n\n";
 
-/// A survey under way.
+/// A survey in progress.
 pub(crate) type Surveying = Pin<Box<dyn Future<Output = Survey> + Send>>;
 
-/// Serves the page; clones share its viewers.
+/// Serves the web UI. Clones share the list of viewers.
 #[derive(Clone)]
 pub(crate) struct Ui {
     shared: Arc<Shared>,
@@ -58,7 +58,7 @@ struct Shared {
     /// This node's name.
     name: String,
     survey: Box<dyn Fn() -> Surveying + Send + Sync>,
-    /// Whether everybody who reaches the client port may read every key now.
+    /// Whether every client that reaches the client port may currently read every key.
     is_open: Box<dyn Fn() -> bool + Send + Sync>,
     runtime: Handle,
     period: Duration,
@@ -69,20 +69,21 @@ struct Shared {
 #[derive(Default)]
 struct Viewers {
     open: Vec<Viewer>,
-    /// There while somebody looks.
+    /// The survey task. It runs only while there are viewers.
     sampler: Option<JoinHandle<()>>,
 }
 
 /// An open page.
 struct Viewer {
     peer: Option<SocketAddr>,
-    /// It asked on the client port, by a name that this server goes by.
+    /// Whether the request arrived on the client port with an allowed host name.
     may_see_keys: bool,
     frames: mpsc::Sender<Bytes>,
 }
 
 impl Ui {
-    /// Surveys with `survey` on `runtime`; see [`Viewer::may_see_keys`] for `is_open`.
+    /// Creates a UI that runs `survey` on `runtime`. Keys are shown only if both `is_open` and [`Viewer::may_see_keys`]
+    /// are true.
     pub(crate) fn new(
         name: String,
         survey: impl Fn() -> Surveying + Send + Sync + 'static,
@@ -104,7 +105,7 @@ impl Ui {
         Self { shared: Arc::new(Shared { name, survey, is_open, runtime, period, begun, viewers }) }
     }
 
-    /// Answers a GET of one of these paths.
+    /// Answers a GET request. Returns `None` if the path doesn't belong to the UI.
     pub(crate) fn serve(&self, request: &Request<Body>, may_see_keys: bool) -> Option<Response<Body>> {
         match request.uri().path() {
             PAGE => Some(page::CLUSTER.response()),
@@ -132,12 +133,12 @@ impl Ui {
         set(&mut response, header::CONTENT_TYPE, "text/event-stream");
         set(&mut response, header::CACHE_CONTROL, "no-store");
         set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-        // Proxies that would gather what they pass on.
+        // Stop proxies from buffering the stream.
         set(&mut response, HeaderName::from_static("x-accel-buffering"), "no");
         response
     }
 
-    /// Another viewer, unless there are too many.
+    /// Adds a viewer. Returns `None` if there are already too many.
     fn enter(&self, peer: Option<SocketAddr>, may_see_keys: bool) -> Option<mpsc::Receiver<Bytes>> {
         let mut viewers = self.shared.viewers.lock();
         viewers.open.retain(|viewer| !viewer.frames.is_closed());
@@ -147,7 +148,7 @@ impl Ui {
         let (frames, receiver) = mpsc::channel(FRAMES_WAITING_MAX);
         frames.try_send(Bytes::from_static(RETRY.as_bytes())).expect("an empty channel has room");
         viewers.open.push(Viewer { peer, may_see_keys, frames });
-        // One that has failed is replaced.
+        // Start the survey task, or restart it if it has failed.
         if viewers.sampler.as_ref().is_none_or(JoinHandle::is_finished) {
             viewers.sampler = Some(self.shared.runtime.spawn(sample(self.shared.clone())));
         }
@@ -155,7 +156,7 @@ impl Ui {
     }
 }
 
-/// Surveys and shows what was found, until nobody looks any more.
+/// Runs surveys and sends the results to the viewers, until no viewer is left.
 async fn sample(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(shared.period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -170,7 +171,7 @@ async fn sample(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Whether anybody looks. If not, anyone who comes next starts a sampler anew.
+    /// Whether there are any viewers. If not, clears the sampler so that the next viewer starts a new one.
     fn is_watched(&self) -> bool {
         let mut viewers = self.viewers.lock();
         viewers.open.retain(|viewer| !viewer.frames.is_closed());
@@ -187,7 +188,7 @@ impl Shared {
         let mut viewers = self.viewers.lock();
         viewers.open.retain(|viewer| {
             let frame: &Bytes = if viewer.may_see_keys && is_open { &with_keys } else { &plain };
-            // Full: it is too slow. Closed: it is gone.
+            // Drop the viewer if its channel is full (too slow) or closed (disconnected).
             viewer.frames.try_send(frame.clone()).is_ok()
         });
     }

@@ -1,4 +1,4 @@
-//! The cluster that a node without a replica belongs to, as its upstreams tell. `choice` has the rule.
+//! Queries the upstreams to find the cluster that a fanout or gateway belongs to. See `choice` for the rule.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ mod choice;
 pub(crate) use choice::Found;
 use choice::{Answer, Places, TwoClusters, Verdict, judge, known, place};
 
-/// How long one upstream may take to answer, or a name to be looked up.
+/// Timeout for querying one upstream or resolving one name.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two rounds of questions.
+/// Delay between rounds of queries.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Time between two log lines while waiting.
 pub(crate) const TELL_INTERVAL: Duration = Duration::from_secs(3);
@@ -25,7 +25,8 @@ pub(crate) const TELL_INTERVAL: Duration = Duration::from_secs(3);
 pub(crate) struct Upstream {
     pub(crate) urls: Vec<String>,
     pub(crate) link: LinkConfig,
-    /// Between two looks at which cluster they belong to. Longer than a relay needs to notice that its cluster is gone.
+    /// Interval for rechecking which cluster the upstreams belong to. It is longer than a relay needs to notice that
+    /// its cluster is gone.
     period: Duration,
 }
 
@@ -43,7 +44,7 @@ impl Upstream {
         loop {
             let is_told = told.is_some_and(|told| told.elapsed() < TELL_INTERVAL);
             let answers = self.ask().await;
-            // Names are looked up as seldom as anything is logged.
+            // DNS lookups are limited to the same rate as the log lines.
             let verdict = self.judge(&answers, |verdict| matches!(verdict, Verdict::Doubtful(_)) && !is_told).await?;
             match verdict {
                 Verdict::Clear(found) => {
@@ -65,13 +66,13 @@ impl Upstream {
         }
     }
 
-    /// Returns once the upstreams belong to another cluster than `found`, as after a restore with another
-    /// `--initial-cluster-token`. This process can't follow that one, and has to start again.
+    /// Returns once the upstreams belong to a different cluster than `found`, for example after a restore with a new
+    /// `--initial-cluster-token`. This process must restart to follow the new cluster.
     ///
-    /// While `is_followed` says that the cluster is heard, the upstreams are asked only until all of them have answered.
+    /// While `is_followed` reports a live tail, polling pauses once all upstreams have responded.
     ///
     /// # Errors
-    /// Two clusters answer, and still do at the next look.
+    /// Two different clusters respond in two consecutive checks.
     pub(crate) async fn moved(&self, found: &Found, is_followed: impl Fn() -> bool) -> Result<(), TwoClusters> {
         let (mut is_complete, mut is_refused, mut is_told) = (found.is_complete, false, false);
         loop {
@@ -114,7 +115,8 @@ impl Upstream {
         }
     }
 
-    /// Decides by the answers of all upstreams, and again with the addresses of all hosts where `needs_names` says so.
+    /// Evaluates the responses. If `needs_names` is true for the verdict, resolves all host names and evaluates them
+    /// again.
     async fn judge(&self, answers: &[Answer], needs_names: impl Fn(&Verdict) -> bool) -> Result<Verdict, TwoClusters> {
         let verdict = judge(&self.urls, answers, &Places::new())?;
         if !needs_names(&verdict) {
@@ -123,7 +125,7 @@ impl Upstream {
         judge(&self.urls, answers, &self.places(answers).await)
     }
 
-    /// Asks all at once. The answers are in the order of the URLs.
+    /// Queries all upstreams concurrently. The responses are in the same order as the URLs.
     async fn ask(&self) -> Vec<Answer> {
         let mut asked = JoinSet::new();
         for (at, url) in self.urls.iter().cloned().enumerate() {
@@ -142,7 +144,7 @@ impl Upstream {
         answers
     }
 
-    /// Looks up the hosts of all upstreams, and of the nodes that they know.
+    /// Resolves the host names of all upstreams and of the nodes that they report.
     async fn places(&self, answers: &[Answer]) -> Places {
         let urls = self.urls.iter().chain(answers.iter().flat_map(known));
         let mut asked = JoinSet::new();

@@ -1,7 +1,7 @@
-//! Which version this is, and from which commit it was built. `build.rs` finds the commit.
+//! The program's version and the commit that it was built from. `build.rs` finds the commit.
 
-/// The text that `tailwater --version` prints after the program's name: the version, and the commit on a line of its own where it
-/// is known.
+/// Returns the text that `tailwater --version` prints after the program name: the version, and the commit on a second
+/// line if it is known.
 pub(crate) fn long() -> String {
     with_commit(option_env!("TAILWATER_COMMIT"))
 }

@@ -1,14 +1,14 @@
-//! The text for a person at a terminal once clients are served: where they connect, what to try, and how to stop.
+//! The welcome message shown on a terminal once the server is ready: where to connect, what to try, and how to stop.
 
 use std::fmt::Write as _;
 
 use crate::config::{Config, Listen, Place};
 use crate::ui;
 
-/// Where `tailwater` looks for a server by itself.
+/// The default endpoint of the client commands.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 
-/// The text; none where a program reads stderr.
+/// Returns the welcome message, or `None` if a program is reading stderr.
 pub(crate) fn text(config: &Config) -> Option<String> {
     config.log.is_for_a_person().then(|| render(config))
 }
@@ -16,7 +16,7 @@ pub(crate) fn text(config: &Config) -> Option<String> {
 fn render(config: &Config) -> String {
     let clients = config.client_urls.join(", ");
     let pages = [&config.http_listens, &config.client_listens, &config.metrics_listens];
-    // Browsers know no sockets.
+    // Browsers can't connect to Unix sockets.
     let mut ports = pages.into_iter().flatten().filter(|listen| matches!(listen.place, Place::Port(_)));
     let page = ports.next().map(|listen| format!("{}{}", reached(listen, config), ui::PAGE));
     let mut text = String::new();
@@ -43,13 +43,14 @@ fn render(config: &Config) -> String {
     text + "\n"
 }
 
-/// The URL of a port as it is reached from this machine: one that listens everywhere is no address to go to.
+/// Returns a URL that reaches the listener from this machine. A wildcard address is replaced, since it is not a valid
+/// destination.
 fn reached(listen: &Listen, config: &Config) -> String {
     match listen.place {
         Place::Port(address) if address.ip().is_unspecified() => {
             let scheme = if listen.is_secure { "https" } else { "http" };
             match config.client_urls.first() {
-                // A certificate names the address that others use.
+                // The certificate is issued for the advertised address.
                 Some(url) if listen.is_secure => url.clone(),
                 _ => format!("{scheme}://localhost:{}", address.port()),
             }

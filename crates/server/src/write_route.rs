@@ -1,4 +1,4 @@
-//! The write plane of a node without a replica: through its upstream to the leader.
+//! The write plane of a node without a replica, which routes requests through its upstream to the leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use tailwater_eventlog::{LeaseId, Member, MemberId, Position, Term};
 use tailwater_fanout::Fanout;
 use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, describe};
 
-/// How often the source and the leader are looked at.
+/// Interval for checking whether the source or the leader has changed.
 const PERIOD: Duration = Duration::from_millis(50);
-/// Between two searches for the relay that is followed.
+/// Delay between attempts to find the URL of the relay that this node follows.
 const SEARCH_PAUSE: Duration = Duration::from_millis(500);
-/// How long a node may take to say what it is.
+/// Timeout for fetching a node's description.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A router whose state is that of this node's own store.
+/// A write plane that sends requests through the router and takes its status from the local store.
 pub(crate) struct TierPlane {
     pub(crate) router: Router,
     pub(crate) fanout: Fanout,
@@ -56,7 +56,8 @@ impl WritePlane for TierPlane {
         self.router.move_leader(to)
     }
 
-    /// Returns the visible state. The size of the store is a member's, because API servers and their alerts go by it.
+    /// Returns the state visible on this node. The store size comes from a member, because API servers and their alerts
+    /// rely on it.
     fn status(&self) -> ConsensusStatus {
         let snapshot = self.fanout.snapshot();
         let (disk_bytes, disk_bytes_in_use) = self.remote.core_word().unwrap_or_default().store_bytes;
@@ -73,8 +74,8 @@ impl WritePlane for TierPlane {
     }
 }
 
-/// Tells the router whom to ask: the leader itself while a member is followed, else the relay that is, since its
-/// network may be the only one that this node reaches. Runs until dropped.
+/// Keeps the router's target up to date. While this node follows a member, the target is the leader. While it follows a
+/// relay, the target is that relay, because the members may be on an unreachable network. Runs until dropped.
 pub(crate) struct RouteKeeper {
     pub(crate) router: Router,
     pub(crate) directory: Arc<Directory>,
@@ -82,7 +83,7 @@ pub(crate) struct RouteKeeper {
     pub(crate) remote: Arc<RemoteSource>,
     pub(crate) upstream: Vec<String>,
     pub(crate) link: LinkConfig,
-    /// The members at the time when the group was found.
+    /// The members at the time when the cluster was discovered.
     pub(crate) members: Vec<Member>,
 }
 
@@ -111,7 +112,7 @@ impl RouteKeeper {
                     leader = relay.id;
                 }
             }
-            // Only what is new: the router may know better by now than the tail tells.
+            // Update only on a change, because the router may have newer information than the tail.
             let now = (members, leader, snapshot.term);
             if known.as_ref() != Some(&now) {
                 self.directory.set_members(&now.0);
@@ -122,13 +123,13 @@ impl RouteKeeper {
         }
     }
 
-    /// The node that is followed now.
+    /// Returns the node that this node currently follows.
     fn source(&self) -> Option<MemberId> {
-        // The last of the path is this node.
+        // The last entry of the path is this node itself.
         self.remote.core_word()?.path.iter().rev().nth(1).copied().map(MemberId)
     }
 
-    /// The upstream with this id, reached where this node was told to look for it.
+    /// Finds the upstream with this ID, and returns it with its URL from `--upstream`.
     async fn find(&self, id: MemberId) -> Option<Member> {
         for url in &self.upstream {
             let described = describe(url, self.directory.cluster_id(), DESCRIBE_TIMEOUT, &self.link).await;

@@ -1,14 +1,14 @@
-//! The founding members as SRV records name them.
+//! Finds the founding members in DNS SRV records.
 
 use tailwater_dns::{Resolver, Server, with_suffix};
 
 use crate::flags::DiscoveryFlags;
 
-/// The services, and how their servers are reached.
+/// SRV service names and their URL schemes.
 const SERVICES: [(&str, &str); 2] = [("etcd-server-ssl", "https"), ("etcd-server", "http")];
 
-/// What `--initial-cluster` would say. Nobody knows the others' names there, so until the cluster is founded each member goes
-/// by its host and port.
+/// Returns the value for `--initial-cluster`. SRV records carry no member names, so each member is named after its host
+/// and port until the cluster is founded.
 ///
 /// # Errors
 /// There are no records.

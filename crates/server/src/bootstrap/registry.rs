@@ -1,7 +1,8 @@
-//! The founding members as they register in another etcd.
+//! Finds the founding members through a registry in another etcd.
 //!
-//! Under `/_etcd/registry/TOKEN`, `_config/size` is the number of members, and `members/ID` is what `--initial-cluster` says of
-//! one member. The first that registered count; etcd's own members do the same, so both kinds can found a cluster together.
+//! Under `/_etcd/registry/TOKEN`, `_config/size` holds the number of members, and `members/ID` holds one member's part
+//! of `--initial-cluster`. The first members to register form the cluster. This is the protocol that etcd's members
+//! use.
 
 use std::time::Duration;
 
@@ -12,23 +13,23 @@ use crate::flags::DiscoveryFlags;
 use crate::{duration, ids};
 
 const REGISTRY: &str = "/_etcd/registry";
-/// Pauses between attempts while no endpoint answers.
+/// Initial and maximum delay between retries.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
 /// A member that has registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Registered {
     key: String,
-    /// `NAME=URL`, several separated by commas.
+    /// One or more `NAME=URL` pairs, separated by commas.
     urls: String,
-    /// Tells who was first.
+    /// Determines the order of registration.
     create_revision: i64,
 }
 
-/// Registers this member, and waits until all have. Returns what `--initial-cluster` would say.
+/// Registers this member and waits for the others to register. Returns the value for `--initial-cluster`.
 ///
 /// # Errors
-/// The registry has no such cluster, or the cluster is full; or the flags can't be used.
+/// The registry has no such cluster, the cluster is full, or the flags are invalid.
 pub(super) async fn join(flags: &DiscoveryFlags, name: &str, peer_urls: &[String]) -> Result<String, String> {
     let client = client(flags)?;
     let place = format!("{REGISTRY}/{}", flags.discovery_token.trim_matches('/'));
@@ -93,7 +94,7 @@ fn client(flags: &DiscoveryFlags) -> Result<Client, String> {
     builder.build().map_err(|error| format!("--discovery-endpoints: {error}"))
 }
 
-/// The number of members that found the cluster.
+/// Reads the number of founding members.
 async fn size(client: &Client, key: &str) -> Result<usize, String> {
     let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
     let answer = patiently("read the cluster's size", || client.range(request.clone())).await;
@@ -102,7 +103,7 @@ async fn size(client: &Client, key: &str) -> Result<usize, String> {
     size.filter(|size| *size > 0).ok_or_else(|| format!("discovery: size key is bad: {key}"))
 }
 
-/// Those that have registered, the first of them first, and the revision at which this is so.
+/// Returns the registered members, oldest first, and the revision at which they were read.
 async fn registered(client: &Client, prefix: &str) -> (Vec<Registered>, i64) {
     let range = KeyRange::prefix(prefix.to_owned());
     let request = pb::RangeRequest { key: range.start().clone(), range_end: range.end().clone(), ..Default::default() };
@@ -112,7 +113,7 @@ async fn registered(client: &Client, prefix: &str) -> (Vec<Registered>, i64) {
     (members, answer.header.map_or(0, |header| header.revision))
 }
 
-/// Adds members that aren't known yet. What isn't of the form `NAME=URL` is left out.
+/// Adds members that aren't known yet. Skips values that don't have the form `NAME=URL`.
 fn add(members: &mut Vec<Registered>, found: impl Iterator<Item = mvccpb::KeyValue>) {
     for kv in found {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -125,13 +126,13 @@ fn add(members: &mut Vec<Registered>, found: impl Iterator<Item = mvccpb::KeyVal
 }
 
 /// # Errors
-/// Others have taken all places.
+/// The cluster is already full without this member.
 fn check_room(members: &[Registered], own_key: &str, size: usize) -> Result<(), String> {
     let is_among = members.iter().take(size).any(|member| member.key == own_key);
     if is_among || members.len() < size { Ok(()) } else { Err("discovery: cluster is full".into()) }
 }
 
-/// Repeats a call until it is answered.
+/// Retries a call until it succeeds.
 async fn patiently<A, F: Future<Output = Result<A, Error>>>(step: &str, call: impl Fn() -> F) -> A {
     let mut pause = PAUSES.0;
     loop {

@@ -14,7 +14,7 @@ fn config(arguments: &[&str]) -> Result<Config, String> {
     Config::from_flags(&Line::try_parse_from(line).expect("known flags").flags)
 }
 
-/// The data directory of a member that begins alone, or has begun.
+/// Opens the data directory, and initializes it for a single member if it is empty.
 fn data_dir(config: &Config) -> DataDir {
     match DataDir::lock(&config.data_dir).expect("nobody else uses it") {
         Locked::Begun(begun) => begun,

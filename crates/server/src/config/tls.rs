@@ -1,4 +1,4 @@
-//! TLS as the flags say it.
+//! Builds the TLS configuration from the flags.
 
 use std::path::{Path, PathBuf};
 
@@ -9,33 +9,33 @@ use super::urls::Listen;
 use crate::data_dir::CERTIFICATES;
 use crate::flags::TlsFlags;
 
-/// TLS of this process.
+/// The TLS configuration for the client side and the peer side.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsSides {
     pub(crate) client: TlsConfig,
     pub(crate) peer: TlsConfig,
-    /// How client URLs of other nodes are reached.
+    /// Connects to the client URLs of other nodes.
     pub(crate) client_dialer: ClientTls,
-    /// How peer URLs are reached.
+    /// Connects to the peer URLs of other nodes.
     pub(crate) peer_dialer: ClientTls,
-    /// Suites that were asked for and are not served.
+    /// Cipher suites that were requested but are not supported.
     unserved_suites: Vec<String>,
     validity_years: u32,
-    /// Whether other nodes are reached with TLS for sure.
+    /// Whether this node is known to connect to other nodes over TLS.
     dials_peers: bool,
-    /// Client and peer URLs without TLS, where there is a certificate.
+    /// Client and peer URLs that don't use TLS although a certificate is configured.
     ignoring: (Vec<String>, Vec<String>),
-    /// Peer URLs that let in connections without a certificate that was checked.
+    /// Peer URLs that accept connections without a verified certificate.
     open_peer_urls: Vec<String>,
-    /// The certificates to make at the first start, and for which hosts.
+    /// Directory and host names of each self-signed certificate to generate on first start.
     made: Vec<(PathBuf, Vec<String>)>,
 }
 
 impl TlsSides {
-    /// Reads the flags; no file is looked at.
+    /// Parses the flags without opening any files.
     ///
     /// # Errors
-    /// etcd's sentence.
+    /// The flags are invalid. The message matches etcd's.
     pub(crate) fn from_flags(
         flags: &TlsFlags,
         data_dir: &Path,
@@ -111,10 +111,10 @@ impl TlsSides {
         })
     }
 
-    /// Makes the certificates that are to be made, and says what was asked for in vain.
+    /// Generates any self-signed certificates, and warns about settings that have no effect.
     ///
     /// # Errors
-    /// They can't be written.
+    /// The certificates can't be written, or the TLS files for connecting to peers are unusable.
     pub(crate) fn prepare(&self) -> anyhow::Result<()> {
         if !self.unserved_suites.is_empty() {
             tracing::warn!(
@@ -127,11 +127,11 @@ impl TlsSides {
             self_signed(dir, hosts, self.validity_years)?;
             tracing::info!(dir = %dir.display(), hosts = hosts.join(","), "using a certificate that was made here");
         }
-        // What is shown to others is read now, so that a missing file is known before anybody waits for a link.
+        // Load the certificate for outgoing connections now, so that a missing file is reported at startup.
         let checked = if self.dials_peers { self.peer_dialer.check() } else { Ok(()) };
         match checked {
             Ok(()) => {}
-            // As etcd: a member alone needs nobody to trust.
+            // Only warn, as etcd does: a single member needs no trusted CA.
             Err(error @ TlsError::NoRoots) => tracing::warn!(%error, "peer URLs of other nodes can't be trusted"),
             Err(error) => return Err(explain(&error, &self.peer, true)),
         }
@@ -140,8 +140,8 @@ impl TlsSides {
 }
 
 impl TlsSides {
-    /// Says so if there are users while anyone may connect to a peer URL. Anyone who does is trusted like a member, and no rights of
-    /// users count.
+    /// Warns if users exist but anyone can connect to a peer URL. Such a connection is trusted like a member and
+    /// bypasses all user permissions.
     pub(crate) fn warn_of_open_peer_urls(&self, users: usize) {
         if users > 0 && !self.open_peer_urls.is_empty() {
             tracing::warn!(
@@ -153,7 +153,7 @@ impl TlsSides {
         }
     }
 
-    /// In etcd's words.
+    /// Warns about URLs that ignore the configured certificate. The messages match etcd's.
     fn warn_of_plain_urls(&self) {
         let (clients, peers) = &self.ignoring;
         for peer_url in peers {
@@ -204,7 +204,7 @@ fn check_certificates(
     Ok(())
 }
 
-/// Adds to an error of `side` the flag that it is about, and what to do.
+/// Extends a TLS error with the flag that caused it and a suggested fix.
 pub(crate) fn explain(error: &TlsError, side: &TlsConfig, is_peer: bool) -> anyhow::Error {
     let prefix = if is_peer { "peer-" } else { "" };
     let flag_of = |path: &PathBuf| {

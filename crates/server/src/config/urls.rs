@@ -1,4 +1,4 @@
-//! URLs of flags: where this process listens, and what it tells others of that.
+//! Parses the URLs that this process listens on and advertises.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -10,18 +10,18 @@ use super::{CLIENT_URL_DEFAULT, PEER_URL_DEFAULT};
 use crate::flags::Flags;
 use crate::roles::Roles;
 
-/// Names the ports for other nodes.
+/// Name of the flag that sets the peer listeners.
 pub(crate) const PEER_FLAG: &str = "listen-peer-urls";
 
-/// A place to listen, and how it is entered: a port that is named by an http: and by an https: URL serves both.
+/// A listen address and its schemes. A port that appears in both an http: and an https: URL serves both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listen {
-    /// The flag that names it.
+    /// The flag that this address came from.
     pub(crate) flag: &'static str,
     pub(crate) place: Place,
-    /// The URL as given, behind its scheme.
+    /// The URL as given, without its scheme.
     pub(crate) authority: String,
-    /// The host as given; `localhost` for a socket in the file system.
+    /// The host as given, or `localhost` for a Unix socket.
     pub(crate) host: String,
     pub(crate) is_plain: bool,
     pub(crate) is_secure: bool,
@@ -30,12 +30,12 @@ pub(crate) struct Listen {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Port(SocketAddr),
-    /// A socket in the file system.
+    /// A Unix socket.
     Socket(PathBuf),
 }
 
 impl Listen {
-    /// The URL that leads there with TLS, or without.
+    /// Returns the URL of this address, with or without TLS.
     pub(crate) fn url(&self, is_secure: bool) -> String {
         let scheme = match (&self.place, is_secure) {
             (Place::Port(_), false) => "http",
@@ -47,9 +47,9 @@ impl Listen {
     }
 }
 
-/// Where this node serves, and what it tells others of that.
+/// The URLs that this node listens on and advertises.
 pub(crate) struct Urls {
-    /// Lists as flags hold them; empty: nowhere.
+    /// Comma-separated, as in the flag. Empty means no listener.
     pub(crate) listen_clients: String,
     pub(crate) client_urls: Vec<String>,
     pub(crate) listen_peers: String,
@@ -86,12 +86,13 @@ impl Urls {
     }
 }
 
-/// A URL whose scheme is in small letters.
+/// Converts the scheme of a URL to lower case.
 pub(crate) fn with_small_scheme(url: &str) -> String {
     url.split_once("://").map_or_else(|| url.to_owned(), |(scheme, rest)| format!("{}://{rest}", scheme.to_lowercase()))
 }
 
-/// The host and port of an http: or https: URL without a path. An IPv6 address has brackets.
+/// Parses an http: or https: URL without a path. Returns whether it uses TLS, and its host and port. An IPv6 address
+/// must be in brackets.
 pub(crate) fn authority(url: &str) -> Option<(bool, &str)> {
     let (is_secure, authority) = match (url.strip_prefix("http://"), url.strip_prefix("https://")) {
         (Some(authority), _) => (false, authority),
@@ -104,7 +105,7 @@ pub(crate) fn authority(url: &str) -> Option<(bool, &str)> {
     (is_host && port.parse::<u16>().is_ok()).then_some((is_secure, authority))
 }
 
-/// The URLs of a list flag, sorted.
+/// Parses a comma-separated list of URLs and sorts it.
 ///
 /// # Errors
 /// One sentence that names the flag.
@@ -132,7 +133,7 @@ pub(crate) fn parse(flag: &str, text: &str) -> Result<Vec<String>, String> {
     Ok(urls)
 }
 
-/// Where to listen; a host name is resolved. Nothing given: nowhere.
+/// Parses listen URLs and resolves their host names. An empty string means no listeners.
 ///
 /// # Errors
 /// One sentence that names the flag.
@@ -154,7 +155,7 @@ pub(crate) fn listens(flag: &'static str, text: &str) -> Result<Vec<Listen>, Str
         let (is_secure, authority) = authority(&url).expect("just checked");
         let mut resolved = resolve(authority)
             .map_err(|error| format!("--{flag}: {url:?}: {error}; give an address of this machine"))?;
-        // A name may stand for IPv4 and IPv6; the first family is enough, as with etcd.
+        // A name may resolve to both IPv4 and IPv6. Like etcd, use only one address and prefer IPv4.
         resolved.sort_by_key(SocketAddr::is_ipv6);
         let Some(address) = resolved.first().copied() else { continue };
         let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
@@ -176,12 +177,12 @@ pub(crate) fn listens(flag: &'static str, text: &str) -> Result<Vec<Listen>, Str
     Ok(found)
 }
 
-/// Whether two addresses are one port: `0.0.0.0` and `[::]` both stand for all addresses of the machine.
+/// Whether two addresses refer to the same port. `0.0.0.0` and `[::]` both mean all addresses of the machine.
 fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
     one == other || one.port() == other.port() && one.ip().is_unspecified() && other.ip().is_unspecified()
 }
 
-/// Whether two sorted lists of URLs lead to the same places: as they stand, or after a lookup of their names, which blocks.
+/// Whether two sorted lists of URLs are equal or resolve to the same addresses. May block on DNS lookups.
 pub(crate) fn lead_to_same(one: &[String], other: &[String]) -> bool {
     if one == other {
         return true;

@@ -1,7 +1,7 @@
 //! Bodies of HTTP/1 requests that were answered without being read.
 //!
-//! The rest of such a body must be read all the same. Otherwise the connection is closed while the client still sends. The
-//! client then gets "broken pipe" instead of the answer, or when it sends its next request.
+//! The rest of such a body must still be read. Otherwise the connection closes while the client is still sending, and
+//! the client gets "broken pipe", either instead of the response or on its next request.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 
-/// A client has this long to send the rest; then its connection ends.
+/// How long a client has to send the rest of the body before its connection is closed.
 const REST_MAX: Duration = Duration::from_secs(30);
 
-/// A body whose rest is read and thrown away once nobody wants it any more.
+/// A request body that reads and discards its remaining bytes when dropped.
 pub(super) struct Unread {
     body: Option<Incoming>,
     may_wait: bool,
 }
 
 impl Unread {
-    /// With `may_wait`, the client may wait for a word before it sends the body. Then the rest stays where it is.
+    /// `may_wait` means that the client may wait for `100 Continue` before sending the body. Such a body is not read on
+    /// drop.
     pub(super) fn new(body: Incoming, may_wait: bool) -> Self {
         Self { body: Some(body), may_wait }
     }

@@ -8,17 +8,18 @@ use rustix::fs::Mode;
 
 use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, is_written_here};
 
-/// The permissions of the group and of all others.
+/// Permission bits for group and others.
 const OTHERS: u32 = 0o077;
 
-/// From now on each directory that this process makes has mode 0700 and each file 0600, whatever the umask was. The umask is the
-/// only way to tell RocksDB.
+/// Sets the umask so that this process creates directories with mode 0700 and files with mode 0600. There is no other
+/// way to control the permissions of RocksDB's files.
 pub(crate) fn keep_new_files_private() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
 
-/// Closes to others what earlier versions made. If other things lie in the data directory, it may be a volume or somebody's
-/// home: then this closes what is ours, and only warns about the directory itself, as etcd does.
+/// Removes group and world access from files that earlier versions created. A data directory with unrelated files may
+/// be a volume or a home directory. In that case only our own files are changed, and the directory itself just causes a
+/// warning, as in etcd.
 pub(super) fn close(data_dir: &Path) {
     let mut is_shared = false;
     for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
@@ -40,7 +41,7 @@ fn is_ours(name: &str) -> bool {
     is_written_here(name) || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES].contains(&name)
 }
 
-/// Does nothing where another user owns the file, as with some volumes: this process then has it through its group.
+/// Has no effect if another user owns the file, as on some volumes. This process then relies on the group permissions.
 fn close_one(path: &Path) {
     if let Some(mode) = mode_of(path).filter(|mode| mode & OTHERS != 0) {
         fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)).ok();

@@ -1,7 +1,7 @@
-//! `--wal-dir`: the raft log on a disk of its own.
+//! `--wal-dir`: keeps the raft log on a dedicated disk.
 //!
-//! `raft` in the data directory is then a link to that place. So a start without the flag finds the log as well, and every release
-//! does. A log that lies elsewhere is moved there: it is copied first, and counts at its old place until the link has changed.
+//! `raft` in the data directory becomes a symlink to that location, so every release finds the log, even without the
+//! flag. An existing log is moved by copying it. The old copy remains authoritative until the symlink is switched.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,23 +12,23 @@ use anyhow::{Context as _, bail};
 
 /// The raft log in the data directory.
 const LOG: &str = "raft";
-/// A link that will take its place.
+/// The new symlink, before it is renamed to `raft`.
 const NEXT: &str = "raft.next";
-/// A log that was there before.
+/// The previous log, until it is removed.
 const LAST: &str = "raft.last";
-/// In the new place, until it is the place: whose log is being copied.
+/// Marker file in the target directory during a move. It names the data directory whose log is being copied.
 const MARK: &str = "MOVING";
 
-/// Lets the raft log of a locked data directory lie in `place`.
+/// Moves the raft log of a locked data directory to `place`.
 ///
 /// # Errors
-/// The place can't be used, with what to do about it.
+/// `place` is unusable. The message suggests a fix.
 pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     let unusable = || format!("--wal-dir: {} can't be used", place.display());
     let data_dir = data_dir.canonicalize()?;
     let (log, next, last) = (data_dir.join(LOG), data_dir.join(NEXT), data_dir.join(LAST));
     if is_there(&next) && !is_there(&log) {
-        // A crash came between the two names.
+        // An earlier move crashed between the two renames.
         fs::rename(&next, &log)?;
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(place).with_context(unusable)?;
@@ -49,7 +49,7 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
             let (place, found) = (place.display(), found[0].display());
             bail!("--wal-dir: {place} holds {found}, which is no raft log of this member; name an empty directory");
         }
-        // A copy that was interrupted.
+        // Remove the files of an interrupted copy.
         found.iter().try_for_each(|file| remove(file))?;
     }
     fs::write(&mark, &owner).with_context(unusable)?;
@@ -74,12 +74,12 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Also a link that leads nowhere.
+/// Whether `path` exists. A dangling symlink counts as existing.
 fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// All files but those of a fresh volume.
+/// Lists all entries except `lost+found`.
 fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries: io::Result<Vec<_>> = fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect();
     let is_ours = |path: &PathBuf| path.file_name().is_some_and(|name| name != super::LOST_AND_FOUND);
@@ -88,7 +88,7 @@ fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// A link goes, and what it leads to stays: it may be the root of a volume.
+/// Removes a file, directory or symlink. A symlink's target is kept, because it may be the root of a volume.
 fn remove(path: &Path) -> anyhow::Result<()> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
     let removed = if found.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };

@@ -7,7 +7,7 @@ fn beginning() -> Beginning {
     Beginning { identity, founds: true, members: vec![member] }
 }
 
-/// Opens a directory, and lets a member begin in an empty one.
+/// Opens a data directory, and initializes it if it is empty.
 fn open_at(path: &Path) -> Result<DataDir, DataDirError> {
     match DataDir::lock(path)? {
         Locked::Begun(begun) => Ok(begun),
@@ -46,7 +46,7 @@ fn two_processes_do_not_share_a_directory() {
     assert!(matches!(second, DataDirError::Locked { .. }), "{second}");
 }
 
-/// Older versions refuse an empty directory with files that they don't know.
+/// Older versions reject an uninitialized directory that contains unknown files.
 #[test]
 fn what_was_told_survives_the_beginning_and_adds_no_file() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -96,7 +96,7 @@ fn a_member_is_restored_beside_other_files_but_not_over_another_member() {
     assert!(again.to_string().contains("it holds \"IDENTITY\""), "{again}");
 }
 
-/// Other programs have files of this name, too.
+/// Other programs also create files named `LOCK`.
 #[test]
 fn a_lock_file_of_another_program_is_not_changed() {
     let directory = tempfile::tempdir().expect("a directory");

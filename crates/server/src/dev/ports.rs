@@ -1,4 +1,4 @@
-//! Where the nodes of `tailwater dev` listen. A directory keeps its ports, since members know each other by them.
+//! The ports of `tailwater dev`. They are saved in the directory, because members identify each other by their URLs.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,22 +6,22 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
 
-/// Ports for clients and for other nodes of each member, then those for clients of the fanouts. Others are taken where one
-/// is in use.
+/// Default ports: the client and peer port of each member, then the client port of each fanout. A port that is in use
+/// is replaced by a free one.
 const USUAL: [u16; 8] = [12379, 12380, 22379, 22380, 32379, 32380, 13379, 23379];
-/// Ports that are tried, and how far apart.
+/// Number of candidate ports to try, and the distance between them.
 const TRIES: u16 = 50;
 const STEP: u16 = 10;
 
 const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
 const FANOUTS: [&str; 2] = ["f1", "f2"];
 
-/// In the order of [`USUAL`].
+/// The chosen ports, in the same order as [`USUAL`].
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Ports([u16; 8]);
 
 impl Ports {
-    /// Those of a directory that was used before, else free ones.
+    /// Returns the ports saved in `home`, or picks free ports and saves them.
     ///
     /// # Errors
     /// No port is free, or the directory can't be read or written.
@@ -33,7 +33,7 @@ impl Ports {
             return Ok(Self(ports));
         }
         let mut ports = USUAL;
-        // One that was made before ports were kept has the usual ones.
+        // A directory from a version that didn't save its ports uses the defaults.
         if !home.join(MEMBERS[0]).exists() {
             for at in 0..ports.len() {
                 ports[at] = free(USUAL[at], &ports[..at]).context("no port is free on 127.0.0.1")?;

@@ -1,9 +1,9 @@
-//! `--config-file`: the flags by their names, in YAML or JSON, and TLS in two sections.
+//! `--config-file`: a YAML or JSON file that maps flag names to values and has two sections for TLS.
 
 use super::table::{self, Kind};
 use super::yaml::{self, Value};
 
-/// The keys of a TLS section, and the flags that they are on the client and the peer side.
+/// Each key of a TLS section, with the matching client flag and peer flag.
 const SECURITY: &[(&str, &str, &str)] = &[
     ("cert-file", "cert-file", "peer-cert-file"),
     ("key-file", "key-file", "peer-key-file"),
@@ -26,10 +26,10 @@ pub(crate) struct FileFlags {
     pub(crate) unknown: Vec<String>,
 }
 
-/// Reads a file. Letters of a key may be small or capital. An empty value means the default.
+/// Parses a file. Keys are case-insensitive. An empty value means the default.
 ///
 /// # Errors
-/// It is not YAML, or a value is of no use.
+/// The file is not valid YAML, or contains an unsupported value.
 pub(crate) fn read(file: &[u8]) -> Result<FileFlags, String> {
     let mut found = FileFlags::default();
     let entries = match yaml::load(file)? {
@@ -47,7 +47,7 @@ pub(crate) fn read(file: &[u8]) -> Result<FileFlags, String> {
     Ok(found)
 }
 
-/// Sorts so that of `Name` and `name` the one spelt like the flag comes last, and counts.
+/// Sorts lower-case keys last, so that `name` overrides `Name`.
 fn sorted(mut entries: Vec<(String, Value)>) -> Vec<(String, Value)> {
     entries.sort_by_key(|(key, _)| !key.contains(|letter: char| letter.is_ascii_uppercase()));
     entries
@@ -69,7 +69,7 @@ fn security(
         match row.map(&side) {
             None => found.unknown.push(format!("{section}.{key}")),
             Some("") if text_of(&value, None).is_none_or(|text| text.is_empty() || text == "false") => {}
-            // To go on without would let in whom the file keeps out.
+            // Ignoring this key would admit clients that the file is meant to keep out.
             Some("") => return Err(format!("{section}.{key} is not served here")),
             Some(flag) => add(&key, flag, &value, found)?,
         }
@@ -93,7 +93,7 @@ fn add(key: &str, flag: &str, value: &Value, found: &mut FileFlags) -> Result<()
     Ok(())
 }
 
-/// A value as a flag takes it; lists are separated by commas, durations are nanoseconds.
+/// Converts a value to flag syntax. Lists are joined with commas, and integer durations are in nanoseconds.
 fn text_of(value: &Value, kind: Option<Kind>) -> Option<String> {
     match value {
         Value::List(parts) => {

@@ -1,9 +1,9 @@
-//! Values of flags, judged as Go's flag package and etcd's own types judge them, in their words.
+//! Validates flag values with the same rules and messages as Go's flag package and etcd's flag types.
 
 use super::table::{GATES, Kind};
 use crate::{config, duration};
 
-/// Whether a flag of this kind takes `text`.
+/// Checks that `text` is a valid value for a flag of this kind.
 ///
 /// # Errors
 /// Returns what Go prints after "invalid value … for flag …: ".
@@ -23,7 +23,7 @@ pub(super) fn check(kind: Kind, text: &str) -> Result<(), String> {
     }
 }
 
-/// Go's words for yes and no.
+/// Parses a boolean as Go does.
 pub(super) fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -32,10 +32,10 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// The gates that `text` sets, each with its value.
+/// Parses a list of feature gates and their values.
 ///
 /// # Errors
-/// One is not etcd's, or has no value.
+/// A gate is unknown to etcd or has no valid value.
 pub(super) fn gates(text: &str) -> Result<Vec<(&'static str, bool)>, String> {
     let mut set = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {

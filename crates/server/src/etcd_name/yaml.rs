@@ -1,9 +1,10 @@
-//! YAML as etcd reads it: version 1.1, with its many words for yes and no, in UTF-8 or as Windows saves it.
+//! Parses YAML as etcd does: version 1.1 with its many spellings of booleans, in UTF-8 or the UTF-16 that Windows tools
+//! write.
 
 use saphyr::{ScalarStyle, Yaml, YamlLoader};
 use saphyr_parser::Parser;
 
-/// A value of a file.
+/// A YAML value.
 #[derive(Debug, PartialEq)]
 pub(super) enum Value {
     Nothing,
@@ -12,14 +13,14 @@ pub(super) enum Value {
     Integer(i128),
     Number(f64),
     List(Vec<Value>),
-    /// In the order of the file. Of equal keys the last one counts.
+    /// Entries in file order. For duplicate keys, the last one wins.
     Map(Vec<(String, Value)>),
 }
 
 /// Reads the first document of a file.
 ///
 /// # Errors
-/// Why it can't be read.
+/// The encoding or the YAML syntax is invalid.
 pub(super) fn load(file: &[u8]) -> Result<Value, String> {
     let text = decode(file)?;
     let mut loader = YamlLoader::<Yaml<'_>>::default();
@@ -32,7 +33,7 @@ pub(super) fn load(file: &[u8]) -> Result<Value, String> {
     loader.into_documents().first().map_or(Ok(Value::Nothing), value)
 }
 
-/// The text of a file, without the mark that some editors put first.
+/// Decodes the file and strips any byte order mark.
 fn decode(file: &[u8]) -> Result<String, String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
@@ -68,7 +69,7 @@ fn value(node: &Yaml<'_>) -> Result<Value, String> {
     })
 }
 
-/// A scalar without quotes.
+/// Interprets an unquoted scalar.
 fn plain(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Nothing,
@@ -90,7 +91,7 @@ fn plain(text: &str) -> Value {
     }
 }
 
-/// A whole number as Go writes one: a leading zero means octal.
+/// Parses an integer in Go's syntax, where a leading zero means octal.
 fn integer(text: &str) -> Option<i128> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),

@@ -1,12 +1,12 @@
-//! The help of `tailwater serve`: the usual flags first, then the others by subject.
+//! The help text of `tailwater serve`: the most common flags first, then the others by topic.
 
 use std::fmt::Write as _;
 
-/// Columns of the text, and where descriptions begin.
+/// Line width, and the column where descriptions start.
 const WIDTH: usize = 110;
 const INDENT: usize = 40;
 
-/// The groups, and the first flag of each in the order of the flags.
+/// Title and first flag of each section, in the order in which the flags are declared.
 const GROUPS: &[(&str, &str)] = &[
     ("Usual flags", "name"),
     ("Cluster", "initial-cluster-token"),
@@ -40,7 +40,7 @@ Sizes take units (512MiB, 8GiB), and so do times (300ms, 5s, 1m). Each flag may 
 --data-dir as TAILWATER_DATA_DIR or ETCD_DATA_DIR. A flag wins, then TAILWATER_*.
 ";
 
-/// The whole text, from the flags of `command`.
+/// Renders the help text for the flags of `command`.
 pub(super) fn render(command: &clap::Command) -> String {
     let mut text = HEAD.to_owned();
     for argument in command.get_arguments() {
@@ -66,14 +66,14 @@ fn placeholder(name: &str, argument: &clap::Arg) -> String {
     }
 }
 
-/// The description of a flag, with its default once. Where the parser's default says little, the description has its own.
+/// Returns a flag's description with its default appended, unless the description already states a more helpful one.
 fn description(argument: &clap::Arg) -> String {
     let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
     let default = argument.get_default_values().first().and_then(|value| value.to_str()).unwrap_or_default();
     if default.is_empty() || help.contains("[default: ") { help } else { format!("{help} [default: {default}]") }
 }
 
-/// Flag and description beside each other where there is room, else below each other.
+/// Writes a flag and its description side by side, or on separate lines if the flag is too long.
 fn describe(text: &mut String, flag: &str, description: &str) {
     text.push_str(flag);
     let mut column = flag.chars().count();
@@ -83,7 +83,7 @@ fn describe(text: &mut String, flag: &str, description: &str) {
     }
     text.extend(std::iter::repeat_n(' ', INDENT - column));
     column = INDENT;
-    // A default stays in one piece.
+    // Don't break the line between "[default:" and its value.
     for word in description.replace("[default: ", "[default:\u{a0}").split(' ') {
         let length = word.chars().count();
         if column > INDENT && column + 1 + length > WIDTH {
@@ -122,7 +122,7 @@ mod tests {
             assert_eq!(text.matches(&format!("\n{title}:\n")).count(), 1, "{title}");
         }
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH + 6), "{text}");
-        // From one flag to the next there is one default at most.
+        // Each flag shows at most one default.
         let flags = text.split("\n      --").skip(1);
         assert!(flags.clone().all(|flag| flag.matches("[default: ").count() <= 1), "{text}");
         assert!(flags.count() > 70);

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Shorter words stand for too much.
+/// Shorter input is too ambiguous for a suggestion.
 const WORD_MIN: usize = 3;
 
-/// The name that was probably meant: the one that takes the fewest changes, else the only one that has all words of
-/// `typed`, as `quota-backend-bytes` has those of `quota-bytes`.
+/// Returns the name that was probably meant: the closest by edit distance, or else the only one that contains all words
+/// of `typed`. For example, `quota-bytes` matches `quota-backend-bytes`.
 pub(crate) fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     if typed.len() < WORD_MIN {
         return None;
@@ -25,7 +25,7 @@ pub(crate) fn nearest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> 
     having.next().filter(|_| having.next().is_none()).copied()
 }
 
-/// Letters to insert, remove, replace or swap with their neighbour.
+/// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent characters.
 fn distance(one: &str, other: &str) -> usize {
     let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
     let mut rows = vec![(0..=other.len()).collect::<Vec<_>>()];
@@ -43,7 +43,8 @@ fn distance(one: &str, other: &str) -> usize {
     rows[one.len()][other.len()]
 }
 
-/// Adds a suggestion to an error, where there is one. `root` is the program's command, `arguments` what it was given.
+/// Adds a suggestion to an error, if there is a likely match. `root` is the top-level command, and `arguments` is the
+/// command line.
 pub(super) fn suggest(error: &mut clap::Error, root: &clap::Command, arguments: &[String]) {
     let Some(ContextValue::String(typed)) = error.get(match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
@@ -63,7 +64,7 @@ pub(super) fn suggest(error: &mut clap::Error, root: &clap::Command, arguments: 
     }
 }
 
-/// The name without dashes and value. Of `-data-dir=x` clap names `-d` alone.
+/// Returns the full flag name without dashes or value. For `-data-dir=x`, clap reports only `-d`.
 fn whole(typed: &str, arguments: &[String]) -> String {
     let is_short = typed.len() == 2 && typed.starts_with('-');
     let longer = arguments.iter().find(|argument| is_short && argument.starts_with(typed));
@@ -81,7 +82,7 @@ fn meant(typed: &str, kind: ErrorKind, command: &clap::Command) -> Option<String
     if let Some(name) = nearest(typed, command.get_arguments().filter_map(clap::Arg::get_long)) {
         return Some(format!("--{name}"));
     }
-    // Those who know etcd leave out the command.
+    // Users coming from etcd tend to omit `serve`.
     let serve = command.find_subcommand("serve")?;
     let name = nearest(typed, serve.get_arguments().filter_map(clap::Arg::get_long))?;
     Some(format!("{} serve --{name}", command.get_name()))

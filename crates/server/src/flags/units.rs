@@ -1,11 +1,11 @@
-//! Sizes and times with units. A plain number means what it means in etcd.
+//! Parses sizes and durations with units. A plain number has the same meaning as in etcd.
 
 use std::str::FromStr;
 use std::time::Duration;
 
 use crate::duration;
 
-/// Units of sizes, in lower case: binary ones as Kubernetes writes them too, and decimal ones.
+/// Size units in lower case: binary units, including Kubernetes's spellings, and decimal units.
 const SIZES: &[(&str, u64)] = &[
     ("b", 1),
     ("kib", 1 << 10),
@@ -22,13 +22,13 @@ const SIZES: &[(&str, u64)] = &[
     ("tb", 1_000_000_000_000),
 ];
 
-/// Digits after the point that count.
+/// Maximum number of decimal places.
 const DECIMALS_MAX: usize = 6;
 
-/// Bytes, from `8589934592` or `8GiB`.
+/// Parses a size such as `8589934592` or `8GiB` into bytes.
 ///
 /// # Errors
-/// The expected form.
+/// The value is malformed or too large.
 pub(super) fn size<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
     if let Ok(bytes) = text.parse() {
         return Ok(bytes);
@@ -37,7 +37,7 @@ pub(super) fn size<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
     T::try_from(bytes).map_err(|_| "this is too large".to_owned())
 }
 
-/// Reads a number with a unit; `None` if it is something else, or beyond 2^64.
+/// Parses a number with a unit. Returns `None` if it is malformed or overflows a `u64`.
 fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let unit = unit.trim_start().to_ascii_lowercase();
@@ -51,18 +51,18 @@ fn bytes(text: &str) -> Option<u64> {
     whole.parse::<u64>().ok()?.checked_mul(*unit)?.checked_add(part)
 }
 
-/// Milliseconds, from `100` or `100ms`.
+/// Parses a duration such as `100` or `100ms` into milliseconds.
 ///
 /// # Errors
-/// The expected form.
+/// The value is malformed, too large, or not a whole number of milliseconds.
 pub(super) fn milliseconds(text: &str) -> Result<u32, String> {
     count(text, Duration::from_millis(1), "milliseconds")
 }
 
-/// Seconds, from `300` or `5m`.
+/// Parses a duration such as `300` or `5m` into seconds.
 ///
 /// # Errors
-/// The expected form.
+/// The value is malformed, too large, or not a whole number of seconds.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     count(text, Duration::from_secs(1), "seconds")
 }

@@ -1,4 +1,4 @@
-//! Sockets in the file system.
+//! Unix domain sockets.
 
 use std::fs;
 use std::io::{Error, ErrorKind};
@@ -6,10 +6,10 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-/// Binds a socket. One that a former process has left is replaced; those who may write to the file may connect.
+/// Binds a socket, replacing a stale one from an earlier process. Anyone with write permission on the file can connect.
 ///
 /// # Errors
-/// Another process listens there, the path leads to another file, or no socket can be made there.
+/// Another process is listening on the socket, the path exists but is not a socket, or the socket can't be created.
 pub(super) fn bind(path: &Path) -> std::io::Result<UnixListener> {
     if let Ok(found) = fs::symlink_metadata(path) {
         if !found.file_type().is_socket() {

@@ -1,4 +1,4 @@
-//! `tailwater snapshot restore`: the data directory of a member that begins with a snapshot.
+//! `tailwater snapshot restore`: creates a member's data directory from a snapshot.
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use crate::config::Config;
 use crate::data_dir::{self, DataDir, ETCD_DATABASE};
 use crate::flags::{RestoreFlags, serve_flags};
 
-/// Makes the data directory. Each founding member is restored from the same file.
+/// Creates the data directory. Each founding member is restored from the same file.
 ///
 /// # Errors
-/// The flags don't fit together, the file is damaged, or the directory can't be made.
+/// The flags conflict, the file is corrupt, or the directory can't be created.
 pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     if flags.bump_revision > 0 && !flags.mark_compacted {
         bail!("--mark-compacted required if --bump-revision > 0");
@@ -27,7 +27,8 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     let (path, is_snapshot) = database(&flags.file);
     let named = || path.display().to_string();
     let file = File::open(&path).with_context(named)?;
-    // An etcd locks the database that it uses, and goes on writing into it. Where files can't be locked, none runs.
+    // A running etcd locks its database and keeps writing to it. If the file system has no locks, etcd can't be running
+    // on it.
     if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         bail!("{} is used by another process: stop that etcd first, or take a snapshot of it", path.display());
     }
@@ -56,7 +57,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same checks as for a member that is started so.
+/// Validates the flags in the same way as `tailwater serve`.
 fn config(flags: &RestoreFlags) -> anyhow::Result<Config> {
     let mut arguments = vec![
         format!("--name={}", flags.name),
@@ -79,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// However early the restore was killed, the next start must not call these files foreign.
+    /// However early the restore was killed, the next start must recognize the leftover files.
     #[test]
     fn a_start_names_what_an_interrupted_restore_has_left() {
         let home = tempfile::tempdir().expect("a directory");
@@ -89,7 +90,7 @@ mod tests {
         let error = DataDir::lock(home.path()).expect_err("half restored").to_string();
         assert!(error.contains("interrupted restore"), "{error}");
         fs::remove_file(staged).expect("removed");
-        // In the order in which a store gets them. The first is renamed to the second.
+        // A store creates the files in this order. The first is renamed to the second.
         for name in ["FORMAT.new", "FORMAT", "CURRENT"] {
             let file = home.path().join("state").join(name);
             fs::write(&file, "").expect("written");

@@ -1,4 +1,4 @@
-//! `tailwater snapshot save`: `Maintenance.Snapshot` into a file.
+//! `tailwater snapshot save`: streams `Maintenance.Snapshot` into a file.
 
 use anyhow::bail;
 use tailwater_api::etcdserverpb as pb;
@@ -12,10 +12,11 @@ use tonic::transport::Channel;
 
 use crate::flags::SaveFlags;
 
-/// Asks the first endpoint that answers. The file has its name only once it is whole and durable.
+/// Saves a snapshot from the first endpoint that responds. The file gets its final name only when it is complete and
+/// durable.
 ///
 /// # Errors
-/// No endpoint answers, the stream breaks or does not fit its checksum, or the file can't be written.
+/// No endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
 #[expect(clippy::print_stdout, reason = "a command for a terminal")]
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -24,12 +25,12 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
         anyhow::Ok(tailwater_client::store_snapshot(pieces, &flags.file).await?)
     })?;
     println!("Snapshot saved at {}", flags.file.display());
-    // As the server says it.
+    // The version comes from the server, so escape control characters.
     println!("Server version {}", without_controls(&version, &[]));
     Ok(())
 }
 
-/// The stream of the first endpoint that begins one.
+/// Opens a snapshot stream on the first endpoint that accepts the request.
 async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::SnapshotResponse>> {
     let is_secure = flags.cacert.is_some() || flags.cert.is_some();
     let tls = TlsConfig {
@@ -59,7 +60,7 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::Snapshot
     Err(failed)
 }
 
-/// The token of a user, whose password may stand behind the name.
+/// Logs in and returns the token. `user` may have the form `NAME:PASSWORD`.
 async fn log_in(channel: Channel, user: &str, password: Option<&str>) -> anyhow::Result<MetadataValue<Ascii>> {
     let (name, password) = match (user.split_once(':'), password) {
         (_, Some(password)) => (user, password),

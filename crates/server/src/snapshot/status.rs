@@ -1,4 +1,4 @@
-//! `tailwater snapshot status`: what `etcdutl snapshot status` prints.
+//! `tailwater snapshot status`: prints the same output as `etcdutl snapshot status`.
 
 use std::fs::File;
 
@@ -9,7 +9,7 @@ use tailwater_snapshot::{Limits, SnapshotReader, SnapshotStatus};
 use super::human_bytes;
 use crate::flags::SnapshotStatusFlags;
 
-/// Looks through the whole file: its pages, its rows, and its checksum where it has one.
+/// Checks the whole file (pages, rows, and the checksum if present) and prints its status.
 ///
 /// # Errors
 /// The file can't be read, or is damaged.
@@ -28,7 +28,7 @@ pub(super) fn run(flags: &SnapshotStatusFlags) -> anyhow::Result<()> {
 
 fn render(status: &SnapshotStatus, format: &str) -> String {
     let SnapshotStatus { hash, revision, keys, database_bytes, storage_version } = status;
-    // As the file says it.
+    // The version comes from the file, so escape control characters.
     let version = &*without_controls(storage_version.as_deref().unwrap_or_default(), &[]);
     if format == "json" {
         return format!(
@@ -44,7 +44,7 @@ fn table(fields: &[String; 5]) -> String {
     const HEADS: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
     let widths: Vec<usize> = HEADS.iter().zip(fields).map(|(head, field)| head.len().max(field.len())).collect();
     let line = widths.iter().fold("+".to_owned(), |line, width| line + &"-".repeat(width + 2) + "+");
-    // Heads in the middle, fields to the right, as etcd's tables have them.
+    // Headers are centered and values are right-aligned, as in etcd's tables.
     let heads =
         HEADS.iter().zip(&widths).fold("|".to_owned(), |row, (head, width)| row + &format!(" {head:^width$} |"));
     let row =
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_status_is_printed_as_etcdutl_does() {
-        // What etcdutl 3.6.16 printed of a snapshot.
+        // The expected output was recorded from etcdutl 3.6.16.
         let status = SnapshotStatus {
             hash: 2_540_781_912,
             revision: 4,

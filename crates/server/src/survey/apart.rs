@@ -1,17 +1,18 @@
-//! Nodes that don't take part because of their data, as all answers together tell it, and how that is said to people.
+//! Collects and describes the nodes that are excluded because their data differs or is missing.
 
 use std::collections::BTreeMap;
 
 use crate::status::{Away, Status};
 use crate::turned_away;
 
-/// Whether the node that says this stands aside. What it says of the leader and of revisions is about other data then.
+/// Whether the node that sent this status stands aside. If so, its leader and revisions refer to diverged data.
 pub(super) fn stands_aside(status: &Status) -> bool {
     let mut own = status.turned_away.iter().filter(|away| away.id == status.node.id);
     own.any(|away| turned_away::stands_aside(&away.kind, away.other_goes_on))
 }
 
-/// One entry for each node, as it was noticed first. Several tell of the same one, and some don't know the other side's name.
+/// Returns one entry per excluded node. Several nodes may report the same one. Reports that name the other side are
+/// preferred, then the earliest.
 pub(super) fn gather(answers: &BTreeMap<String, Status>) -> Vec<Away> {
     let mut all: Vec<&Away> = answers.values().flat_map(|status| &status.turned_away).collect();
     all.sort_by_key(|away| (away.other_name.is_empty(), away.since, &away.reason, &away.other_name));
@@ -23,12 +24,12 @@ pub(super) fn gather(answers: &BTreeMap<String, Status>) -> Vec<Away> {
 }
 
 impl Away {
-    /// Its name, or its ID before it has one.
+    /// Returns the node's name, or its ID if it has no name yet.
     pub(crate) fn named(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
 
-    /// Where both sides stand, and which goes on.
+    /// Describes the positions of both sides, and which side continues.
     pub(crate) fn sides(&self) -> String {
         let other = if self.other_name.is_empty() { &self.other_id } else { &self.other_name };
         let positions = match (self.position, self.other_position, &**other) {

@@ -1,4 +1,4 @@
-//! A survey as text.
+//! Renders a survey as text.
 
 use std::fmt::Write as _;
 
@@ -9,13 +9,13 @@ use time::OffsetDateTime;
 use super::{Survey, Surveyed};
 use crate::status::{Away, Slow};
 
-/// Where operators read what to do about data that differs.
+/// The runbook section about diverged data.
 const MANUAL: &str = "\"A disk came back or was lost\" in docs/operating/runbook.md";
 
-/// Streams that are shown.
+/// Maximum number of slow streams to show.
 const STREAMS_SHOWN_MAX: usize = 20;
 
-/// In UTC, to the second.
+/// Formats a Unix time in UTC, to the second.
 fn instant(seconds: u64) -> String {
     let time = i64::try_from(seconds).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
     let Some(time) = time else { return "the end of time".into() };
@@ -23,7 +23,7 @@ fn instant(seconds: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02} UTC", time.hour(), time.minute(), time.second())
 }
 
-/// For a terminal.
+/// Renders the survey for a terminal.
 pub(crate) fn render(survey: &Survey) -> String {
     let leader = match survey.nodes.iter().find(|surveyed| surveyed.is_leader) {
         Some(surveyed) => surveyed.node.name.clone(),
@@ -84,7 +84,7 @@ pub(crate) fn render(survey: &Survey) -> String {
     for error in &survey.errors {
         put(&mut out, format_args!("\nno answer from {}: {}\n", error.endpoint, error.reason));
     }
-    // Names and reasons come from other machines.
+    // Names and reasons come from other machines, so escape control characters.
     without_controls(&out, &['\n']).into_owned()
 }
 
@@ -122,7 +122,7 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
     row
 }
 
-/// Without client and range where they were not told.
+/// Formats a slow stream. Shows a dash for the client and range if the node withheld them.
 fn slow_row((surveyed, stream): (&Surveyed, &Slow)) -> Vec<String> {
     let told = |text: String| if text.is_empty() { "-".into() } else { text };
     let range = format!("{} {}", stream.range.start, stream.range.end).trim().to_owned();
@@ -130,7 +130,7 @@ fn slow_row((surveyed, stream): (&Surveyed, &Slow)) -> Vec<String> {
     vec![surveyed.node.name.clone(), told(stream.peer.clone()), told(range), backlog, bytes(stream.held_bytes)]
 }
 
-/// Left aligned, two blanks between columns.
+/// Writes left-aligned columns, separated by two spaces.
 fn put_columns(out: &mut String, rows: &[Vec<String>]) {
     let width = |column: usize| {
         rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
@@ -146,7 +146,7 @@ fn put(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("writing to a string cannot fail");
 }
 
-/// Three digits and a unit.
+/// Formats a size with about three digits and a unit.
 fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;

@@ -34,7 +34,7 @@ fn answers() -> BTreeMap<String, Status> {
     let mut leaf = node("b", &["1", "a", "b"], 8);
     leaf.load = Load { held_bytes_max: 1 << 28, slowest: vec![slow], ..Default::default() };
     BTreeMap::from([
-        // It has not heard of the new term.
+        // Node 1 has not seen the new term yet.
         status(node("1", &["1"], 9), vec![node("a", &[], 9)], "2", 3),
         status(node("a", &["1", "a"], 9), vec![node("b", &[], 8), node("c", &[], 5)], "1", 4),
         status(leaf, Vec::new(), "1", 4),
@@ -49,14 +49,14 @@ fn nodes_stand_below_those_that_they_follow() {
         .iter()
         .map(|surveyed| (surveyed.node.id.as_str(), surveyed.depth, surveyed.answered, surveyed.lag_revisions))
         .collect();
-    // Member 2 and fanout c did not answer; others know of them.
+    // Member 2 and fanout c did not respond, but other nodes report them.
     let expected = [("1", 0, true, 0), ("a", 1, true, 0), ("b", 2, true, 1), ("c", 2, false, 4), ("2", 0, false, 9)];
     assert_eq!(tree, expected);
     assert_eq!((survey.leader.as_str(), survey.term, survey.revision), ("1", 4, 9));
     assert!(survey.nodes[0].is_leader && !survey.nodes[4].is_leader);
 }
 
-/// It has no revision of its own, and is not behind.
+/// A gateway has no revision, so it can't lag.
 #[test]
 fn a_gateway_without_a_store_has_no_lag() {
     let mut answers = answers();
@@ -93,7 +93,7 @@ fn asking(prefers_peers: bool) -> Asking {
 
 #[tokio::test]
 async fn a_node_that_says_nothing_is_not_waited_for_without_end() {
-    // It accepts, and never answers.
+    // This listener accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("bound"));
     let mut own = answers()["1"].clone();
@@ -109,7 +109,7 @@ async fn a_node_that_says_nothing_is_not_waited_for_without_end() {
 async fn a_node_that_nobody_names_any_more_is_remembered_for_a_while() {
     let (mut lately, begun) = (Lately::default(), Instant::now());
     lately.note(&compose(&answers(), Vec::new(), Vec::new()), begun);
-    // Members are named by every node; fanouts by their source alone.
+    // Every node reports the members, but a fanout is reported only by its source.
     let remembered = |lately: &Lately| lately.nodes().into_iter().map(|node| node.id).collect::<Vec<_>>();
     assert_eq!(remembered(&lately), ["a", "b", "c"]);
     // The source of b and c is gone.
@@ -118,7 +118,7 @@ async fn a_node_that_nobody_names_any_more_is_remembered_for_a_while() {
     let shown: Vec<_> = survey.nodes.iter().map(|surveyed| (&*surveyed.node.id, surveyed.state())).collect();
     let silent = "no answer";
     assert_eq!(shown, [("1", "ready"), ("a", silent), ("b", silent), ("2", silent), ("c", silent)]);
-    // Being remembered is no reason to be remembered on.
+    // Appearing only as a remembered node doesn't extend a node's expiry.
     lately.note(&survey, begun + LATELY / 2);
     assert_eq!(remembered(&lately).len(), 3);
     lately.note(&survey, begun + LATELY);
@@ -141,7 +141,7 @@ fn the_table_says_since_when_the_leader_leads() {
     assert!(render(&survey).starts_with("cluster 7, leader n1 since 2026-09-21 14:13:20 UTC, revision 9\n"));
 }
 
-/// Answers of a group whose member 2 stands aside with newer numbers, as both tell it.
+/// Responses from a cluster whose member 2 stands aside with a higher term and revision. Both members report this.
 fn answers_with_one_aside() -> BTreeMap<String, Status> {
     let mut answers = answers();
     let away = Away {

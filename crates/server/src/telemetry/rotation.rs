@@ -1,6 +1,6 @@
-//! A log file that gives way to a new one when it is full: `--enable-log-rotation`.
+//! Size-based log rotation for `--enable-log-rotation`.
 //!
-//! Settings and names are etcd's: `etcd.log` becomes `etcd-2016-11-04T18-30-00.000.log`. The names sort by time.
+//! Settings and file names match etcd's: `etcd.log` becomes `etcd-2016-11-04T18-30-00.000.log`. The names sort by time.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,30 +15,30 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
 
-/// When a file has this many megabytes and nothing else is asked for.
+/// Default maximum file size in megabytes.
 const MEGABYTES: u64 = 100;
 const COMPRESSED: &str = ".gz";
-/// The form of the times in names; a zero stands for any digit.
+/// Pattern of the timestamp in file names. A zero matches any digit.
 const FORM: &str = "0000-00-00T00-00-00.000";
 
 /// `--log-rotation-config-json`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Megabytes of a file; 0: the usual number.
+    /// Maximum file size in megabytes. 0 means the default.
     maxsize: u64,
-    /// Days that old files are kept; 0: for ever.
+    /// Number of days to keep rotated files. 0 means forever.
     maxage: u32,
-    /// Old files that are kept; 0: all.
+    /// Number of rotated files to keep. 0 means all.
     maxbackups: usize,
     compress: bool,
 }
 
 impl Settings {
-    /// Names count in any letter case, as in Go.
+    /// Parses the settings. Keys are case-insensitive, as in Go.
     ///
     /// # Errors
-    /// Why it can't be used.
+    /// The JSON is malformed or contains an invalid value.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let named: Map<String, Value> =
             serde_json::from_str(text).map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
@@ -51,7 +51,7 @@ impl Settings {
     }
 }
 
-/// A log file and those before it.
+/// A log file that rotates when it is full.
 #[derive(Debug)]
 pub(super) struct Rotated {
     path: PathBuf,
@@ -66,7 +66,7 @@ struct Current {
 }
 
 impl Rotated {
-    /// Goes on with the file if there is one.
+    /// Opens the log file, appending to it if it exists.
     pub(super) fn open(path: &Path, settings: Settings) -> io::Result<Arc<Self>> {
         let file = File::options().append(true).create(true).open(path)?;
         let bytes = file.metadata()?.len();
@@ -75,11 +75,11 @@ impl Rotated {
         Ok(rotated)
     }
 
-    /// Writes a line, to a new file if this one has no room for it.
+    /// Writes a line. Rotates first if the line would exceed the size limit.
     pub(super) fn write(self: &Arc<Self>, line: &[u8]) -> io::Result<()> {
         let mut current = self.current.lock();
         if current.bytes > 0 && current.bytes + line.len() as u64 > self.settings.bytes_max() {
-            // If that fails the file grows on: a line too many in it is better than one that is lost.
+            // If rotation fails, keep appending. An oversized file is better than lost lines.
             match self.renew(OffsetDateTime::now_utc()) {
                 Ok(file) => {
                     *current = Current { file, bytes: 0 };
@@ -92,7 +92,7 @@ impl Rotated {
         current.file.write_all(line)
     }
 
-    /// Puts the file aside, and begins one that the same people may read.
+    /// Renames the current file and creates a new one with the same permissions.
     fn renew(&self, now: OffsetDateTime) -> io::Result<File> {
         let mode = fs::metadata(&self.path)?.permissions().mode();
         let (stem, end) = self.name();
@@ -102,7 +102,7 @@ impl Rotated {
         Ok(file)
     }
 
-    /// Removes and compresses old files, on a thread of its own: that may take seconds.
+    /// Removes and compresses old files on a separate thread, because this may take seconds.
     fn tidy(self: &Arc<Self>) {
         let Settings { maxage, maxbackups, compress, .. } = self.settings;
         if maxage == 0 && maxbackups == 0 && !compress {
@@ -110,7 +110,7 @@ impl Rotated {
         }
         let this = self.clone();
         let tidy = move || drop(this.tidy_at(OffsetDateTime::now_utc()));
-        // Without a thread the files stay until the next time.
+        // If the thread can't start, the files are cleaned up on the next rotation.
         std::thread::Builder::new().name("log-rotation".into()).spawn(tidy).ok();
     }
 
@@ -118,7 +118,7 @@ impl Rotated {
         let mut old = self.old_files()?;
         old.sort_by(|one, other| other.cmp(one));
         let days = time::Duration::days(self.settings.maxage.into());
-        // Before the first year nothing is too old.
+        // If the date underflows, no file is too old.
         let oldest = now.checked_sub(days).map(stamp).unwrap_or_default();
         for (at, (time, path)) in old.into_iter().enumerate() {
             let is_beyond = self.settings.maxbackups > 0 && at >= self.settings.maxbackups;
@@ -131,7 +131,7 @@ impl Rotated {
         Ok(())
     }
 
-    /// The files that were put aside, each with the time in its name.
+    /// Lists the rotated files with the timestamps from their names.
     fn old_files(&self) -> io::Result<Vec<(String, PathBuf)>> {
         let (stem, end) = self.name();
         let directory = self.path.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -148,7 +148,7 @@ impl Rotated {
         Ok(found)
     }
 
-    /// The parts of old files' names before and behind the time.
+    /// Returns the parts of a rotated file's name before and after the timestamp.
     fn name(&self) -> (String, String) {
         let part = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let end = self.path.extension().map(|end| format!(".{}", end.to_string_lossy())).unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Lines of the log for a person at a terminal: time, level, message, fields.
+//! Human-readable log lines for a terminal: time, level, message, fields.
 //!
-//! Fields may hold keys, names and addresses that strangers chose. A terminal obeys control characters, so none of them
-//! gets there.
+//! Fields may contain untrusted keys, names and addresses. Control characters are escaped so that the terminal doesn't
+//! interpret them.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use tracing::Level;
 
 use super::Line;
 
-/// The message of the line that says in `reason` why a server did not start or can't go on.
+/// The log message for a server that failed to start or had to stop. The `reason` field holds the cause.
 pub(crate) const SERVER_STOPPED: &str = "server stopped";
 
 const DIM: &str = "\x1b[2m";
@@ -20,10 +20,10 @@ const GREEN: &str = "\x1b[32m";
 const YELLOW: &str = "\x1b[33m";
 const RESET: &str = "\x1b[0m";
 
-/// `12:04:05.123Z WARN  message  field=value`, the time in UTC.
+/// Formats a line as `12:04:05.123Z WARN  message  field=value`, with the time in UTC.
 pub(super) fn render(line: &Line, has_colours: bool) -> String {
     let fields = &line.fields;
-    // What ended the server looks like every other error of a command.
+    // Print a fatal error in the same style as any other command's error.
     if fields.message == SERVER_STOPPED
         && let Some(Value::String(reason)) = fields.others.get("reason")
     {
@@ -49,7 +49,7 @@ pub(super) fn render(line: &Line, has_colours: bool) -> String {
     text
 }
 
-/// A value as it is read most easily: text without quotes where nothing is unclear.
+/// Formats a field value. Strings are quoted only if they would otherwise be ambiguous.
 fn shown(value: &Value) -> String {
     let is_clear = |c: char| !c.is_whitespace() && !c.is_control() && c != '"' && c != '=' && c != '\\';
     match value {

@@ -1,4 +1,4 @@
-//! Members with empty data directories that asked this one lately how to start, and can't.
+//! Tracks members that recently queried this one because their data directory is empty, and that can't start.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,30 +6,31 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tailwater_transport::{Asker, Start};
 
-/// A member that waits asks several times a second.
+/// How long a waiting member is remembered. It sends several queries per second.
 const WAITS_FOR: Duration = Duration::from_secs(10);
-/// Members that found their cluster with this one may start a moment later than it.
+/// How long a member must wait before it counts as stuck. Founding members may start slightly later than this one.
 const WAITS_MIN: Duration = Duration::from_secs(3);
-/// One that was refused asks again when it is started again. Kubernetes lets up to 5 minutes pass before it does that.
+/// How long a refused member is remembered. It queries again only after a restart, which Kubernetes delays by up to 5
+/// minutes.
 const REFUSED_FOR: Duration = Duration::from_secs(360);
-/// Members that are remembered, and what each may say of itself in bytes.
+/// Maximum number of members to remember, and maximum size of each one's name and URLs.
 const ASKERS_MAX: usize = 32;
 const ASKER_BYTES_MAX: usize = 4096;
 
-/// Those that asked.
+/// The members that have recently sent a query.
 #[derive(Default)]
 pub(crate) struct Askers {
-    /// When each began to say so, and when it said so last.
+    /// The times of each member's first and latest query in a given state.
     asked: Mutex<BTreeMap<Asker, (Instant, Instant)>>,
 }
 
 impl Askers {
-    /// A member with an empty data directory asks.
+    /// Records a query from a member with an empty data directory.
     pub(crate) fn hear(&self, asker: Asker) {
         self.hear_at(asker, Instant::now());
     }
 
-    /// Those that can't start now. `runs` says whether a member has started meanwhile.
+    /// Returns the members that currently can't start. `runs` reports whether a member has started since its query.
     pub(crate) fn stuck(&self, runs: impl Fn(&Asker) -> bool) -> Vec<Asker> {
         self.stuck_at(runs, Instant::now())
     }

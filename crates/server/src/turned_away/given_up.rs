@@ -1,4 +1,4 @@
-//! A fanout that gave up its state, because its source has another history or another past.
+//! Reports that a fanout discarded its state because its source's history is different or has diverged.
 
 use tailwater_eventlog::{MemberId, Position};
 use tailwater_fanout::ReadSnapshot;
@@ -6,15 +6,16 @@ use tailwater_transport::TurnedAway;
 
 use super::{Known, OTHER_HISTORY, seconds_now};
 
-/// For how many seconds it is told. The fanout is well again soon, but clients may still hold what it had shown them.
+/// How long the event is reported, in seconds. The fanout recovers quickly, but clients may still hold data from the
+/// old state.
 const TOLD_FOR: u64 = 3600;
 
-/// Compares what a fanout serves with what it served before.
+/// Detects a discarded state by comparing successive snapshots of a fanout.
 pub(crate) struct GivenUp {
     known: Known,
     id: MemberId,
     name: String,
-    /// How often the fanout has given up its state, and where it stood last.
+    /// How many times the fanout has discarded its state, and its last position.
     seen: (u64, Position),
     last: Option<TurnedAway>,
 }
@@ -25,7 +26,7 @@ impl GivenUp {
         Self { known, id, name, seen: (0, Position(0)), last: None }
     }
 
-    /// Takes what is served now. `source` is whom the fanout reads from.
+    /// Checks the current snapshot. `source` is the node that the fanout reads from.
     pub(crate) fn look(&mut self, snapshot: &ReadSnapshot, source: MemberId) {
         let now = seconds_now();
         self.look_at(snapshot, source, now);

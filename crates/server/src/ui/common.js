@@ -1,11 +1,11 @@
 'use strict';
-// What both pages use. Names and keys come from other machines: they are only ever set as text.
+// Helpers for both pages. Names and keys come from other machines, so they are only ever inserted as text.
 
 const $ = (id) => document.getElementById(id);
 const made = (id) => $(id).content.firstElementChild.cloneNode(true);
 const text = (element, value) => { if (element.textContent !== value) element.textContent = value; };
 
-// Numbers as people read them.
+// Human-readable number formats.
 const whole = new Intl.NumberFormat('en-US', { maximumFractionDigits: 0 });
 const count = (n) => {
   if (n < 10000) return whole.format(n);

@@ -8,19 +8,20 @@ use serde::Serialize;
 use crate::status::{Away, Prefix, Range};
 use crate::survey::{Survey, Surveyed, Unanswered};
 
-/// Slow streams, prefixes and nodes without an answer that are shown.
+/// Maximum numbers of slow streams, prefixes and unresponsive nodes to show.
 const STREAMS_SHOWN_MAX: usize = 10;
 const PREFIXES_SHOWN_MAX: usize = 10;
 const ERRORS_SHOWN_MAX: usize = 8;
-/// Nodes that don't take part, of those that are shown.
+/// Maximum number of turned-away nodes to show.
 const AWAY_SHOWN_MAX: usize = 8;
-/// Letters of a key that are shown.
+/// Maximum number of characters to show of a key range.
 const KEY_LETTERS_MAX: usize = 256;
 
-/// A survey as the page wants it.
+/// A survey in the format that the page expects.
 #[derive(Serialize)]
 pub(super) struct Frame<'a> {
-    /// Milliseconds by this node's clock, from anywhere: rates are differences.
+    /// Milliseconds on this node's clock. The origin is arbitrary, because the page only uses differences to compute
+    /// rates.
     at_ms: u64,
     served_by: &'a str,
     cluster_id: &'a str,
@@ -29,13 +30,13 @@ pub(super) struct Frame<'a> {
     revision: i64,
     nodes: Vec<NodeView<'a>>,
     slowest: Vec<StreamView<'a>>,
-    /// Not there for who may not see keys.
+    /// `None` unless the viewer may see keys.
     prefixes: Option<Vec<Prefix>>,
     errors: &'a [Unanswered],
     turned_away: Vec<AwayView<'a>>,
 }
 
-/// A node that doesn't take part because of its data.
+/// A node that is excluded because its data differs or is missing.
 #[derive(Serialize)]
 struct AwayView<'a> {
     name: &'a str,
@@ -45,7 +46,7 @@ struct AwayView<'a> {
     since: u64,
 }
 
-/// A node; a parent before its children.
+/// A node. Parents are listed before their children.
 #[derive(Serialize)]
 struct NodeView<'a> {
     id: &'a str,
@@ -71,7 +72,7 @@ struct NodeView<'a> {
     version: &'a str,
 }
 
-/// A slow watch stream; who and what only for who may see keys.
+/// A slow watch stream. The client address and key range are omitted unless the viewer may see keys.
 #[derive(Serialize)]
 struct StreamView<'a> {
     node: &'a str,
@@ -107,9 +108,9 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Encodes it as one server-sent event.
+    /// Encodes the frame as one server-sent event.
     pub(super) fn encode(&self) -> Bytes {
-        // JSON has no line ends outside of its strings, and escapes those inside.
+        // Compact JSON always fits on one line, because newlines in strings are escaped.
         let json = serde_json::to_string(self).expect("numbers and strings are JSON");
         format!("data: {json}\n\n").into()
     }
@@ -169,8 +170,7 @@ fn range(range: &Range) -> String {
     }
 }
 
-/// Whether a range is every key that begins with its start, as far as that shows in text: the end is the start with its
-/// last letter incremented.
+/// Whether a range looks like a prefix in its text form: the end equals the start with its last byte incremented.
 fn is_prefix(start: &str, end: &str) -> bool {
     match (start.as_bytes().split_last(), end.as_bytes().split_last()) {
         (Some((last, head)), Some((next, tail))) => head == tail && last.checked_add(1) == Some(*next),

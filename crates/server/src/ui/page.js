@@ -8,7 +8,7 @@ const SILENCE_MAX_MS = 5000; // a stream that says nothing is opened anew
 const HIDDEN_MAX_MS = 60000; // nobody looks: the stream is given back
 const CHANGES_MAX = 12;
 
-// The last minutes of one figure.
+// The last few minutes of samples for one metric.
 class Series {
   samples = [];
 
@@ -17,7 +17,7 @@ class Series {
     if (this.samples.length > SAMPLES_MAX) this.samples.shift();
   }
 
-  // Of the last three seconds: the nodes are not asked in the same instant.
+  // Averages the last three seconds, because the nodes are not sampled at the same instant.
   get now() {
     const last = this.samples.slice(-3);
     return last.length ? last.reduce((sum, value) => sum + value, 0) / last.length : 0;
@@ -26,7 +26,7 @@ class Series {
   draw(svg) {
     const top = Math.max(1e-9, ...this.samples);
     const step = WIDTH / (Math.max(SAMPLES_DRAWN_MIN, this.samples.length) - 1);
-    // The newest stands at the right edge.
+    // The newest sample is at the right edge.
     const x = (at) => (WIDTH - (this.samples.length - 1 - at) * step).toFixed(1);
     const points = this.samples.map((value, at) => `${x(at)},${(38 - (35 * value) / top).toFixed(1)}`);
     const [area, line] = svg.querySelectorAll('path');
@@ -57,12 +57,12 @@ function showTile(name, sample, shown, note) {
   series.draw(element.querySelector('svg'));
 }
 
-// What was drawn last, and each node's row and series by id.
+// The previous frame, and each node's row and series by ID.
 let before = null;
 const rows = new Map();
 
 function show(frame) {
-  // Another process, or the first frame: there is nothing to take a difference from.
+  // Rates need a previous frame from the same process.
   const seconds = before ? (frame.at_ms - before.at_ms) / 1000 : 0;
   const last = seconds > 0 && before.served_by === frame.served_by ? before : null;
   const perSecond = (now, then) => Math.max(0, now - then) / seconds;
@@ -88,7 +88,7 @@ const isKnown = (node) => node.state !== 'no answer';
 const leaderOf = (frame) => frame.nodes.find((node) => node.is_leader);
 const sum = (nodes, field) => nodes.reduce((total, node) => total + node[field], 0);
 
-// A term is the second of its election and a random number of 20 bits. Earlier releases count elections.
+// A term consists of the election time in seconds and 20 random bits. In earlier releases, it is a plain counter.
 function electedAt(term) {
   const seconds = Math.floor(term / 2 ** 20);
   return seconds > 1577836800 ? new Date(seconds * 1000).toLocaleString() : `in term ${whole.format(term)}`;
@@ -156,7 +156,7 @@ function showNodes(frame) {
   frame.nodes.forEach((node, at) => {
     if (!rows.has(node.id)) rows.set(node.id, { row: made('node'), series: new Series() });
     const { row, series } = rows.get(node.id);
-    // Moved only where it must: a row that is looked at stays.
+    // Move a row only when necessary, so that it doesn't jump while the user is reading it.
     if (body.children[at] !== row) body.insertBefore(row, body.children[at] || null);
     showNode(row, series, node, mean);
   });
@@ -174,7 +174,8 @@ function showNode(row, series, node, writesPerSecond) {
   text(row.querySelector('.state'), node.state);
   cell('version', node.version || '–');
   cell('lag', count(node.lag_revisions));
-  // The nodes are asked one after the other, while others write: a second of writes is worth a look, not less.
+  // Nodes are sampled at different times while writes continue, so highlight only a lag of more than one second of
+  // writes.
   const late = known ? node.lag_revisions / Math.max(1, writesPerSecond) : 0;
   row.querySelector('.lag').className = `number lag${late > 5 ? ' bad' : late > 1 ? ' warn' : ''}`;
   const unheard = node.depth > 0 && node.core_age_ms > 2000;
@@ -196,7 +197,7 @@ function showNode(row, series, node, writesPerSecond) {
   text(row.querySelector('.url'), node.client_url || 'none');
 }
 
-// Rows of a list: label, where that leads if anywhere, note, figure, and the part of the largest figure that the bar shows.
+// Draws a bar list. Each row has a label, an optional link, a note, a value, and a bar scaled to the largest value.
 function showBars(list, bars) {
   while (list.children.length > bars.length) list.lastElementChild.remove();
   while (list.children.length < bars.length) list.append(made('bar'));
@@ -262,7 +263,8 @@ function note(what, isImportant = false) {
   if ($('changes').children.length > CHANGES_MAX) $('changes').lastElementChild.remove();
 }
 
-// The stream. A browser comes again by itself when it was cut off, but not when it was refused, nor when nothing is said.
+// The event stream. Browsers reconnect automatically after a disconnect, but not after a rejected request or a silent
+// stream.
 let source = null;
 let heard = performance.now();
 let lostAt = null;

@@ -1,4 +1,5 @@
-//! The pages, each put together from its parts into one answer, and the policy that lets a browser run those and nothing else.
+//! Assembles each page into a single response, with a content security policy that allows only the page's own script
+//! and style.
 
 use std::sync::LazyLock;
 
@@ -11,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::set;
 
-/// The cluster.
+/// The cluster page.
 pub(super) static CLUSTER: LazyLock<Page> = LazyLock::new(|| {
     Page::new(
         include_str!("page.html"),
@@ -20,7 +21,7 @@ pub(super) static CLUSTER: LazyLock<Page> = LazyLock::new(|| {
     )
 });
 
-/// The key browser. It reads keys through the JSON API, as any client, so it needs no guard of its own.
+/// The key browser. It reads keys through the JSON API like any other client, so it needs no separate access check.
 pub(super) static KEYS: LazyLock<Page> = LazyLock::new(|| {
     Page::new(
         include_str!("keys/page.html"),
@@ -44,7 +45,8 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Puts the styles and programs where `html` has a comment for them. They share one scope, in this order.
+    /// Inserts the styles and scripts at the placeholder comments in `html`. They are concatenated in order and share
+    /// one scope.
     fn new(html: &str, styles: &[&str], programs: &[&str]) -> Self {
         let (style, program) = (styles.concat(), programs.concat());
         let hash = |text: &str| STANDARD.encode(Sha256::digest(text));
@@ -64,7 +66,7 @@ impl Page {
         let mut response = Response::new(Body::from(self.html.clone()));
         response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, self.policy.clone());
         set(&mut response, header::CONTENT_TYPE, "text/html; charset=utf-8");
-        // Small, and of the version that runs now.
+        // Don't cache: the page is small and must match the running version.
         set(&mut response, header::CACHE_CONTROL, "no-store");
         set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         set(&mut response, header::REFERRER_POLICY, "no-referrer");

@@ -10,10 +10,10 @@ use crate::status::{Load, Node, Range, Slow};
 use crate::survey::Surveyed;
 
 const FAST: Duration = Duration::from_millis(20);
-/// Far beyond what anything here takes on a busy machine.
+/// A timeout that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A cluster of one node whose watchers have something to hide.
+/// A single-node cluster with sensitive keys and client addresses.
 fn survey() -> Survey {
     let slow = Slow {
         peer: "10.9.9.9:7".into(),
@@ -28,7 +28,7 @@ fn survey() -> Survey {
     Survey { nodes: vec![Surveyed { node, answered: true, ..Default::default() }], ..Default::default() }
 }
 
-/// A page whose surveys are counted.
+/// Returns a UI and a counter of its surveys.
 fn ui(is_open: bool) -> (Ui, Arc<AtomicUsize>) {
     let surveys = Arc::new(AtomicUsize::new(0));
     let counted = surveys.clone();
@@ -51,7 +51,7 @@ async fn next(response: &mut Response<Body>) -> Option<String> {
     Some(String::from_utf8(bytes.into()).expect("text"))
 }
 
-/// The first frame, behind what says when to come again.
+/// Skips the `retry` line and returns the first frame.
 async fn first_frame(response: &mut Response<Body>) -> String {
     assert_eq!(next(response).await.as_deref(), Some(RETRY));
     next(response).await.expect("a frame")
@@ -82,13 +82,13 @@ async fn pages_are_small_and_whole_and_run_nothing_but_their_own() {
         let html = response.into_body().collect().await.expect("a body").to_bytes();
         let html = std::str::from_utf8(&html).expect("text");
         assert!(html.len() < bytes_max, "{path} has {} bytes", html.len());
-        // The policy names what stands between the tags.
+        // The policy contains the hash of each tag's contents.
         for tag in ["script", "style"] {
             let inside = html.split(&format!("<{tag}>")).nth(1).expect("it is there once");
             let inside = inside.split(&format!("</{tag}>")).next().expect("it ends");
             assert!(inside.len() > 1000 && policy.contains(&STANDARD.encode(Sha256::digest(inside))), "{path}: {tag}");
         }
-        // Nothing is fetched from elsewhere: the one address names the drawing's language.
+        // The page loads no external resources. Its only URL is the SVG namespace.
         assert_eq!(html.matches("://").count(), 1, "{path}");
         assert!(html.contains("xmlns='http://www.w3.org/2000/svg'"));
         assert!(!html.contains("innerHTML") && !html.contains(" style=") && !html.contains(" onclick="), "{path}");
@@ -136,7 +136,7 @@ async fn one_sampler_serves_all_and_ends_with_the_last() {
             next(viewer).await.expect("a frame");
         }
     }
-    // As many as periods have passed, not as many as there are viewers.
+    // There is one survey per period, regardless of the number of viewers.
     let most = begun.elapsed().as_millis() / FAST.as_millis() + 2;
     let made = surveys.load(Ordering::SeqCst) - before;
     assert!((1..=most).contains(&(made as u128)), "{made} surveys where {most} were due");
@@ -146,7 +146,7 @@ async fn one_sampler_serves_all_and_ends_with_the_last() {
     let at_rest = surveys.load(Ordering::SeqCst);
     tokio::time::sleep(FAST * 5).await;
     assert_eq!(surveys.load(Ordering::SeqCst), at_rest);
-    // It begins again with the next.
+    // The next viewer restarts the sampler.
     first_frame(&mut ask(&ui, EVENTS, true)).await;
     assert!(surveys.load(Ordering::SeqCst) > at_rest);
 }
@@ -154,7 +154,7 @@ async fn one_sampler_serves_all_and_ends_with_the_last() {
 #[tokio::test]
 async fn viewers_are_bounded_and_make_room_when_they_leave() {
     let (ui, _) = ui(true);
-    // Read by nobody, but only for a moment.
+    // These streams are never read, but the test ends before they fill up.
     let mut viewers: Vec<_> = (0..STREAMS_MAX).map(|_| ask(&ui, EVENTS, true)).collect();
     let refused = ask(&ui, EVENTS, true);
     assert_eq!(refused.status(), 503);
@@ -174,7 +174,7 @@ async fn who_does_not_read_is_let_go() {
         next(&mut quick).await.expect("it reads, so it stays");
     }
     assert_eq!(ui.shared.viewers.lock().open.len(), 1);
-    // What waits is a few frames, and then the end.
+    // The slow viewer gets its few queued frames, and then the stream ends.
     let mut waiting = 0;
     while next(&mut slow).await.is_some() {
         waiting += 1;

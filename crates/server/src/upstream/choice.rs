@@ -1,16 +1,17 @@
-//! Which cluster `--upstream` means.
+//! Decides which cluster `--upstream` refers to.
 //!
-//! The flag may name nodes of two clusters by mistake. If both clusters answer, it is refused. If one of them is down, nodes
-//! without a disk can't know which cluster they followed before their restart. So the rule needs no memory: a cluster is
-//! followed only if more than half of the addresses belong to it, which can't be true of two clusters. If it is exactly half,
-//! the cluster must have the last address.
+//! The flag may list nodes of two clusters by mistake. If both clusters respond, the flag is rejected. If one of them
+//! is down, a node without a disk can't know which cluster it followed before its restart. So the rule is stateless: a
+//! cluster is followed only if more than half of the addresses belong to it, which can't be true of two clusters. With
+//! exactly half, the last address must belong to the cluster.
 //!
-//! An address belongs to a cluster if the node there says so. If no node answers there, it belongs to the cluster that knows
-//! it: as the address of a member, of a relay that reads from it now, or of a member that it began with. So one running member is
-//! enough for a fanout that names all members, and a list that is older than some members still works.
+//! An address belongs to the cluster that its node reports. If the node doesn't respond, the address belongs to the
+//! cluster that lists it as a current member, a connected relay, or an initial member. So one running member is enough
+//! for a fanout that lists all members, and the list still works after some members have been replaced.
 //!
-//! The last address decides, not the first, because relays are named before members. Relays list all members, but members
-//! forget a relay that is down. So a fanout that names a relay and then a member starts with either of them.
+//! The last address breaks ties, not the first, because relays are listed before members. Relays know all members, but
+//! members forget a relay that is down. So a fanout that lists a relay and then a member can start if either is
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ use crate::config::authority;
 /// A node's description, or the reason why there is none.
 pub(crate) type Answer = Result<Description, String>;
 
-/// Socket addresses by host and port, as far as they were looked up. Different names may stand for one node.
+/// Resolved socket addresses, keyed by host and port. Different names may refer to the same node.
 pub(crate) type Places = BTreeMap<String, Vec<SocketAddr>>;
 
 /// The conclusion from the answers of all upstreams.
@@ -33,7 +34,7 @@ pub(crate) enum Verdict {
     Silent,
     /// A cluster answers, but too few addresses belong to it.
     Doubtful(Found),
-    /// This cluster is meant.
+    /// This is the cluster to follow.
     Clear(Found),
 }
 
@@ -44,20 +45,20 @@ pub(crate) struct Found {
     /// All upstreams, the preferred source first.
     pub(crate) urls: Vec<String>,
     pub(crate) members: Vec<Member>,
-    /// Where the members were that the cluster's nodes began with.
+    /// Peer URLs of the initial members, as recorded by the cluster's nodes.
     pub(crate) first_peer_urls: Vec<String>,
-    /// Upstreams that don't belong to the cluster, as far as is known.
+    /// Upstreams that are not known to belong to the cluster.
     pub(crate) unknown: Vec<String>,
     /// Whether every upstream has said that it belongs to the cluster.
     pub(crate) is_complete: bool,
 }
 
-/// Upstreams of two clusters answer.
+/// The upstreams that responded belong to two different clusters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("--upstream: {} is of cluster {:x}, {} of cluster {:x}; name nodes of one cluster", .0.0, .0.1, .1.0, .1.1)]
 pub(crate) struct TwoClusters((String, u64), (String, u64));
 
-/// Decides by the answers of `urls`, which are in the same order.
+/// Decides which cluster to follow. `answers` must be in the same order as `urls`.
 ///
 /// # Errors
 /// Two clusters answer.
@@ -93,7 +94,7 @@ pub(crate) fn judge(urls: &[String], answers: &[Answer], places: &Places) -> Res
     Ok(if is_clear { Verdict::Clear(found) } else { Verdict::Doubtful(found) })
 }
 
-/// The peer URLs that a node knows to be, or to have been, of its cluster.
+/// Returns the current and former peer URLs that a node reports for its cluster.
 pub(crate) fn known(answer: &Answer) -> impl Iterator<Item = &String> {
     answer.iter().flat_map(|answer| {
         let members = answer.members.iter().flat_map(|member| &member.peer_urls);
@@ -107,7 +108,8 @@ pub(crate) fn place(url: &str) -> String {
     authority(url).map_or(url, |(_, authority)| authority).to_ascii_lowercase()
 }
 
-/// After a restore under another ID, relays still name the old cluster until they notice. They aren't ready then.
+/// Whether a node's cluster ID is reliable. After a restore with a new ID, relays keep reporting the old ID for a
+/// while, but they are not ready during that time.
 fn is_sure(node: &NodeDescription) -> bool {
     node.ready || node.roles.iter().any(|role| role == "consensus")
 }
@@ -118,8 +120,8 @@ fn is_same(one: &str, other: &str, places: &Places) -> bool {
     one == other || known(&one).any(|address| known(&other).any(|other| other == address))
 }
 
-/// Followers before the leader, which has enough to do; then nodes that aren't ready, then those that don't answer; else in the
-/// order given.
+/// Sorts the upstreams: followers first, then the leader (which is the busiest), then unready nodes, then unresponsive
+/// ones. Ties keep their original order.
 fn by_preference(urls: &[String], answers: &[Answer]) -> Vec<String> {
     let rank = |answer: &Answer| match answer {
         Err(_) => 3,

@@ -3,7 +3,7 @@
 use crate::group::{Group, kill, run_commands};
 use crate::support::{Server, free_port};
 
-/// The line of the log that names the command for it.
+/// Returns the log line that suggests a `member update` command.
 fn advice(member: &mut Server) -> String {
     member.wait_for("member update");
     member.log().lines().find(|line| line.contains("member update")).unwrap().to_owned()
@@ -15,7 +15,8 @@ fn a_member_with_another_address_says_how_the_others_get_to_know_it() {
     let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);
 
-    // Its machine has another address, and nobody has told its flags: it reaches the others, and they don't reach it.
+    // The member's address changes, but it still advertises the old one. It can reach its peers, but they can't reach
+    // it.
     kill(&mut members[2]);
     let moved = format!("http://127.0.0.1:{}", free_port());
     let listen = format!("--listen-peer-urls={moved}");
@@ -23,7 +24,7 @@ fn a_member_with_another_address_says_how_the_others_get_to_know_it() {
     run_commands(&advice(&mut members[2]).replace("=URL", &format!("={moved}")));
     members[2].wait_ready();
 
-    // Now the flags name the new address. The others find it there, though the list has the one before.
+    // This time the member advertises its new address. The peers reach it there, although the member list is outdated.
     kill(&mut members[2]);
     group.peer_urls[2] = vec![format!("http://127.0.0.1:{}", free_port())];
     let listen = format!("--listen-peer-urls={}", group.peer_urls[2][0]);

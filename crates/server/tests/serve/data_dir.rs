@@ -1,11 +1,11 @@
-//! Rights to the files of a server, a restore and a backup.
+//! Permissions of the files created by a server, a restore and a backup.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use crate::support::{Server, free_port, limited, outcome, serve_flags, tailwater};
 
-/// Returns the rights of others to the directory `path` and to all in it.
+/// Adds `path` and everything under it to `found` if other users have access.
 fn open_to_others(path: &Path, found: &mut Vec<String>) {
     let mode = std::fs::metadata(path).unwrap().permissions().mode();
     if mode & 0o077 != 0 {
@@ -35,7 +35,7 @@ async fn only_the_owner_can_read_data_whatever_the_umask() {
         let (code, errors) = outcome(limited("umask 0", &tailwater(&arguments)));
         assert_eq!(code, Some(0), "{errors}");
     }
-    // Files come and go while the server runs.
+    // Stop the server first, because it creates and deletes files while it runs.
     drop(server);
     let mut found = Vec::new();
     [&data, &backup, &restored].into_iter().for_each(|path| open_to_others(path, &mut found));

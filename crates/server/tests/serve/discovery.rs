@@ -36,7 +36,7 @@ fn members_register_in_another_cluster_and_found_theirs_when_all_have() {
     let mut late = start("c");
     assert_eq!(late.wait().code(), Some(1));
     assert!(late.log().contains("cluster is full"), "{}", late.log());
-    // Once it has begun, a member needs nobody to find the others.
+    // After its first start, a member no longer needs the registry.
     drop(registry);
     first.signal("KILL");
     first.wait();

@@ -1,4 +1,4 @@
-//! The program under etcd's name.
+//! Running the program under the name `etcd`.
 
 use std::os::unix::fs::symlink;
 use std::os::unix::process::ExitStatusExt as _;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::{free_port, get, outcome, tailwater, wait};
 
-/// `etcd` with these arguments, in `dir`, and no variables from outside.
+/// Builds an `etcd` command that runs in `dir` and inherits no configuration from the environment.
 fn etcd(dir: &Path, arguments: &[&str]) -> Command {
     let link = dir.join("etcd");
     if !link.exists() {
@@ -80,12 +80,13 @@ fn its_version_is_an_etcd_version() {
     assert!(output.status.success());
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.starts_with("etcd Version: 3."), "{text}");
-    // Not so under its own name.
+    // Under its own name, the program prints its own version.
     let output = tailwater(&["--version"]).stdout(Stdio::piped()).output().unwrap();
     assert!(String::from_utf8(output.stdout).unwrap().starts_with("tailwater "));
 }
 
-/// Flags with one dash, variables and a configuration file; a signal ends the process as it would end any other.
+/// Covers single-dash flags, environment variables and a configuration file. The process must exit with the signal's
+/// default action.
 #[test]
 fn it_serves_by_flags_variables_or_a_file_and_dies_of_its_signal() {
     let (client, peer) = (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use crate::group::{Group, kill, run_commands};
 use crate::support::{Server, get};
 
-/// Waits until a member says that these can't start with their empty data directories.
+/// Waits until `member` reports that exactly the members in `names` can't start because their data directories are
+/// empty.
 fn wait_for_turned_away(member: &Server, names: &[&str]) {
     let begun = Instant::now();
     loop {
@@ -67,7 +68,7 @@ fn two_empty_members_do_not_begin_anew_while_the_third_may_have_data() {
     }
 }
 
-/// A supervisor that restarts what has failed, as `Restart=on-failure` does, must let it rest.
+/// A supervisor with `Restart=on-failure` must not keep restarting a removed member.
 #[test]
 fn a_removed_member_ends_without_an_error_however_often_it_is_started() {
     let mut group = Group::new();

@@ -1,4 +1,4 @@
-//! Flags and variables: what is refused, how it is said, and which of them wins.
+//! Flags and environment variables: validation, error messages and precedence.
 
 use std::process::Stdio;
 
@@ -95,7 +95,7 @@ fn a_mistyped_flag_or_command_gets_a_suggestion() {
 fn a_flag_wins_over_our_variable_which_wins_over_etcds() {
     let home = tempfile::tempdir().unwrap();
     let mut arguments = serve_flags(free_port(), &home.path().join("data"));
-    // Refused values show which one was read.
+    // All values are invalid, so the error message shows which one was used.
     let mut read = |flag: Option<&str>, variables: &[(&str, &str)]| {
         arguments.truncate(4);
         arguments.extend(flag.map(str::to_owned));

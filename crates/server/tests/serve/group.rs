@@ -1,4 +1,4 @@
-//! Three members of one cluster as processes, and an operator who does what their logs say.
+//! A cluster of three member processes, and a helper that runs the commands suggested in their logs.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -7,12 +7,12 @@ use tempfile::TempDir;
 
 use crate::support::{Server, free_port, outcome, tailwater};
 
-/// Three members of one cluster, each of them running or not.
+/// Three members of one cluster that can be started individually.
 pub(crate) struct Group {
     home: TempDir,
-    /// For clients and for other members.
+    /// Client port and peer port of each member.
     ports: Vec<(u16, u16)>,
-    /// Peer URLs of each; where there are two, nobody listens on the first.
+    /// Peer URLs of each member. If a member has two, nothing listens on the first.
     pub(crate) peer_urls: Vec<Vec<String>>,
     starts: usize,
 }
@@ -55,11 +55,11 @@ pub(crate) fn kill(server: &mut Server) {
     server.wait();
 }
 
-/// What somebody would try again after: members count as healthy some seconds after they have met, and leaders change on a busy
-/// machine.
+/// Transient errors that an operator would retry. Members count as healthy only a few seconds after connecting, and
+/// leaders change on a busy machine.
 const PASSING: [&str; 4] = ["unhealthy cluster", "leader changed", "no leader", "timed out"];
 
-/// Runs the commands between backquotes, as somebody would who reads the log.
+/// Runs the commands in backticks, as an operator reading the log would.
 pub(crate) fn run_commands(text: &str) {
     let mut commands = text.split('`').skip(1).step_by(2).peekable();
     assert!(commands.peek().is_some(), "{text}");
@@ -70,7 +70,7 @@ pub(crate) fn run_commands(text: &str) {
         loop {
             let (code, errors) = outcome(tailwater(&arguments));
             tries += 1;
-            // A try that seemed to fail may have had its effect.
+            // An attempt that seemed to fail may still have taken effect.
             let is_done = tries > 1 && ["already exist", "not found"].iter().any(|done| errors.contains(done));
             if code == Some(0) || is_done {
                 break;

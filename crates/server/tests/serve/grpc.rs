@@ -1,4 +1,4 @@
-//! gRPC at its edges: what is not a method, not a message, too large, or too late.
+//! gRPC edge cases: unknown methods, malformed or oversized requests, and deadlines.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ async fn a_leader_is_required_and_there() {
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let mut stream = watch.watch(request).await.unwrap().into_inner();
     assert!(stream.message().await.unwrap().unwrap().created);
-    // Three election timeouts with a leader end nothing.
+    // With a leader, the stream is still open after three election timeouts.
     let quiet = tokio::time::timeout(Duration::from_millis(3500), stream.message()).await;
     assert!(quiet.is_err(), "{quiet:?}");
 }
@@ -75,7 +75,7 @@ async fn a_stream_ends_at_its_deadline() {
     let server = Server::start(&[]);
     let mut watch = pb::watch_client::WatchClient::new(server.channel().await);
     let mut request = Request::new(tokio_stream::iter([create("k")]));
-    // Not through `set_timeout`, by which the client itself would end the call.
+    // Avoid `set_timeout`, which would make the client end the call itself.
     request.metadata_mut().insert("grpc-timeout", "400m".parse().unwrap());
     let mut stream = watch.watch(request).await.unwrap().into_inner();
     assert!(stream.message().await.unwrap().unwrap().created);
@@ -94,7 +94,7 @@ async fn a_malformed_timeout_is_refused() {
     assert_eq!(refused.message(), "malformed grpc-timeout: transport: timeout string is too short: \"x\"");
 }
 
-/// etcd's watch goes on when its client has nothing more to ask; its keepalive stream ends.
+/// In etcd, a watch stream continues after the client closes its sending side, but a keepalive stream ends.
 #[tokio::test]
 async fn a_half_closed_watch_goes_on_and_a_half_closed_keepalive_ends() {
     let server = Server::start(&[]);
@@ -116,8 +116,8 @@ async fn a_half_closed_watch_goes_on_and_a_half_closed_keepalive_ends() {
     assert_eq!(stream.message().await.unwrap(), None);
 }
 
-/// Clients give up calls in bursts, for instance when a context ends that many of them share; the connection that
-/// carries them, and the watches on it, must not suffer.
+/// Clients cancel calls in bursts, for example when a shared context ends. This must not affect the connection or the
+/// watches on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_of_cancelled_calls_leaves_the_connection_alone() {
     let server = Server::start(&[]);

@@ -44,7 +44,7 @@ fn every_path_answers_what_etcd_answers() {
         assert_eq!((answer.status, answer.body.as_str()), (status, body), "{path}");
         assert_eq!(answer.header("content-type"), Some(content_type), "{path}");
         assert_eq!(answer.header("access-control-allow-origin"), Some("*"), "{path}");
-        // etcd's mux and probes set it; /health and /version do not.
+        // etcd's mux and probes set the nosniff header, but /health and /version do not.
         let is_sniffable = path.starts_with("/health?") || path == "/health" || path == "/version";
         assert_eq!(answer.header("x-content-type-options").is_none(), is_sniffable, "{path}");
     }
@@ -108,7 +108,7 @@ async fn the_metrics_port_serves_metrics_and_health_alone() {
     assert!(refused.message().contains("404 Not Found"), "{refused}");
 }
 
-/// Name and type of every metric that etcd's dashboards and alerts, and Kubernetes's, read on one member.
+/// Name and type of every single-member metric that the dashboards and alerts of etcd and Kubernetes use.
 const READ_BY_DASHBOARDS: &[(&str, &str)] = &[
     ("etcd_cluster_version", "gauge"),
     ("etcd_debugging_mvcc_compact_revision", "gauge"),
@@ -182,19 +182,20 @@ async fn metrics_parse_and_have_etcds_names() {
         assert_eq!(server.metric(&format!("{name}{{{}", labels("Put"))), 1.0, "{name}");
     }
     assert_eq!(server.metric(&format!("grpc_server_handled_total{{grpc_code=\"OK\",{}", labels("Range"))), 1.0);
-    // The put's six bytes and the list's three.
+    // Six bytes for the put and three for the range request.
     assert_eq!(server.metric("etcd_network_client_grpc_received_bytes_total "), 9.0);
     assert_eq!(server.metric("etcd_server_range_duration_seconds_count{success=\"true\"}"), 1.0);
     assert_eq!(server.metric("etcd_server_healthcheck{name=\"linearizable_read\",type=\"readyz\"}"), 1.0);
 }
 
-/// Names of the samples in a text of metrics.
+/// Returns the sample names in a metrics scrape.
 fn sample_names(text: &str) -> BTreeSet<&str> {
     let samples = text.lines().filter(|line| !line.starts_with('#'));
     samples.filter_map(|line| line.split([' ', '{']).next()).collect()
 }
 
-/// A rule such as `increase(...)` compares with an earlier value, and misses what happens before there is one.
+/// A rule such as `increase(...)` needs an earlier sample, so it misses events that happen before the metric first
+/// appears.
 #[tokio::test]
 async fn the_first_scrape_has_every_metric_with_its_help_in_order() {
     let server = Server::start(&["--metrics=extensive"]);
@@ -204,7 +205,7 @@ async fn the_first_scrape_has_every_metric_with_its_help_in_order() {
     for name in &names {
         assert!(first.lines().any(|line| line.starts_with(&format!("# HELP {name} "))), "no help for {name}");
     }
-    // All that a member counts, or nearly.
+    // Exercise nearly every metric that a member has.
     let mut kv = server.kv().await;
     let channel = server.channel().await;
     let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel.clone());
@@ -224,16 +225,16 @@ async fn the_first_scrape_has_every_metric_with_its_help_in_order() {
     let mut renewals = leases.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id: 7 })).await.unwrap();
     assert_eq!(renewals.get_mut().message().await.unwrap().unwrap().ttl, 60);
     assert_eq!(get(server.port, "/health").status, 200);
-    // What reports once a second has had its turn.
+    // Wait for the metrics that are updated once a second.
     tokio::time::sleep(Duration::from_millis(1200)).await;
     let later = get(server.port, "/metrics").body;
     let late: Vec<_> = sample_names(&later).difference(&sample_names(&first)).copied().collect();
     assert!(late.is_empty(), "the first scrape lacks {late:?}");
-    // Both versions of the key, and the mark of its deletion.
+    // Both versions of the key, and its tombstone.
     assert_eq!(server.metric("etcd_debugging_mvcc_db_compaction_keys_total "), 3.0);
 }
 
-/// Frames of HTTP/2 that a connection is answered with until it ends or nothing comes: (type, flags, payload).
+/// Sends `sent` and collects HTTP/2 frames as (type, flags, payload) until the connection closes or goes idle.
 fn frames(port: u16, sent: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
@@ -267,7 +268,7 @@ fn a_client_that_pings_too_often_is_sent_away_and_one_connection_has_so_many_str
     assert_eq!(all.iter().filter(|(kind, flags, _)| (*kind, *flags) == (6, 1)).count(), 9, "{all:?}");
 }
 
-/// Status line and headers of the next answer; its body is read too.
+/// Returns the status line and headers of the next response, and discards its body.
 fn next_answer(stream: &mut BufReader<TcpStream>) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
@@ -296,7 +297,7 @@ fn a_connection_outlives_requests_that_are_refused_before_their_bodies_came() {
         write!(stream.get_mut(), "GET /version HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         assert_eq!(next_answer(&mut stream)[0], "http/1.1 200 ok", "after {method} {path}");
     }
-    // This client waits with its body, and may never send it.
+    // This client waits for `100 Continue` and may never send its body.
     let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", server.port)).unwrap());
     let request = "POST /v3/nope HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n";
     stream.get_mut().write_all(request.as_bytes()).unwrap();
@@ -355,7 +356,7 @@ async fn a_page_watches_over_a_websocket() {
     assert!(open("/v3/watch", "https://b.example").await.is_err(), "browsers leave this to the server");
 }
 
-/// Behind a load balancer that joins paths, and as Go's server has it.
+/// Load balancers that join paths can produce double slashes. The redirect matches Go's HTTP server.
 #[test]
 fn a_path_with_empty_parts_leads_to_the_clean_one() {
     let server = Server::start(&[]);

@@ -1,4 +1,4 @@
-//! How a process ends, and what the next one finds.
+//! Shutdown and restart.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
     }
 }
 
-// Two threads: the client answers while this one waits for the process.
+// Use two threads, so that the client keeps responding while the test blocks on the process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_terminated_server_sends_its_watches_elsewhere_and_ends_in_time() {
     for signal in ["TERM", "INT"] {
@@ -35,7 +35,7 @@ async fn a_terminated_server_sends_its_watches_elsewhere_and_ends_in_time() {
         let begun = Instant::now();
         server.signal(signal);
         for stream in &mut streams {
-            // Never a canceled response in band: a client takes that for the end of the watch.
+            // The server must not send a `canceled` response, because clients treat that as the end of the watch.
             let ended = stream.message().await.unwrap_err();
             assert_eq!(ended.code(), Code::Unavailable, "{ended}");
         }
@@ -48,8 +48,8 @@ async fn a_terminated_server_sends_its_watches_elsewhere_and_ends_in_time() {
     }
 }
 
-/// A connection that has grown old is told to go and its watches end like those of a server that goes: a client resumes
-/// them on a new one. What is under way ends by itself.
+/// A connection at its maximum age gets a GOAWAY, and its watches end as they do on shutdown, so the client resumes
+/// them on a new connection. Other calls in progress finish normally.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_connection_sends_its_watches_elsewhere() {
     let server = Server::start(&["--max-connection-age=2s", "--max-connection-age-grace=5s"]);
@@ -69,7 +69,7 @@ async fn an_old_connection_sends_its_watches_elsewhere() {
             }
         };
         let ended = loop {
-            // Calls beside it never notice, save those that this client had not sent when it was told to go.
+            // Concurrent calls are unaffected, unless the client had not sent them yet when the GOAWAY arrived.
             while let Err(status) = kv.put(put("k", &format!("{round}"))).await {
                 assert_unsent(&status);
             }
@@ -95,7 +95,7 @@ async fn an_old_connection_sends_its_watches_elsewhere() {
     assert!(seen > 1 && seen <= revision);
 }
 
-/// This client gives up what it had not sent when it was told to go, where others send it on the next connection.
+/// This client fails calls that are still unsent when a GOAWAY arrives. Other clients send them on the next connection.
 fn assert_unsent(status: &tonic::Status) {
     let late = format!("{status:?}").contains("GoAway(b\"\", NO_ERROR, Remote)");
     assert!(late || status.message() == "operation was canceled", "{status:?}");
@@ -143,7 +143,7 @@ fn an_identity_that_is_missing_or_changed_is_refused_by_name() {
     std::fs::remove_file(&identity).unwrap();
     let (code, log) = start();
     assert_eq!(code, Some(1), "{log}");
-    // What is found without an identity is somebody's data.
+    // Files in a directory without an identity may still be valuable data.
     assert!(log.contains(&format!("data directory {} holds", data_dir.display())), "{log}");
     assert!(!identity.exists(), "no new identity is made beside old data");
 
@@ -151,8 +151,8 @@ fn an_identity_that_is_missing_or_changed_is_refused_by_name() {
     drop(Server::start_in(home.path(), &[]));
 }
 
-/// On a busy core flushes go before compactions, else memtables fill until writes must wait for them, and both before those who
-/// catch up on history.
+/// On a busy CPU, flushes must have priority over compactions, or memtables fill up and writes stall. Both have
+/// priority over watchers that are catching up on history.
 #[test]
 fn what_writes_wait_for_goes_before_what_may_take_its_time() {
     let server = Server::start(&[]);

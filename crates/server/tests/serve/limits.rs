@@ -1,4 +1,4 @@
-//! A server can also read again, replicate and back up whatever it accepts.
+//! A server must be able to read back, replicate and back up everything that it accepts.
 
 use base64::Engine as _;
 use tailwater_api::etcdserverpb as pb;
@@ -10,7 +10,8 @@ use crate::support::{Server, request};
 
 const TOO_DEEP: &str = "tailwater: txns may be nested at most 40 levels deep";
 
-/// Txns inside each other. The innermost one puts a key, or is empty: then it names no key to check rights for.
+/// Builds nested txns. The innermost one either puts `key` or is empty, in which case there is no key to check
+/// permissions for.
 fn nested(levels: usize, key: Option<&str>) -> pb::TxnRequest {
     let op = |request| vec![pb::RequestOp { request: Some(request) }];
     let put = |key: &str| Request::RequestPut(pb::PutRequest { key: key.to_owned().into(), ..Default::default() });
@@ -19,7 +20,7 @@ fn nested(levels: usize, key: Option<&str>) -> pb::TxnRequest {
         .fold(innermost, |inner, _| pb::TxnRequest { success: op(Request::RequestTxn(inner)), ..Default::default() })
 }
 
-/// The same as JSON; returns the answer's body.
+/// Sends nested txns as JSON and returns the response body.
 fn nested_json(server: &Server, levels: usize, key: &str) -> String {
     let key = base64::engine::general_purpose::STANDARD.encode(key);
     let put = format!(r#"{{"success":[{{"request_put":{{"key":"{key}"}}}}]}}"#);

@@ -1,4 +1,4 @@
-//! Lists whose clients take nothing: what they may cost, and what they show in the end.
+//! Lists whose clients stop reading: their memory use and their eventual results.
 
 use std::time::Duration;
 
@@ -26,13 +26,13 @@ fn everything() -> pb::RangeRequest {
     pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
 }
 
-/// A connection of its own, on which a stream gets no further than 64 KiB unless it is read.
+/// Opens a new connection on which an unread stream stalls after 64 KiB.
 async fn connect(server: &Server) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{}", server.port)).unwrap();
     endpoint.initial_stream_window_size(1 << 16).connect().await.unwrap()
 }
 
-/// A call whose answer is taken only as far as it is asked for, also that of a unary method.
+/// Starts a call whose response is read only on demand, even for a unary method.
 async fn begin<M: prost::Message + Default + 'static>(
     channel: Channel,
     method: &'static str,
@@ -48,7 +48,7 @@ async fn next<M>(stream: &mut Streaming<M>) -> Result<Option<M>, Status> {
     tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("the list goes on")
 }
 
-/// Metrics follow at intervals.
+/// Waits until a metric has this value. Metrics are only updated periodically.
 async fn until(server: &Server, metric: &str, value: f64) {
     for _ in 0..400 {
         if server.find_metric(metric) == Some(value) {
@@ -89,7 +89,7 @@ async fn streamed_lists_that_are_not_read_hold_a_chunk_each() {
     assert!(next(&mut list).await.unwrap().is_none());
     assert_eq!(kvs.len(), KEYS);
     assert!(kvs.iter().all(|kv| kv.value[..] == [b'a'; VALUE_BYTES]), "another revision is shown");
-    // One that meets a compaction past its revision ends with etcd's error.
+    // A list fails with etcd's error if its revision is compacted.
     let (mut list, _) = lists.pop().unwrap();
     let revision = i64::try_from(2 * KEYS).unwrap();
     server.kv().await.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
@@ -127,7 +127,7 @@ async fn big_lists_beyond_the_memory_of_lists_are_refused_and_small_ones_never()
     let range = pb::request_op::Request::RequestRange(everything());
     let txn = pb::TxnRequest { success: vec![pb::RequestOp { request: Some(range) }], ..Default::default() };
     assert_eq!(kv.txn(txn.clone()).await.unwrap_err().code(), Code::ResourceExhausted);
-    // So do lists beside a write, and what a deletion returns. Neither is done then.
+    // So do ranges in a txn that writes, and the previous values of a delete. Neither write is applied.
     let put = pb::PutRequest { key: "written".into(), ..Default::default() };
     let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
     let mut writes = txn.clone();
@@ -138,7 +138,7 @@ async fn big_lists_beyond_the_memory_of_lists_are_refused_and_small_ones_never()
     assert_eq!(kv.delete_range(delete.clone()).await.unwrap_err().code(), Code::ResourceExhausted);
     let count = pb::RangeRequest { count_only: true, ..everything() };
     assert_eq!(kv.range(count).await.unwrap().into_inner().count, i64::try_from(KEYS).unwrap());
-    // One is read to its end, one is given up: both make room.
+    // Finishing a list and dropping a list both free its memory.
     let mut list = lists.pop().unwrap();
     assert_eq!(next(&mut list).await.unwrap().unwrap().kvs.len(), KEYS);
     assert!(next(&mut list).await.unwrap().is_none());
@@ -154,7 +154,7 @@ async fn big_lists_beyond_the_memory_of_lists_are_refused_and_small_ones_never()
     until(&server, "tailwater_fanout_list_bytes ", 0.0).await;
 }
 
-/// etcd refuses a stream with an order, and lets one with a sort target alone pass.
+/// etcd rejects a streamed list with a sort order, but accepts one with only a sort target.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_streamed_list_with_a_sort_target_is_sorted_as_a_list_is() {
     let server = Server::start(&[]);

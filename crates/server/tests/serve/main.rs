@@ -1,6 +1,6 @@
-//! The built server over real sockets: HTTP and gRPC at their edges, flags, and how a process ends.
+//! Tests the server binary over real sockets: HTTP and gRPC edge cases, flags, and shutdown.
 //!
-//! Expected texts are what etcd 3.6.16 answers to the same bytes.
+//! The expected texts are etcd 3.6.16's responses to the same requests.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;

@@ -11,7 +11,7 @@ use tailwater_api::etcdserverpb as pb;
 use crate::support::{Server, free_port, get, limited, outcome, request, serve_flags, tailwater};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The limit of a process that can't raise it. About 80 clients fit into it.
+/// A hard limit that leaves room for about 80 clients.
 const FEW_FILES: &str = "ulimit -n 256";
 
 fn member(home: &Path, limit: &str) -> Server {
@@ -21,7 +21,7 @@ fn member(home: &Path, limit: &str) -> Server {
     server
 }
 
-/// Connects and says nothing.
+/// Connects without sending anything.
 fn connect(port: u16) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -36,7 +36,7 @@ fn is_refused(mut stream: &TcpStream) -> bool {
     }
 }
 
-/// Asks until a request succeeds.
+/// Polls until `is_so` returns true.
 fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !is_so() {
@@ -66,7 +66,7 @@ async fn idle_clients_leave_file_descriptors_for_storage_and_probes() {
     let mut kv = server.kv().await;
     let idle: Vec<TcpStream> = (0..240).map(|_| connect(server.port)).collect();
 
-    // A gRPC client takes this as UNAVAILABLE and tries its next endpoint.
+    // A gRPC client treats the closed connection as UNAVAILABLE and tries its next endpoint.
     let mut client = connect(server.port);
     client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
     assert!(is_refused(&client));
@@ -80,7 +80,7 @@ async fn idle_clients_leave_file_descriptors_for_storage_and_probes() {
     assert!(server.metric("tailwater_connections_refused_total{port=\"client\"}") > 100.0);
     assert_eq!(server.log().matches("refusing connections").count(), 1, "{}", server.log());
 
-    // Enough for a new file of the raft log, which has 64 MiB, and for a flush.
+    // Write enough to force a flush and a new raft log segment (64 MiB each).
     for index in 0..80_u8 {
         let put = pb::PutRequest { key: "k".into(), value: Bytes::from(vec![index; 1 << 20]), ..Default::default() };
         kv.put(put).await.unwrap();

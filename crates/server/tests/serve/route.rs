@@ -1,4 +1,4 @@
-//! A gateway without a store in front of replicas that hold everything, or a part.
+//! A gateway without a store in front of replicas that hold all keys or only some.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::support::{Answer, Server, free_port, get, request};
 
-/// How passwords are hashed is not what is tested here.
+/// Keeps password hashing fast, since it is not under test here.
 const CHEAP_HASHES: &str = "--bcrypt-cost=4";
 
 /// A member, fanouts and a gateway in front of them.
@@ -22,7 +22,7 @@ struct Tier {
 }
 
 impl Tier {
-    /// With a fanout for each of `scopes`.
+    /// Starts a tier with one fanout for each of `scopes`.
     fn start(scopes: &[&str]) -> Self {
         let peer = format!("http://127.0.0.1:{}", free_port());
         let listen = [format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")];
@@ -95,7 +95,7 @@ impl Watch {
 
     fn ask_for_progress(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-        // Earlier ones may still wait; one of them is enough.
+        // If the channel is full, the progress requests already in it are enough.
         drop(self.requests.try_send(pb::WatchRequest { request_union: Some(request) }));
     }
 
@@ -104,7 +104,7 @@ impl Watch {
         next.expect("a response comes")?.ok_or_else(|| Status::ok("ended"))
     }
 
-    /// The next response that isn't progress.
+    /// Returns the next response that isn't a progress notification.
     async fn next(&mut self) -> pb::WatchResponse {
         loop {
             let response = self.try_next().await.unwrap();
@@ -142,33 +142,34 @@ async fn reads_go_to_a_replica_that_holds_all_that_they_ask_for() {
         let txn = pb::TxnRequest { success: success.collect(), ..Default::default() };
         assert_eq!(kv.txn(txn).await.unwrap().into_inner().header.unwrap().member_id, expected);
     }
-    // Errors are those of whoever answers.
+    // Errors from the replica are passed through.
     let refused = kv.range(pb::RangeRequest { revision: 999, ..prefix("/a/") }).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: mvcc: required revision is a future revision");
     let refused = kv.range(pb::RangeRequest::default()).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, "etcdserver: key is not provided"));
-    // Leases: a stream that is passed on whole.
+    // A lease keepalive stream is forwarded as a whole.
     let mut leases = pb::lease_client::LeaseClient::new(tier.gateway.channel().await);
     let lease = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await.unwrap().into_inner();
     let keep = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: lease.id }]);
     let kept = leases.lease_keep_alive(keep).await.unwrap().into_inner().message().await.unwrap().unwrap();
     assert_eq!((kept.id, kept.ttl), (lease.id, 60));
-    // A replica that dies is left for another that holds the range.
+    // When a replica dies, the gateway switches to another one that holds the range.
     tier.fanouts[0].signal("KILL");
     tier.fanouts[0].wait();
     let answer = kv.range(prefix("/a/")).await.unwrap().into_inner();
     assert_eq!((answer.header.unwrap().member_id, answer.kvs.len()), (member, 2));
 }
 
-/// Asks for the lock "l" in JSON. Only the servers know the deadline, so what comes is their answer.
+/// Requests the lock "l" through the JSON API. The client doesn't enforce the deadline, so any timeout comes from the
+/// servers.
 fn lock(server: &Server, lease: i64, headers: &str) -> Answer {
     let body = format!("{{\"name\":\"bA==\",\"lease\":\"{lease}\"}}");
-    // The line end that follows belongs to the body.
+    // The CRLF that `request` appends counts as part of the body.
     let length = body.len() + 2;
     request(server.port, "POST", "/v3/lock/lock", &format!("{headers}Content-Length: {length}\r\n\r\n{body}"))
 }
 
-/// A client waits for a lock until its deadline. The only replica goes on serving everybody else.
+/// A client waits for a lock until its deadline. The only replica must keep serving other calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deadline_ends_one_call_alone() {
     let tier = Tier::start(&[]);
@@ -187,7 +188,7 @@ async fn a_deadline_ends_one_call_alone() {
     }
 }
 
-/// Asks the way other nodes do.
+/// Queries the gateway in the same way as other nodes do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_says_what_it_is_and_who_its_cluster_is() {
     let tier = Tier::start(&["/a/"]);
@@ -214,7 +215,7 @@ async fn one_watch_stream_is_served_by_several_replicas() {
         let created = watch.next().await;
         assert_eq!((created.created, created.canceled, created.watch_id), (true, false, expected));
     }
-    // Ids that the client chooses, one of them taken; an empty range.
+    // Client-chosen IDs, one of them a duplicate, followed by an empty range.
     watch.create(prefix("/b/"), 7).await;
     watch.create(prefix("/a/"), 1).await;
     watch.create(pb::RangeRequest { key: "b".into(), range_end: "a".into(), ..Default::default() }, 0).await;
@@ -243,7 +244,7 @@ async fn one_watch_stream_is_served_by_several_replicas() {
     assert!(events.values().all(|seen| seen.len() == 30 && seen.is_sorted()));
     assert_eq!((&events[&3], &events[&7]), (&a, &b));
     assert_eq!(events[&2].last(), Some(&last));
-    // One answer speaks for all watchers as soon as every replica has come to the last write.
+    // Once every replica has reached the last write, a single progress response covers all watchers.
     watch.ask_for_progress();
     loop {
         let progress = watch.try_next().await.unwrap();
@@ -254,7 +255,7 @@ async fn one_watch_stream_is_served_by_several_replicas() {
             assert_eq!(revision, last);
             break;
         }
-        // A replica was still behind, and its watchers were told by themselves.
+        // A replica was still behind, so the watchers were notified individually.
         if progress.watch_id == 0 {
             watch.ask_for_progress();
         }
@@ -266,7 +267,7 @@ async fn one_watch_stream_is_served_by_several_replicas() {
     assert_eq!(watch.next().await.watch_id, 7);
     watch.create(prefix("/c/"), 1).await;
     assert_eq!(watch.next().await.watch_id, 1);
-    // A replica that goes ends the stream in a way that clients resume after.
+    // Losing a replica ends the stream with an error that makes clients resume.
     tier.fanouts[1].signal("KILL");
     tier.fanouts[1].wait();
     let end = watch.try_next().await.unwrap_err();
@@ -274,15 +275,15 @@ async fn one_watch_stream_is_served_by_several_replicas() {
     let mut watch = Watch::open(&tier.gateway).await;
     watch.create(prefix("/b/"), 0).await;
     assert!(watch.next().await.created);
-    // And so does the gateway itself.
+    // So does stopping the gateway.
     tier.gateway.signal("TERM");
     let end = watch.try_next().await.unwrap_err();
     assert_eq!(end.code(), Code::Unavailable, "{end:?}");
     assert_eq!(tier.gateway.wait().code(), Some(0));
 }
 
-/// While events come from several replicas all the time, progress is never below an event that its watcher had before, and
-/// comes all the same.
+/// Progress notifications keep arriving while several replicas send events continuously, and never report a revision
+/// below an event that the watcher has received.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn progress_keeps_up_with_the_events_of_every_replica() {
     const TOLD: usize = 20;
@@ -328,7 +329,7 @@ fn revision_of(event: &tailwater_api::mvccpb::Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// Clients that take nothing hold back their own streams, not the gateway's memory, and miss nothing.
+/// Clients that stop reading stall only their own streams. The gateway's memory stays bounded, and no events are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_clients_hold_a_response_each() {
     const STREAMS: u64 = 16;
@@ -349,7 +350,8 @@ async fn stalled_clients_hold_a_response_each() {
         kv.put(pb::PutRequest { key: "/k".into(), value: value.into(), ..Default::default() }).await.unwrap();
     }
     let grown = tier.gateway.memory_bytes("VmHWM").saturating_sub(before);
-    // Of each stream: a window from the replica, a response with its previous value, and what is on its way to the client.
+    // Per stream: one flow control window from the replica, one response with its previous value, and the data in
+    // flight to the client.
     let bound = STREAMS * (4 * VALUE_BYTES as u64 + (256 << 10)) + (16 << 20);
     assert!(grown <= bound, "{} MiB higher; the bound is {} MiB", grown >> 20, bound >> 20);
     let mut seen = 0;
@@ -377,7 +379,7 @@ async fn a_fanout_sends_on_what_it_does_not_hold() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     for (range, expected) in [("/a/", a), ("/b/", b), ("/c/", member), ("/", member)] {
-        // Not behind what was written here, wherever it is answered.
+        // Whichever replica answers, the read must include the writes made through this fanout.
         let range = pb::RangeRequest { serializable: true, ..prefix(range) };
         let header = kv.range(range).await.unwrap().into_inner().header.unwrap();
         assert_eq!(header.member_id, expected);
@@ -409,7 +411,7 @@ async fn what_a_client_has_seen_it_sees_at_every_replica() {
             assert!(answer.header.unwrap().revision >= written, "a read goes behind what was written");
             assert_eq!(answer.kvs[0].mod_revision, written);
         }
-        // From now on: nothing that was written before.
+        // A watch from the current revision must not deliver earlier writes.
         watch.create(prefix("/k"), 1).await;
         let created = watch.next().await;
         assert!(created.created && created.header.unwrap().revision >= written, "{created:?}");
@@ -419,7 +421,7 @@ async fn what_a_client_has_seen_it_sees_at_every_replica() {
     }
 }
 
-/// A user that may everything, and one that may read and write what begins with `/a/`; the token of that one.
+/// Enables auth with `root` and a user `u` who may read and write the prefix `/a/`. Returns the token of `u`.
 pub(crate) async fn with_auth(server: &Server) -> String {
     let mut auth = pb::auth_client::AuthClient::new(server.channel().await);
     for name in ["root", "u"].map(str::to_owned) {
@@ -440,7 +442,7 @@ pub(crate) async fn with_auth(server: &Server) -> String {
     auth.authenticate(request).await.unwrap().into_inner().token
 }
 
-/// The replica that answers judges by what the client has shown to whoever it came to.
+/// The replica that answers checks the credentials that the client sent to the forwarding node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn credentials_go_along() {
     let tier = Tier::start(&["/a/", "/b/"]);

@@ -1,4 +1,4 @@
-//! A client that asks for events and reads none: what it may cost.
+//! Memory use of watch clients that never read their events.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,8 @@ const EVENTS: usize = 800;
 const WINDOW_BYTES: u64 = 8 << 20;
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// 200 MB of events pass many streams, each on a connection of its own, that take nothing beyond their HTTP/2 window.
+/// Writes 200 MB of events for many streams that accept nothing beyond their HTTP/2 window. Each stream has its own
+/// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_that_take_nothing_hold_a_chunk_each() {
     let window = format!("--window-bytes={WINDOW_BYTES}");
@@ -28,8 +29,7 @@ async fn streams_that_take_nothing_hold_a_chunk_each() {
             kv.put(pb::PutRequest { key: "k".into(), value, ..Default::default() }).await.unwrap();
         }
     };
-    // What the write path keeps by itself (memtables, the tail's hot end, the window) is there before the measurement:
-    // enough has passed to fill each of them.
+    // Fill the buffers of the write path (memtables, the in-memory tail, the window) before measuring the baseline.
     write(EVENTS).await;
     let before = server.memory_bytes("VmHWM");
     let mut streams = Vec::new();
@@ -46,12 +46,12 @@ async fn streams_that_take_nothing_hold_a_chunk_each() {
     }
     write(EVENTS).await;
     let grown = server.memory_bytes("VmHWM").saturating_sub(before);
-    // Per stream a chunk, and the event that it is cut from. The rest is what two peaks of a process differ by that
-    // writes as much without any stream.
+    // Each stream holds one chunk and the event that the chunk is cut from. The rest allows for the variation in peak
+    // memory under the same writes without any streams.
     let bound = STREAMS * (CHUNK_BYTES + VALUE_BYTES as u64) + (40 << 20);
     assert!(grown <= bound, "{} MiB higher after 200 MB; the bound is {} MiB", grown >> 20, bound >> 20);
 
-    // Reading again, a stream gets every event in order.
+    // A stream that resumes reading gets every event in order.
     let mut stream = streams.pop().unwrap();
     let (mut seen, mut last, begun) = (0, 1 + i64::try_from(EVENTS).unwrap(), Instant::now());
     while seen < EVENTS {
@@ -66,7 +66,7 @@ async fn streams_that_take_nothing_hold_a_chunk_each() {
     }
     assert!(begun.elapsed() < Duration::from_secs(120));
 
-    // The other streams still take nothing; they do not hold up the end beyond the grace time.
+    // The other streams are still stalled, but must not delay shutdown beyond the grace period.
     let begun = Instant::now();
     server.signal("TERM");
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());

@@ -1,4 +1,4 @@
-//! Why a server does not start: one sentence that says what is wrong and what to do.
+//! Startup errors. Each is one sentence that says what is wrong and what to do.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ fn run(arguments: &[&str]) -> (Option<i32>, String) {
     outcome(tailwater(arguments))
 }
 
-/// The last line of a log that ends with why the server did not start.
+/// Returns the reason for the startup failure from the last log line.
 fn reason(log: &str) -> &str {
     let line = log.lines().last().unwrap();
     assert!(line.starts_with("{\"level\":\"error\""), "{log}");
@@ -37,7 +37,7 @@ fn a_taken_port_is_said_and_nothing_is_started() {
 #[test]
 fn a_data_directory_that_cannot_be_used_is_named() {
     let home = tempfile::tempdir().unwrap();
-    // Not a missing permission: root, who runs many a test, has them all.
+    // Don't rely on a permission error, because tests often run as root.
     std::fs::write(home.path().join("file"), "").unwrap();
     let data_dir = home.path().join("file/data");
     let arguments = serve_flags(free_port(), &data_dir);
@@ -48,7 +48,7 @@ fn a_data_directory_that_cannot_be_used_is_named() {
     assert!(reason(&log).ends_with("make it writable or change --data-dir"), "{log}");
 }
 
-/// Rights of users don't count at a peer URL.
+/// User permissions are not enforced on peer URLs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_users_warns_of_a_peer_url_that_is_open_to_everybody() {
     const WARNING: &str = "anyone who reaches the peer URLs can read and change every key and user";
@@ -111,13 +111,13 @@ fn a_certificate_that_cannot_be_read_is_named_with_its_flag() {
     }
 }
 
-/// Threads are counted by user, and root may have any number.
+/// The thread limit is per user and doesn't apply to root.
 #[test]
 fn too_few_threads_are_named() {
     const NOBODY: u32 = 65534;
     let home = tempfile::tempdir().unwrap();
     let flags = serve_flags(free_port(), &home.path().join("data"));
-    // By its open file, since another user may not see the folder that it lies in.
+    // Run the binary through an open file descriptor, because the other user may not have access to its directory.
     let program = File::open(env!("CARGO_BIN_EXE_tailwater")).unwrap();
     let mut command = Command::new("bash");
     command.args(["-c", "ulimit -u 6; exec /proc/self/fd/0 \"$@\"", "bash"]).args(&flags).env_clear().current_dir("/");

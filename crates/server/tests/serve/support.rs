@@ -12,10 +12,10 @@ use tailwater_api::etcdserverpb as pb;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// Far beyond what a start or a stop takes on a busy machine.
+/// A timeout for startup and shutdown that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// `tailwater` with these arguments, its output read by nobody yet, and no variables from outside.
+/// Builds a `tailwater` command that discards stdout, pipes stderr, and inherits no configuration from the environment.
 pub(crate) fn tailwater(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tailwater"));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TAILWATER_") || name.starts_with("ETCD_")) {
@@ -25,7 +25,7 @@ pub(crate) fn tailwater(arguments: &[&str]) -> Command {
     command
 }
 
-/// The same command, run by a shell that sets a limit first, for example `ulimit -n 256`.
+/// Wraps a command in a shell that sets a limit first, for example `ulimit -n 256`.
 pub(crate) fn limited(limit: &str, command: &Command) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("{limit}; exec \"$0\" \"$@\"")]).arg(command.get_program()).args(command.get_args());
@@ -36,8 +36,8 @@ pub(crate) fn limited(limit: &str, command: &Command) -> Command {
     shell
 }
 
-/// A port that is free, below those that the kernel hands out by itself, and that no other test of this process gets: nobody
-/// takes it meanwhile.
+/// Returns a free port. It should stay free, because it is below the kernel's ephemeral range and no other test in this
+/// process gets it.
 pub(crate) fn free_port() -> u16 {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
     let mut tries = (0..1000).map(|_| 15_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 17_000);
@@ -69,7 +69,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Serves from an empty directory of its own.
+    /// Starts a server in a new temporary directory.
     pub(crate) fn start(flags: &[&str]) -> Self {
         let own = tempfile::tempdir().unwrap();
         let mut server = Self::start_in(own.path(), flags);
@@ -77,7 +77,7 @@ impl Server {
         server
     }
 
-    /// Serves without a data directory and without a peer URL: a node that is no member.
+    /// Starts a non-member node, without a data directory or peer URL.
     pub(crate) fn start_bare(flags: &[&str]) -> Self {
         let own = tempfile::tempdir().unwrap();
         let port = free_port();
@@ -91,7 +91,7 @@ impl Server {
         server
     }
 
-    /// Serves with data in `home`/data.
+    /// Starts a server with its data in `home`/data.
     pub(crate) fn start_in(home: &Path, flags: &[&str]) -> Self {
         let port = free_port();
         let mut arguments = serve_flags(port, &home.join("data"));
@@ -101,12 +101,12 @@ impl Server {
         server
     }
 
-    /// Starts a process that is to serve clients on `port`; it is not waited for.
+    /// Starts a process that will serve clients on `port`, without waiting for it to be ready.
     pub(crate) fn spawn(port: u16, log: PathBuf, arguments: &[String]) -> Self {
         Self::spawn_limited("true", port, log, arguments)
     }
 
-    /// The same, started by a shell that sets a limit first.
+    /// Like `spawn`, but runs the process from a shell that sets a limit first.
     pub(crate) fn spawn_limited(limit: &str, port: u16, log: PathBuf, arguments: &[String]) -> Self {
         let metrics_port = free_port();
         let mut command = limited(limit, &tailwater(&arguments.iter().map(String::as_str).collect::<Vec<_>>()));
@@ -116,17 +116,17 @@ impl Server {
         Self { child, port, metrics_port, log, arguments: arguments.to_vec(), _own: None }
     }
 
-    /// The same process once more, after this one has ended.
+    /// Starts a new process with the same arguments. This one must have exited.
     pub(crate) fn again(&self, log: PathBuf) -> Self {
         Self::spawn(self.port, log, &self.arguments)
     }
 
-    /// Waits until it serves.
+    /// Waits until the server is ready.
     pub(crate) fn wait_ready(&mut self) {
         self.wait_for("ready to serve client requests");
     }
 
-    /// Waits until its log says `text`.
+    /// Waits until the log contains `text`.
     pub(crate) fn wait_for(&mut self, text: &str) {
         let begun = Instant::now();
         while !self.log().contains(text) {
@@ -148,28 +148,28 @@ impl Server {
         pb::kv_client::KvClient::new(self.channel().await)
     }
 
-    /// Sends a signal by the name that kill(1) knows.
+    /// Sends a signal, named as for kill(1).
     pub(crate) fn signal(&self, name: &str) {
         let sent = Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
         assert!(sent.success());
     }
 
-    /// Waits for the end.
+    /// Waits for the process to exit.
     pub(crate) fn wait(&mut self) -> ExitStatus {
         wait(&mut self.child)
     }
 
-    /// A figure of /proc/<pid>/status in bytes, e.g. `VmRSS`.
+    /// Returns a value from `/proc/<pid>/status` in bytes, such as `VmRSS`.
     pub(crate) fn memory_bytes(&self, name: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap();
         line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
     }
 
-    /// The names of this process's threads and how nice they are (proc(5), field 19 of stat).
+    /// Returns the name and nice value of each thread (field 19 of stat in proc(5)).
     pub(crate) fn threads(&self) -> Vec<(String, i32)> {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
-        // A thread may end meanwhile.
+        // A thread may exit during the scan.
         let stats = tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("stat")).ok());
         let thread = |stat: String| {
             let (name, rest) = stat.split_once('(').unwrap().1.rsplit_once(") ").unwrap();
@@ -183,7 +183,8 @@ impl Server {
         self.find_metric(prefix).unwrap_or_else(|| panic!("no {prefix} in the metrics"))
     }
 
-    /// The same, `None` while nothing has been told yet: a thread that reports once a second may not have had its first turn.
+    /// Like `metric`, but returns `None` if the metric is missing. A thread that reports once a second may not have run
+    /// yet.
     pub(crate) fn find_metric(&self, prefix: &str) -> Option<f64> {
         let text = get(self.port, "/metrics").body;
         let line = text.lines().find(|line| line.starts_with(prefix))?;
@@ -199,7 +200,7 @@ impl Drop for Server {
     }
 }
 
-/// Waits for the end of a process that must end by itself.
+/// Waits for a process that is expected to exit on its own.
 pub(crate) fn wait(child: &mut Child) -> ExitStatus {
     let begun = Instant::now();
     loop {
@@ -214,7 +215,7 @@ pub(crate) fn wait(child: &mut Child) -> ExitStatus {
     }
 }
 
-/// Runs a command that must end by itself: exit code and what it wrote to stderr.
+/// Runs a command to completion and returns its exit code and stderr.
 pub(crate) fn outcome(mut command: Command) -> (Option<i32>, String) {
     let mut child = command.spawn().unwrap();
     let mut errors = child.stderr.take().unwrap();
@@ -224,10 +225,10 @@ pub(crate) fn outcome(mut command: Command) -> (Option<i32>, String) {
     (status.code(), text)
 }
 
-/// An HTTP answer.
+/// An HTTP response.
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    /// Lines of the head, names in lower case.
+    /// The header lines, with names in lower case.
     pub(crate) head: String,
     pub(crate) body: String,
 }
@@ -242,7 +243,7 @@ pub(crate) fn get(port: u16, path: &str) -> Answer {
     request(port, "GET", path, "")
 }
 
-/// One HTTP/1.1 request on a connection of its own; `headers` are whole lines.
+/// Sends one HTTP/1.1 request on a new connection. `headers` must consist of complete lines.
 pub(crate) fn request(port: u16, method: &str, path: &str, headers: &str) -> Answer {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -1,4 +1,4 @@
-//! The program at a terminal, which `script` from util-linux stands in for.
+//! Runs the program in a terminal, emulated by `script` from util-linux.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::symlink;
@@ -12,7 +12,7 @@ use crate::support::{free_port, get, serve_flags, tailwater, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A program at a terminal of its own; killed when dropped.
+/// A program running in its own terminal. It is killed on drop.
 struct Terminal {
     script: Child,
     keyboard: ChildStdin,
@@ -56,13 +56,13 @@ impl Terminal {
         }
     }
 
-    /// Presses ctrl-c, and returns what is shown at the end.
+    /// Presses Ctrl-C, and returns the exit code and the final screen contents.
     fn interrupt(mut self) -> (Option<i32>, String) {
         self.keyboard.write_all(b"\x03").unwrap();
         self.end()
     }
 
-    /// Waits for the end.
+    /// Waits for the program to exit.
     fn end(&mut self) -> (Option<i32>, String) {
         let code = wait(&mut self.script).code();
         self.reader.take().unwrap().join().unwrap();

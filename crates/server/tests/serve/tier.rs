@@ -1,4 +1,4 @@
-//! Members and fanouts as processes of their own, seen by a client.
+//! Members and fanouts as separate processes, tested from a client's point of view.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,9 +16,9 @@ mod logins;
 mod loss;
 mod serving;
 
-/// Far beyond what anything here takes on a busy machine.
+/// A timeout that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Short, so that what takes three of these does not take long.
+/// Short timeouts, so that tests that wait for three election timeouts stay fast.
 const TIMES: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
 
 /// Members without an API for clients.
@@ -74,13 +74,13 @@ impl Members {
         self.servers[at].wait_ready();
     }
 
-    /// A fanout of these; it is not waited for.
+    /// Starts a fanout that follows these members, without waiting for it to be ready.
     fn fanout(&self, name: &str, flags: &[&str]) -> Server {
         fanout(self.home.path(), name, &self.urls(), flags)
     }
 }
 
-/// A fanout that follows `upstream`; it is not waited for.
+/// Starts a fanout that follows `upstream`, without waiting for it to be ready.
 fn fanout(home: &Path, name: &str, upstream: &str, flags: &[&str]) -> Server {
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
@@ -108,7 +108,7 @@ fn range(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.as_bytes().to_vec().into(), ..Default::default() }
 }
 
-/// A watch of every key with this prefix from a revision on, created.
+/// Watches a prefix from revision `start`, and waits until the watch is created.
 async fn watch(server: &Server, prefix: &str, start: i64) -> Streaming<pb::WatchResponse> {
     let mut stream = try_watch(server.channel().await, prefix, start).await.unwrap();
     assert!(stream.message().await.unwrap().unwrap().created);
@@ -129,7 +129,7 @@ async fn try_watch(channel: Channel, prefix: &str, start: i64) -> Result<Streami
     Ok(pb::watch_client::WatchClient::new(channel).watch(requests).await?.into_inner())
 }
 
-/// Revisions of the next events, until there are `count`.
+/// Reads at least `count` events and returns their revisions.
 async fn revisions(stream: &mut Streaming<pb::WatchResponse>, count: usize) -> Vec<i64> {
     let mut found = Vec::new();
     while found.len() < count {
@@ -139,12 +139,12 @@ async fn revisions(stream: &mut Streaming<pb::WatchResponse>, count: usize) -> V
     found
 }
 
-/// How a stream ends.
+/// Reads a stream to its end and returns the final status.
 async fn end(stream: &mut Streaming<pb::WatchResponse>) -> Status {
     tokio::time::timeout(PATIENCE, async {
         loop {
             match stream.message().await {
-                // Never in band: clients take that for the end of the watch.
+                // The server must not send a `canceled` response, because clients treat that as the end of the watch.
                 Ok(Some(response)) => assert!(!response.canceled, "{response:?}"),
                 Ok(None) => panic!("ended without a reason"),
                 Err(status) => return status,
@@ -155,7 +155,7 @@ async fn end(stream: &mut Streaming<pb::WatchResponse>) -> Status {
     .unwrap()
 }
 
-/// Asks until the answer is as wanted.
+/// Polls until `ask` returns a value.
 async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {

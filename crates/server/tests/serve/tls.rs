@@ -1,4 +1,4 @@
-//! TLS: who is let in, what is said of those who are not, and certificates that change under load.
+//! TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
 
 mod pki;
 
@@ -18,7 +18,8 @@ use crate::support::{Server, free_port};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A connection, handshake included; HTTP/2 speaks first, so a refusal in TLS 1.3 may come with the first call.
+/// Connects and performs the handshake. With TLS 1.3, a rejection may only surface on the first call, because the
+/// HTTP/2 client sends first.
 async fn connect(port: u16, tls: &ClientTls) -> Result<Channel, tonic::transport::Error> {
     let tls = tls.clone();
     let connector = tower::service_fn(move |_: http::Uri| {
@@ -43,7 +44,7 @@ fn flag(name: &str, path: &Path) -> String {
     format!("--{name}={}", path.display())
 }
 
-/// A server whose clients need a certificate of `authority`; the URL on its port says so.
+/// Starts a server with an https: client URL that requires client certificates signed by `authority`.
 fn start(home: &Path, authority: &Authority, own: &Files, more: &[String]) -> Server {
     let port = free_port();
     let (url, peer) = (format!("https://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", free_port()));
@@ -66,14 +67,15 @@ fn start(home: &Path, authority: &Authority, own: &Files, more: &[String]) -> Se
     server
 }
 
-/// Lines of the log about connections that were not let in.
+/// Returns the log lines about rejected connections.
 fn rejections(server: &Server, endpoint: &str) -> Vec<serde_json::Value> {
     let log = server.log();
     let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     lines.filter(|line| line["msg"] == format!("rejected connection on {endpoint} endpoint")).collect()
 }
 
-/// The line with a reason that begins so and has this part; the client may have tried more than once.
+/// Waits for a logged rejection whose reason starts with `begin` and contains `part`. The client may have tried more
+/// than once.
 async fn wait_for_rejection(server: &Server, endpoint: &str, (begin, part): (&str, &str)) -> serde_json::Value {
     let is_it = |line: &serde_json::Value| {
         let reason = line["error"].as_str().unwrap();
@@ -132,10 +134,10 @@ async fn only_clients_with_a_good_certificate_are_let_in_and_the_others_are_name
     let last = wait_for_rejection(&server, "client", cases[5].2).await;
     assert_eq!(last["ip-addresses"], serde_json::json!(["127.0.0.1"]));
     assert_eq!(last["dns-names"], serde_json::json!(["h"]));
-    // Whoever does not trust the server's certificate goes away, and says so.
+    // A client that doesn't trust the server's certificate sends an alert and disconnects.
     assert!(put(server.port, &theirs.client(Some(&node)), "b").await.is_err());
     wait_for_rejection(&server, "client", ("remote error: tls: unknown certificate authority", "")).await;
-    // Nothing but what the good client has written is there.
+    // Only the valid client's write was applied.
     assert_eq!(put(server.port, &good, "a").await, Ok(3));
 }
 
@@ -153,7 +155,7 @@ async fn one_port_serves_both_schemes_and_a_secure_one_is_not_entered_without_tl
     assert_eq!(crate::support::get(both, "/version").status, 200);
     assert_eq!(put(both, &good, "a").await, Ok(2));
     assert_eq!(put(port, &good, "a").await, Ok(3));
-    // A load balancer that only looks whether the port is open.
+    // Simulate a load balancer that only checks whether the port is open.
     drop(std::net::TcpStream::connect(("127.0.0.1", port)).unwrap());
     let plain = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap().connect().await;
     if let Ok(channel) = plain {
@@ -164,7 +166,8 @@ async fn one_port_serves_both_schemes_and_a_secure_one_is_not_entered_without_tl
     assert!(rejections(&server, "client").iter().all(|line| line["error"] != "EOF"), "{}", server.log());
 }
 
-/// Files change while clients connect again and again: no connection fails, and afterwards only the new ones count.
+/// The TLS files change while clients keep connecting. No connection fails, and afterwards only the new certificates
+/// are accepted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_are_rotated_under_load_without_a_failed_request() {
     let home = tempfile::tempdir().unwrap();
@@ -184,14 +187,14 @@ async fn certificates_are_rotated_under_load_without_a_failed_request() {
         load.spawn(async move {
             let mut kv = pb::kv_client::KvClient::new(kept);
             while !is_over.load(Ordering::Relaxed) {
-                // On a new connection, and on one that lives through all of it.
+                // Write on a new connection, and on one that stays open throughout the rotation.
                 put(port, &tls, "a").await.unwrap_or_else(|error| panic!("task {task}: {error}"));
                 kv.put(pb::PutRequest { key: "b".into(), ..Default::default() }).await.unwrap();
                 calls[task].fetch_add(1, Ordering::Relaxed);
             }
         });
     }
-    // Of every task: none may still be in a handshake that began before a change when the next one is made.
+    // Wait for calls from every task, so that no handshake spans two changes.
     let some_calls = || async {
         for calls in calls.iter() {
             let goal = calls.load(Ordering::Relaxed) + 3;
@@ -200,7 +203,7 @@ async fn certificates_are_rotated_under_load_without_a_failed_request() {
             }
         }
     };
-    // As one does it: first both authorities are trusted, then certificates change, then the old authority goes.
+    // Follow the usual procedure: trust both CAs, replace the certificates, then remove the old CA.
     let both = [std::fs::read(old.file()).unwrap(), std::fs::read(new.file()).unwrap()].concat();
     tokio::time::timeout(PATIENCE, async {
         some_calls().await;
@@ -222,7 +225,7 @@ async fn certificates_are_rotated_under_load_without_a_failed_request() {
     }
     let late = old.sign("late", &CLIENT);
     assert!(put(server.port, &new.client(Some(&late)), "a").await.is_err(), "the old authority is gone");
-    // Half a change is no change: the key is of another certificate.
+    // An incomplete update is ignored. Here the key belongs to a different certificate.
     replace(&own.key, &std::fs::read(&late.key).unwrap());
     put(server.port, &tls, "a").await.unwrap();
     assert!(server.log().contains("changed TLS files can't be used"), "{}", server.log());
@@ -285,7 +288,7 @@ async fn members_fanouts_and_gateways_speak_tls_and_refuse_strangers() {
         let read = kv.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.unwrap().into_inner();
         assert_eq!((read.count, read.kvs[0].mod_revision), (1, written));
     }
-    // Strangers at a peer port.
+    // The peer port rejects unauthorized nodes.
     let peer = ports[0].1;
     let strangers: [(Option<Files>, &str); 5] = [
         (None, "tls: client didn't provide a certificate"),
@@ -323,7 +326,7 @@ async fn members_fanouts_and_gateways_speak_tls_and_refuse_strangers() {
     rotate(&mut members, &home, (&ours, &theirs), &node, &client).await;
 }
 
-/// The group moves to another authority while clients write; then a member starts anew with the new certificate alone.
+/// Moves the cluster to another CA while clients write, then restarts a member with only the new certificate.
 async fn rotate(
     members: &mut [Server],
     home: &tempfile::TempDir,
@@ -333,7 +336,7 @@ async fn rotate(
 ) {
     let is_over = Arc::new(AtomicBool::new(false));
     let over = is_over.clone();
-    // Connected before anything changes: a handshake that has read the old authorities may meet the new certificate.
+    // Connect before the change, or a handshake could check the new certificate against the old CAs.
     let mut kv = pb::kv_client::KvClient::new(connect(members[0].port, client).await.unwrap());
     let load = tokio::spawn(async move {
         let mut written = 0;
@@ -348,11 +351,11 @@ async fn rotate(
     node.become_like(&theirs.sign("node-of-the-new", &NODE));
     let alice = theirs.sign("alice-of-the-new", &CLIENT);
     let begun = std::time::Instant::now();
-    // Whoever trusts the new authority alone finds it everywhere now.
+    // A client that trusts only the new CA can now connect to every member.
     let trusting = theirs.client(Some(&alice));
     let mut at = 0;
     for (follower, member) in members.iter().enumerate().skip(1) {
-        // What this is about is not an election.
+        // Pick a follower, because this test is not about elections.
         let channel = connect(member.port, &trusting).await.unwrap();
         let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel);
         let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
@@ -361,7 +364,7 @@ async fn rotate(
         }
     }
     assert!(at > 0, "one of two others follows");
-    // It dials the others and is dialed by them, both with the new certificate.
+    // The restarted member uses the new certificate for both outgoing and incoming connections.
     members[at].signal("TERM");
     assert!(members[at].wait().success(), "{}", members[at].log());
     let mut again = members[at].again(home.path().join("log-again"));
@@ -405,7 +408,7 @@ async fn certificates_are_made_when_they_are_asked_for_and_kept() {
     assert!(home.path().join("data/fixtures/peer/key.pem").exists());
 }
 
-/// `tailwater bench put` with these arguments besides: whether it was content, and what it said.
+/// Runs `tailwater bench put` with extra arguments. Returns whether it succeeded, and its output.
 fn bench(port: u16, arguments: &[String]) -> (bool, String) {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_tailwater"))
         .args(["bench", "put", "--total=20", "--conns=2", "--clients=4", "--json"])
@@ -438,7 +441,8 @@ async fn the_load_generator_comes_with_a_certificate_and_as_a_user() {
         (as_user("root:wrong"), "authentication failed, invalid user ID or password"),
         (as_user("root"), "NAME:PASSWORD"),
         (files.clone(), "requests failed"),
-        // Refused with the handshake or with the first call: the client has done its part of TLS 1.3 before it is judged.
+        // Either the handshake or the first call fails: in TLS 1.3, the client finishes its handshake before the server
+        // verifies it.
         (files[..1].to_vec(), ""),
         (Vec::new(), "can't be reached"),
     ] {

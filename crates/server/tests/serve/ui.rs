@@ -1,4 +1,4 @@
-//! `/ui` of running processes.
+//! Tests `/ui` on running processes.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -10,9 +10,9 @@ use tailwater_api::etcdserverpb as pb;
 use crate::route::with_auth;
 use crate::support::{Server, free_port, get, request};
 
-/// Far beyond what anything here takes on a busy machine.
+/// A timeout that is generous even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Pages that are open at a time.
+/// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 16;
 
 /// An open stream of events.
@@ -36,7 +36,7 @@ impl Events {
         self.status.contains(" 200 ")
     }
 
-    /// The next frame; `None`: the stream has ended.
+    /// Returns the next frame, or `None` if the stream has ended.
     fn next(&mut self) -> Option<Value> {
         loop {
             let mut line = String::new();
@@ -49,7 +49,7 @@ impl Events {
         }
     }
 
-    /// Reads until a frame is as wanted.
+    /// Reads until a frame satisfies `is_it`.
     fn wait_for(&mut self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
         let begun = Instant::now();
         loop {
@@ -88,7 +88,7 @@ fn pages_are_there_on_every_port_that_speaks_http() {
             let page = get(port, path);
             assert_eq!((page.status, page.header("content-type")), (200, Some("text/html; charset=utf-8")));
             assert!(page.header("content-security-policy").unwrap().contains("default-src 'none'"));
-            // Unlike the API's answers: a page of elsewhere may not read this one.
+            // Unlike API responses, this page must not be readable from other origins.
             assert_eq!(page.header("access-control-allow-origin"), None);
             assert!(page.body.starts_with("<!doctype html>") && page.body.len() < 60_000);
         }
@@ -123,7 +123,8 @@ async fn a_stream_tells_of_the_cluster_every_second() {
     assert!(begun.elapsed() > Duration::from_millis(900), "frames came within {:?}", begun.elapsed());
 }
 
-/// On the port for metrics alone never, on the client port until there are users; `/status` likewise.
+/// Keys are never shown on the metrics port, and on the client port only until auth is enabled. The same applies to
+/// `/status`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_shown_to_nobody_who_may_not_read_them() {
     let server = Server::start(&["--host-whitelist=localhost"]);
@@ -138,7 +139,7 @@ async fn keys_are_shown_to_nobody_who_may_not_read_them() {
     let mut plain = Events::open(server.metrics_port);
     assert!(!is_told(plain.next().unwrap().to_string()));
     assert!(!is_told(get(server.metrics_port, "/status").body));
-    // By a name that was made to resolve to this server.
+    // Simulate DNS rebinding: an unrelated host name that resolves to this server.
     let mut stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     write!(stream, "GET /status HTTP/1.1\r\nHost: evil.example\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -160,7 +161,7 @@ fn as_many_look_as_may_and_one_that_leaves_makes_room() {
     assert!(open.iter().all(Events::is_open));
     let refused = get(server.metrics_port, "/ui/events");
     assert_eq!((refused.status, refused.header("retry-after")), (503, Some("5")));
-    // All of them are told.
+    // Every viewer receives a frame.
     for events in &mut open {
         events.next().unwrap();
     }
@@ -189,7 +190,7 @@ fn an_open_page_does_not_hold_up_the_end() {
     assert!(!server.log().contains("clients did not leave in time"), "{}", server.log());
 }
 
-/// A gateway and a fanout without a group find the cluster by their upstream, as soon as it is there.
+/// A gateway and a fanout that start before the cluster find it through their upstream as soon as it is running.
 #[test]
 fn nodes_without_a_replica_show_the_cluster_too() {
     let home = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The commit that a build names.
+//! The commit that a build reports.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -43,7 +43,7 @@ fn a_commit_is_known_only_in_the_repository_that_has_the_file() {
     git(other.path(), &["clone", "--quiet", home.path().to_str().unwrap(), "copy"]);
     let copy = other.path().join("copy/crates/server");
     assert_eq!(build::commit(&copy), Some(commit), "another folder");
-    // A path that is missing would have Cargo run the script in every build.
+    // A missing path would make Cargo rerun the script in every build.
     let watched = build::watched(&copy);
     assert!(watched.len() >= 2 && watched.iter().all(|path| copy.join(path).exists()), "{watched:?}");
 }

@@ -2,10 +2,10 @@
 // Calls to this node's JSON API.
 
 const ANSWER_BYTES_MAX = 64 << 20;
-// gRPC's codes, which the API's refusals carry.
+// gRPC status codes, as used in the API's errors.
 const [UNKNOWN, UNIMPLEMENTED, UNAVAILABLE] = [2, 12, 14];
 
-// The user that this page is logged in as, and the token. They are kept nowhere else, so a reload forgets them.
+// The logged-in user and their token. Neither is stored anywhere else, so a reload logs the user out.
 let user = null;
 
 class Fault extends Error {
@@ -38,7 +38,7 @@ async function ask(method, body, signal) {
 
 const lost = (error, signal) => (signal?.aborted ? error : new Fault('This node does not answer.', UNAVAILABLE));
 
-// The text of an answer, as it comes.
+// Yields the text of a response as it arrives.
 async function* pieces(response, signal) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   try {
@@ -64,7 +64,7 @@ async function call(method, request, signal) {
   return JSON.parse(all.join(''));
 }
 
-// The answers to a stream of requests. Each is one line.
+// Yields the responses to a stream of requests. Each response is one line.
 async function* answers(method, requests, signal) {
   const response = await ask(method, requests.map((request) => JSON.stringify(request)).join('\n'), signal);
   let line = [];
@@ -81,10 +81,10 @@ async function* answers(method, requests, signal) {
   }
 }
 
-// Any node answers with what it has, even while nobody leads.
+// Serializable reads work on any node, even without a leader.
 const range = (request, signal) => call('kv/range', { serializable: true, ...request }, signal);
 
-// Runs tasks of which only the latest counts: it ends the one before. `note` is where tasks tell how they get on.
+// Runs one task at a time: starting a task aborts the previous one. Tasks show their progress in the element `note`.
 class Latest {
   constructor(note) { this.note = note; }
 

@@ -1,6 +1,6 @@
 'use strict';
-// Keys as bytes and as text. A key is kept as a string with one character for each byte, as `atob` gives it: such strings
-// compare and search as bytes do.
+// Converts keys between bytes and text. A key is stored as a string with one character per byte, as `atob` returns it,
+// so comparing and searching work bytewise.
 
 const LETTERS_MAX = 300; // of a key in a list
 
@@ -15,14 +15,14 @@ function toBytes(binary) {
 
 const fromText = (letters) => Array.from(new TextEncoder().encode(letters), (byte) => String.fromCharCode(byte)).join('');
 
-// The end of the range of all keys that begin with `prefix`. "\0" stands for no end.
+// Returns the range end for all keys that start with `prefix`. "\0" means unbounded.
 function endOf(prefix) {
   const kept = prefix.replace(/\xff+$/, '');
   return kept ? kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1) : '\0';
 }
 
-// A key as text from which `parsed` makes the same key again. Bytes that are not UTF-8, and letters that can't be seen or
-// change the order of others, are escaped.
+// Formats a key as text that `parsed` can convert back. Escapes invalid UTF-8, invisible characters and bidirectional
+// controls.
 function readable(key) {
   let letters;
   try {

@@ -1,5 +1,5 @@
 'use strict';
-// One key: its value, read when it is opened, and its revisions.
+// Shows one key's value and revisions. The value is fetched when the key is opened.
 
 const VALUE_LETTERS_MAX = 1 << 16; // shown at first
 const REVISIONS_MAX = 20; // shown at a time
@@ -7,7 +7,7 @@ const DELETIONS_MAX = 1000;
 
 const reader = new Latest($('entry-facts'));
 const historian = new Latest($('history-note'));
-// What is shown: the key, its value, the format and how much of it.
+// The open key, its value, the display format and the maximum length to show.
 let opened = null;
 let revisions = null;
 
@@ -86,7 +86,7 @@ function showRevisions() {
         text($('history-note'), value);
         return;
       }
-      // A deletion leads to what was there before.
+      // A deletion links to the value before it.
       const { revision, version } = value;
       const row = addRow($('history'), `revision ${whole.format(revision)}`, version ? `version ${whole.format(version)}` : 'deleted',
         { prefix: listing.prefix, key, revision: version ? revision : revision - 1 });
@@ -98,7 +98,7 @@ function showRevisions() {
   });
 }
 
-// A key's revisions, the newest first, without their values. Returns why there are no more.
+// Yields a key's revisions, newest first, without values. Returns a message that explains why the list ends.
 async function* revisionsOf(key, deleted) {
   let at = 0;
   try {
@@ -116,7 +116,8 @@ async function* revisionsOf(key, deleted) {
   }
 }
 
-// The revisions that deleted a key, in order. Only a watch tells them; it ends when it has told of everything so far.
+// Returns the revisions that deleted a key, in order. Only a watch reports deletions, so this runs one until it has
+// caught up.
 async function deletions(key, signal, from = 1) {
   const found = [];
   const create = { create_request: { key: btoa(key), start_revision: from, filters: ['NOPUT'] } };

@@ -1,6 +1,6 @@
 'use strict';
-// The keys below a prefix, a page at a time. Keys that go on after the next slash are shown as one folder: its keys are
-// skipped, not read. Answers tell how many keys there are from a place on, so two places tell how many lie between them.
+// Lists the keys under a prefix, one page at a time. Keys with a further slash are collapsed into a folder and skipped.
+// Each response counts the remaining keys, so a folder's size is the difference between two counts.
 
 const PAGE_MAX = 100; // rows added at a time
 const KEYS_ASKED_MAX = 100;
@@ -13,9 +13,9 @@ class Listing {
     Object.assign(this, { prefix, isFlat, next: prefix || '\0', end: endOf(prefix), folder: null, rows: 0 });
   }
 
-  // The folder that holds this key. `null`: none below the prefix.
+  // Returns the folder that contains this key, or `null` if the key is directly under the prefix.
   folderOf(key) {
-    // Keys may begin with a slash, and that alone is no folder.
+    // A leading slash doesn't count as a folder.
     const slash = this.isFlat ? -1 : key.indexOf('/', this.prefix.length || 1);
     return slash < 0 ? null : key.slice(0, slash + 1);
   }
@@ -26,14 +26,14 @@ class Listing {
     let [limit, revision, left] = [KEYS_ASKED_MAX, 0, 0];
     do {
       const { header, count: all = 0, kvs = [] } = await this.ask({ limit, revision }, signal);
-      // All answers of a page are of one revision, so that they can be compared.
+      // Read the whole page at one revision, so that the counts are comparable.
       revision ||= header.revision;
       left = Number(all);
       for (const kv of kvs) {
         this.add(kv, left);
         left -= 1;
       }
-      // Many keys of one folder were read for one row: ask for fewer.
+      // Request fewer keys after hitting a folder, since all of its keys produce just one row.
       limit = this.folder ? Math.max(2, limit >> 2) : Math.min(KEYS_ASKED_MAX, limit * 4);
     } while (left > 0 && this.rows < rowsMax);
     if (this.folder && left > 0) left = Number((await this.ask({ count_only: true, revision }, signal)).count ?? 0);
@@ -45,7 +45,7 @@ class Listing {
     return range({ key: btoa(this.next), range_end: btoa(this.end), keys_only: true, ...request }, signal);
   }
 
-  // `left` keys remain, with this one.
+  // `left` is the number of remaining keys, including this one.
   add(kv, left) {
     const key = atob(kv.key);
     if (this.folder && key.startsWith(this.folder.prefix)) return;
@@ -96,7 +96,7 @@ function showMore() {
   });
 }
 
-// A link to each folder on the way.
+// Shows breadcrumbs: a link to each folder in the prefix.
 function showCrumbs(prefix) {
   const folders = prefix.match(/^\/?[^/]*\/?|[^/]*\/|[^/]+$/g)?.filter(Boolean) ?? [];
   const links = ['', ...folders].map((folder, at) => {

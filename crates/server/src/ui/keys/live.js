@@ -1,10 +1,10 @@
 'use strict';
-// The changes below a prefix, as a watch sends them.
+// Watches a prefix and shows its changes live.
 
 const CHANGES_SHOWN_MAX = 50;
 const DRAWN_EVERY_MS = 250;
 const RETRY_MS = 1000;
-// Reading a fast watch takes at most about half of the page's time. The node keeps what waits, and sends more at once.
+// Limits a busy watch to about half of the page's time. The node keeps the backlog and sends larger batches.
 const BUSY_MAX_MS = 15;
 
 const watcher = new Latest($('live-note'));
@@ -20,7 +20,7 @@ function watchPrefix(prefix) {
   if (isWatching) watcher.start((signal) => watchOn(live, signal));
 }
 
-// What came before a stop stays to be read.
+// Changes that were already received stay visible after the watch is stopped.
 function toggleWatch() {
   isWatching = !isWatching;
   $('watch').setAttribute('aria-pressed', isWatching);
@@ -29,7 +29,7 @@ function toggleWatch() {
   else watcher.stop();
 }
 
-// Watches until it is stopped, and goes on where it was cut off.
+// Watches until aborted. After a disconnect, resumes where it left off.
 async function watchOn(watch, signal) {
   while (!signal.aborted) {
     try {
@@ -84,7 +84,7 @@ function drawChanges({ prefix, newest, seen, missed }) {
   $('changes').replaceChildren();
   for (const { at, key, revision, isDeleted, size } of newest) {
     const note = `${isDeleted ? 'deleted' : bytes(size)} · ${at.toLocaleTimeString([], { hour12: false })}`;
-    // A deletion leads to what was there before.
+    // A deletion links to the value before it.
     const row = addRow($('changes'), readable(key), note, { prefix, key, revision: isDeleted ? revision - 1 : revision });
     row.classList.toggle('deleted', isDeleted);
   }

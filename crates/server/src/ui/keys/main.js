@@ -1,6 +1,6 @@
 'use strict';
-// What is shown stands behind the # of the address: the prefix, the open key and its revision. The browser sends none of it
-// to a server.
+// The URL fragment holds the page state: the prefix, the open key and its revision. The browser never sends the
+// fragment to a server.
 
 const ROLES_MAX = 20;
 
@@ -38,7 +38,7 @@ function route() {
   markOpened();
 }
 
-// Reads everything anew.
+// Reloads all data.
 function refresh() {
   listing = null;
   opened = null;
@@ -87,7 +87,7 @@ $('login').onsubmit = async (event) => {
   refresh();
 };
 
-// What the user may read instead, as far as roles say.
+// Explains a permission error, with links to the keys that the user's roles allow.
 async function explainRights() {
   const denied = `${user?.name ?? 'This user'} may not read this.`;
   try {
@@ -106,10 +106,10 @@ function linkToGranted({ key, range_end: rangeEnd }) {
   return [isPrefix ? (start ? `${readable(start)}…` : 'all keys') : `${readable(start)} to ${readable(end)}`, linkTo({ prefix: start })];
 }
 
-// Ports for metrics alone have no API, nor have members without a gateway.
+// Metrics ports and members without a gateway don't serve the API, so link to the client URLs.
 async function explainAddress() {
   const { node, members } = await (await fetch('../status')).json();
-  // These come from other machines, and a link can do more than lead to a page.
+  // The URLs come from other machines. Allow only HTTP and HTTPS, because other schemes can run code.
   const urls = new Set([node, ...members].flatMap((known) => known.client_urls).filter((url) => /^https?:/i.test(url)));
   const links = [...urls].map((url) => [url, new URL(`/ui/keys${location.hash}`, url).href]);
   return ['Keys are not served at this address. They are at client URLs, unless --enable-grpc-gateway=false says otherwise:', links];

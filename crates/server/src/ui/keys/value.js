@@ -1,5 +1,5 @@
 'use strict';
-// Values as text. Each format writes at most about `max` letters, and says how many of the value's bytes they stand for.
+// Formats values as text. Each format returns up to about `max` characters, and the number of bytes that they cover.
 
 const KUBERNETES = 'k8s\0';
 const JSON_CHECKED_MAX = 4 << 20; // longer values count as JSON if they begin like it
@@ -31,7 +31,7 @@ const formats = {
   },
 };
 
-// Not by way of JSON.parse: that would change long numbers and drop keys that are there twice.
+// Indents JSON without JSON.parse, which would round large numbers and drop duplicate keys.
 function indented(json) {
   const pieces = [];
   let depth = 0;
@@ -75,7 +75,7 @@ function hex(value) {
   return lines.join('\n');
 }
 
-// The fields of a protobuf message as [number, isNumber, bytes]. None: it is no message.
+// Returns the fields of a protobuf message as [number, isNumber, bytes], or an empty list if it isn't a valid message.
 function fields(message) {
   const found = [];
   let at = 0;
@@ -101,8 +101,8 @@ function fields(message) {
   return found;
 }
 
-// Names of fields, by the name of what holds them. Every Kubernetes object has its metadata in field 1; the names of other
-// fields depend on the kind.
+// Field names, keyed by the name of the parent field. Every Kubernetes object has its metadata in field 1. The names of
+// the other fields depend on the kind.
 const FIELDS = {
   object: { 1: 'metadata' },
   metadata: { 1: 'name', 2: 'generateName', 3: 'namespace', 5: 'uid', 6: 'resourceVersion', 7: 'generation', 8: 'creationTimestamp',
@@ -113,7 +113,7 @@ const FIELDS = {
   deletionTimestamp: { 1: 'seconds' },
 };
 
-// runtime.Unknown: the type's version and kind, and the object.
+// Formats a runtime.Unknown, which holds the API version, the kind and the object.
 function kubernetes(value, max) {
   const inside = (message, wanted) => fields(message).find(([field]) => field === wanted)?.[2] ?? new Uint8Array();
   const unknown = value.subarray(KUBERNETES.length);
@@ -137,8 +137,8 @@ function kubernetes(value, max) {
 // Kubernetes has signed numbers only.
 const integer = (varint) => BigInt.asIntN(64, varint.reduceRight((number, byte) => number << 7n | BigInt(byte & 127), 0n));
 
-// Text can look like a message and the other way round. But a message hardly ever consists of letters, unless it begins with
-// field 1, whose tag is a line end.
+// Text and messages can look alike. But a message is hardly ever fully printable, unless it starts with field 1, whose
+// tag is a newline.
 const looksLikeMessage = (content) => (content[0] === 10 || !isPrintable(lenient(content.subarray(0, 4096)))) && fields(content).length > 0;
 
 function scalar(content, max, indent) {

@@ -29,7 +29,7 @@ fn relay(cluster_id: u64, hosts: &[&str], ready: bool) -> Answer {
     answer
 }
 
-/// The cluster that is followed when the upstreams at `hosts` answer so; `None`: none yet.
+/// Returns the cluster to follow for these responses from `hosts`, or `None` if it is still undecided.
 fn followed(hosts: &[&str], answers: &[Answer]) -> Option<u64> {
     let urls: Vec<_> = hosts.iter().map(|host| url(host)).collect();
     match judge(&urls, answers, &Places::new()).expect("one cluster") {
@@ -55,7 +55,7 @@ fn one_running_member_is_enough_for_a_list_of_all_members() {
     assert_eq!(followed(&members, &[silent(), member(ONE, &members), silent()]), Some(ONE));
 }
 
-/// Whatever runs at each start, a fanout with these flags never serves both clusters.
+/// No matter which nodes are running at each start, a fanout with the same flags never serves both clusters.
 #[test]
 fn only_one_of_two_clusters_is_ever_followed() {
     for (ones, others) in [(vec!["a"], vec!["x"]), (vec!["a", "b"], vec!["x"]), (vec!["a", "b"], vec!["x", "y"])] {
@@ -97,7 +97,7 @@ fn a_relay_that_reads_from_a_member_is_known() {
     assert_eq!(followed(&["a", "relay"], &[answer, silent()]), Some(ONE));
 }
 
-/// After members were replaced, or lost for good, `--upstream` may still name the first ones.
+/// `--upstream` may still list the original members after they have been replaced or permanently lost.
 #[test]
 fn a_list_that_is_older_than_the_members_works() {
     let mut answer = member(ONE, &["a", "new", "newer"]);

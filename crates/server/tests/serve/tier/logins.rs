@@ -1,4 +1,4 @@
-//! Users of a fanout, which has neither password hashes nor the secret that signs tokens.
+//! Logins at a fanout, which has neither the password hashes nor the secret that signs tokens.
 
 use super::*;
 use crate::route::with_auth;
@@ -26,7 +26,7 @@ async fn users_log_in_at_a_fanout_and_a_new_password_ends_their_tokens() {
     let members = Members::start(1);
     let mut first = members.fanout("first", &[]);
     first.wait_ready();
-    // Before that, any fanout might be of a release that can't work without the secrets.
+    // Below format level 2, a fanout might be running a release that needs the secrets.
     eventually("the format level rises", async || {
         let endpoint = format!("--endpoints=127.0.0.1:{}", first.port);
         let mut command = tailwater(&["status", &endpoint, "-w", "json"]);

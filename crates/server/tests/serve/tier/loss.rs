@@ -1,4 +1,4 @@
-//! Fanouts whose source goes away, or turns into another one.
+//! Fanouts whose source is lost or replaced.
 
 use super::*;
 
@@ -14,7 +14,7 @@ async fn a_fanout_goes_on_at_another_source_without_a_gap() {
         for _ in 0..10 {
             let header = eventually("a put", async || kv.put(put("k", "v")).await.ok()).await.into_inner().header;
             let revision = header.unwrap().revision;
-            // A put whose outcome was unknown may have been one more.
+            // A put with an unknown outcome may have created an extra revision.
             let seen = revisions(&mut stream, usize::try_from(revision - last).unwrap()).await;
             assert_eq!(seen, (last + 1..=revision).collect::<Vec<_>>());
             last = revision;
@@ -63,7 +63,7 @@ async fn another_history_is_taken_over_whole() {
     let before = history();
     members.kill(0);
     members.restart(0, &["--force-new-cluster"]);
-    // Clients must list again: what they hold may not be in the new history.
+    // Clients must list again, because their data may not exist in the new history.
     let told = tokio::time::timeout(PATIENCE, stream.message()).await.unwrap().unwrap().unwrap();
     assert!(told.canceled && told.compact_revision > 0, "{told:?}");
     assert_eq!(end(&mut stream).await.code(), Code::Unavailable);
@@ -105,7 +105,7 @@ fn a_fanout_that_names_two_clusters_never_serves_both() {
     waiting.wait_for("the cluster that answers at the others doesn't know them");
     let ready = get(waiting.port, "/readyz");
     assert_eq!((ready.status, ready.body.as_str()), (503, "[-]serving failed: tailwater: waiting for an upstream\n"));
-    // Both are refused once both clusters are there.
+    // Both fanouts exit once both clusters are running.
     other.restart(0, &[]);
     for mut server in [waiting, serving] {
         assert_eq!(server.wait().code(), Some(1));

@@ -1,4 +1,4 @@
-//! Answers of a fanout, and its description.
+//! The API and status that a fanout serves.
 
 use tailwater_api::health::HealthCheckRequest;
 use tailwater_api::health::health_client::HealthClient;
@@ -139,11 +139,11 @@ async fn a_fanout_of_prefixes_answers_for_them_alone() {
     let outside = kv.range(range("/c/k")).await.unwrap_err();
     let text = "tailwater: no replica here covers the range";
     assert_eq!((outside.code(), outside.message()), (Code::Unavailable, text));
-    // Writes know no scope.
+    // Writes are not limited to the fanout's prefixes.
     kv.put(put("/c/k", "v")).await.unwrap();
     let mut stream = try_watch(server.channel().await, "/c/", 0).await.unwrap();
     assert_eq!(end(&mut stream).await.code(), Code::Unavailable);
-    // Its probes read what it holds.
+    // The health checks read a key within the fanout's prefixes.
     for path in ["/readyz", "/livez", "/health"] {
         let answer = get(server.port, path);
         assert_eq!(answer.status, 200, "{path}: {}", answer.body);
@@ -161,7 +161,7 @@ async fn a_fanout_waits_for_an_upstream_and_says_so() {
     assert_eq!(get(server.metrics_port, "/livez").status, 200);
     assert_eq!(get(server.metrics_port, "/health").status, 503);
     assert_eq!(get(server.metrics_port, "/metrics").status, 200);
-    // Calls find no connection, rather than one whose every answer is a refusal: a client with other endpoints goes there.
+    // The connection itself is rejected rather than each call, so that a client switches to its other endpoints.
     let refused = server.kv().await.range(range("k")).await.unwrap_err();
     assert_ne!(refused.message(), "tailwater: waiting for an upstream");
     let health = HealthClient::new(server.channel().await).check(HealthCheckRequest::default()).await;
@@ -181,7 +181,7 @@ async fn a_fanout_waits_for_an_upstream_and_says_so() {
     assert_eq!(get(server.port, "/readyz").status, 200);
     let health = HealthClient::new(server.channel().await).check(HealthCheckRequest::default()).await;
     assert_eq!(health.unwrap().into_inner().status, 1);
-    // A member without the role gateway says what it is.
+    // A member without the gateway role still reports its status.
     assert_eq!(get(member.metrics_port, "/readyz").status, 200);
     assert!(get(member.metrics_port, "/status").body.contains("\"roles\":[\"consensus\"]"));
 }

@@ -1,4 +1,4 @@
-//! Authorities and certificates for tests, as files.
+//! Generates CA and certificate files for tests.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,25 +10,25 @@ use rcgen::{
 use tailwater_tls::{ClientTls, TlsConfig};
 use time::{Duration, OffsetDateTime};
 
-/// An authority, and where its certificates are written.
+/// A certificate authority and the directory for its certificates.
 pub(crate) struct Authority {
     dir: PathBuf,
     name: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate to be made.
+/// Parameters of a certificate to generate.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted<'a> {
     pub(crate) common_name: &'a str,
     pub(crate) hosts: &'a [&'a str],
     pub(crate) usages: &'a [ExtendedKeyUsagePurpose],
-    /// From and until, in days from now.
+    /// Start and end of the validity period, in days from now.
     pub(crate) days: (i64, i64),
     pub(crate) serial: u64,
 }
 
-/// For both sides of a connection on this machine.
+/// A server and client certificate for this machine.
 pub(crate) const NODE: Wanted<'static> = Wanted {
     common_name: "node",
     hosts: &["127.0.0.1", "localhost"],
@@ -37,7 +37,7 @@ pub(crate) const NODE: Wanted<'static> = Wanted {
     serial: 7,
 };
 
-/// For a client.
+/// A client certificate.
 pub(crate) const CLIENT: Wanted<'static> =
     Wanted { common_name: "alice", hosts: &[], usages: &[ExtendedKeyUsagePurpose::ClientAuth], ..NODE };
 
@@ -49,7 +49,7 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// Puts other files in the place of these, each at once.
+    /// Replaces these files with copies of `other`. Each file is replaced atomically.
     pub(crate) fn become_like(&self, other: &Files) {
         for (from, to) in [(&other.key, &self.key), (&other.cert, &self.cert)] {
             replace(to, &fs::read(from).unwrap());
@@ -57,7 +57,7 @@ impl Files {
     }
 }
 
-/// Writes a file beside and renames it, as tools that rotate certificates do.
+/// Writes a temporary file and renames it, as certificate rotation tools do.
 pub(crate) fn replace(file: &Path, bytes: &[u8]) {
     let beside = file.with_extension("new");
     fs::write(&beside, bytes).unwrap();
@@ -65,7 +65,7 @@ pub(crate) fn replace(file: &Path, bytes: &[u8]) {
 }
 
 impl Authority {
-    /// Its own certificate is `name`.crt in `dir`.
+    /// Creates a CA and writes its certificate to `name`.crt in `dir`.
     pub(crate) fn new(dir: &Path, name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -80,7 +80,7 @@ impl Authority {
         self.dir.join(format!("{}.crt", self.name))
     }
 
-    /// Signs a certificate, into files named after `file`.
+    /// Issues a certificate, and writes it and its key to files named after `file`.
     pub(crate) fn sign(&self, file: &str, wanted: &Wanted<'_>) -> Files {
         let hosts: Vec<String> = wanted.hosts.iter().map(|&host| host.to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -98,7 +98,7 @@ impl Authority {
         files
     }
 
-    /// A list that revokes the serial number, in DER.
+    /// Returns a DER-encoded revocation list that contains this serial number.
     pub(crate) fn revoke(&self, serial: u64) -> Vec<u8> {
         let now = OffsetDateTime::now_utc();
         let revoked = RevokedCertParams {
@@ -118,7 +118,7 @@ impl Authority {
         list.signed_by(&self.issuer).unwrap().der().to_vec()
     }
 
-    /// Trusts this authority, and shows these files if there are any.
+    /// Returns a client that trusts this CA and presents the certificate `own`, if given.
     pub(crate) fn client(&self, own: Option<&Files>) -> ClientTls {
         ClientTls::new(TlsConfig {
             cert_file: own.map(|own| own.cert.clone()),
