@@ -1,46 +1,48 @@
-//! Bounds of the read plane.
+//! Settings and limits of the read plane.
 
 use std::time::Duration;
 
 use tailwater_eventlog::KeyRange;
 
-/// How a fanout runs.
+/// The settings of a fanout.
 #[derive(Clone, Debug)]
 pub struct FanoutConfig {
     /// Cluster ID in response headers.
     pub cluster_id: u64,
     /// Member ID in response headers.
     pub member_id: u64,
-    /// Bytes of recent events (superseded versions included) kept in memory for reads and watches at older
-    /// revisions; beyond it they are read through from the source. `--window-bytes`, default 256 MiB, 64 MiB on a member.
+    /// Bytes of recent events, including superseded versions, kept in memory for reads and watches at older revisions.
+    /// Older events are read from the source. `--window-bytes`, default 256 MiB, 64 MiB on a member.
     pub window_bytes_max: usize,
-    /// Bytes that one watch stream holds ready for its client. `--stream-chunk-bytes`, default 64 KiB.
+    /// Bytes that one watch stream buffers for its client. `--stream-chunk-bytes`, default 64 KiB.
     pub stream_chunk_bytes: usize,
-    /// Bytes that big lists in one message hold together while they are sent; a list beyond it is refused, unless it is
-    /// alone. `--list-memory-bytes`, default 256 MiB.
+    /// Total bytes that large single-message lists may hold while they are sent. A list that would exceed the limit is
+    /// rejected, unless it is the only one. `--list-memory-bytes`, default 256 MiB.
     pub list_memory_bytes_max: usize,
-    /// Bytes that all streams together may hold: watches, lists in pieces, and answers that are rewritten as text. Above a
-    /// quarter of it chunks get smaller.
-    /// `--watch-memory-bytes`, default 256 MiB.
+    /// Total bytes that all streams may hold: watches, streamed lists, and responses converted to text. Chunks get
+    /// smaller once a quarter of this is in use. `--watch-memory-bytes`, default 256 MiB.
     pub watch_memory_bytes_max: usize,
-    /// Bytes of events in one watch response when a watcher lags; one revision is never split. Default 1 MiB.
+    /// Maximum bytes of events in one response to a lagging watcher. A revision is never split. Default 1 MiB.
     pub response_bytes_max: usize,
-    /// A watch that asked for fragments gets responses of at most this: max-request-bytes + 512 KiB.
+    /// Maximum response size for a watch that requested fragments: max-request-bytes + 512 KiB.
     pub fragment_bytes_max: usize,
-    /// Interval of progress notifications for watchers that asked. `--watch-progress-notify-interval`, 10 min.
+    /// Interval between progress notifications, for watchers that requested them. `--watch-progress-notify-interval`,
+    /// default 10 min.
     pub progress_interval: Duration,
-    /// The ranges that this fanout holds and answers; empty for all keys. `--prefixes`.
+    /// The key ranges that this fanout holds and serves. Empty means all keys. `--prefixes`.
     pub ranges: Vec<KeyRange>,
-    /// Bytes of frames kept for readers that follow this fanout ([`crate::Fanout::source`]) and are close behind; others
-    /// read the window. 0 where nobody does, or nearly so. Default 0.
+    /// Bytes of frames kept for readers that follow this fanout ([`crate::Fanout::source`]) and lag slightly. Slower
+    /// readers use the window. Use 0 if such readers are rare or absent. Default 0.
     pub relay_bytes_max: usize,
-    /// Values of at least this many bytes that their keys were created with are given up when they leave the window, until
-    /// somebody asks: the first read goes to the source, as does the first watch that wants them as previous values. For a
-    /// fanout beside its source's storage, whose memory then grows with what is read. `None`: all are held. Default `None`.
+    /// A key's initial value of at least this many bytes is dropped from memory when it leaves the window. It is
+    /// fetched from the source when a read first needs it, or a watch needs it as a previous value. Meant for a fanout
+    /// that is local to its source's storage; memory use then depends on the data read. `None`, the default, keeps all
+    /// values.
     pub unread_value_bytes_min: Option<usize>,
-    /// Whether this process also writes the log: then streams that are far behind take what writes leave. Default no.
+    /// Whether this process also writes the log. If so, streams that are far behind get only the CPU time that writes
+    /// leave. Default false.
     pub is_beside_writes: bool,
-    /// Bytes of history that was read from the source and is kept for others who want the same. Default 16 MiB.
+    /// Size of the shared cache of history read from the source, in bytes. Default 16 MiB.
     pub history_bytes_max: usize,
 }
 

@@ -1,7 +1,7 @@
 //! The tail thread: transfers the state, then follows frames and publishes each batch.
 //!
-//! The order of a batch matters: versions and window first, then the groups' shared chunks, then the root, and last
-//! the wake-ups. So anyone who sees a revision as published finds everything that belongs to it.
+//! The order of steps for a batch matters: first versions and window, then the groups' shared chunks, then the root,
+//! and last the wake-ups. So a reader that sees a revision as published finds all of its data.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ use crate::watch::group::SharedGroup;
 use crate::watch::registry::{Batch, Matched, ShareBounds};
 use crate::{FanoutConfig, ReadSnapshot, StreamEnd};
 
-/// Bytes of frames taken from the tail at once, and of rows in one step of a transfer.
+/// Maximum bytes of frames per read of the tail, and of rows per step of a transfer.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// How long one wait for frames takes at most: bounds how late a stop is noticed.
+/// Timeout of one wait for frames. Limits how long the thread takes to notice a stop.
 const FOLLOW_TIMEOUT: Duration = Duration::from_millis(100);
-/// Between two attempts to reach a source that is away; it has pauses of its own, this is the least.
+/// Minimum delay between attempts to reach an unavailable source. The source may add its own backoff.
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(20);
-/// A read that has waited so long for a position makes the source look whether another has it.
+/// Once a read has waited this long for a position, the source is asked to check whether another node has it.
 const AWAITED_MAX: Duration = Duration::from_millis(500);
-/// Shared chunks are kept this long for streams that are just behind; later they read the window.
+/// Shared chunks are kept this long for streams that lag slightly. Slower streams read the window.
 const CHUNK_LIFETIME: Duration = Duration::from_secs(1);
 
-/// How far reads can see.
+/// The position that is visible to reads, and the fanout's status.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reached {
     pub(crate) position: Position,
@@ -56,9 +56,9 @@ pub(crate) struct Follower {
     store: Store,
     recent: RecentChunks,
     phase: Phase,
-    /// A position that reads wait for, and since when.
+    /// A position that reads are waiting for, and when the wait began.
     awaited: Option<(Position, Instant)>,
-    /// The history of the state that was given up last.
+    /// The history ID of the most recently discarded state.
     lost: Option<HistoryId>,
 }
 
@@ -66,9 +66,9 @@ pub(crate) struct Follower {
 enum Phase {
     /// Begins a transfer.
     Begin,
-    /// Reads the rows of a part of the scope after this key.
+    /// Reads the rows of the scope's span with this index, starting after this key.
     Rows(usize, Option<Bytes>),
-    /// Follows until the tail has passed what the rows showed.
+    /// Follows the tail until it has caught up with the transferred rows.
     Settle,
     Follow,
 }
@@ -91,7 +91,8 @@ impl Follower {
         while self.turn(FOLLOW_TIMEOUT) {}
     }
 
-    /// One step, which waits up to `timeout` for frames. `false` when the fanout has stopped or its tail has ended.
+    /// Runs one step, waiting up to `timeout` for frames. Returns `false` once the fanout has stopped or its tail has
+    /// ended.
     pub(crate) fn turn(&mut self, timeout: Duration) -> bool {
         let Err(ended) = self.step(timeout) else { return true };
         let reason = match ended {
@@ -122,13 +123,15 @@ impl Follower {
         false
     }
 
-    /// Keeps what is published, but makes reads of the newest state wait until the state is whole again.
+    /// Starts a new transfer. The published state is kept, but reads of the newest state wait until the transfer
+    /// completes.
     fn begin_again(&mut self) {
         self.phase = Phase::Begin;
         self.reached.send_modify(|reached| reached.ready = false);
     }
 
-    /// Transfers the state, follows until it is whole and publishes it as one, then follows.
+    /// Advances the current phase: transfer the state, catch up until it is consistent, publish it atomically, then
+    /// follow.
     fn step(&mut self, timeout: Duration) -> Result<(), Ended> {
         if self.hub.is_stopped() {
             return Err(Ended::Stopped);
@@ -157,7 +160,7 @@ impl Follower {
                 let Some(rows) = self.ask(timeout, rows)? else { return Ok(()) };
                 let part = *part + usize::from(rows.resume_after.is_none());
                 rows.events.into_iter().for_each(|event| self.store.load(event));
-                // Asked after the rows were read.
+                // The end revision must be fetched after the rows were read.
                 self.store.transferred(self.hub.source.transfer_end());
                 self.phase = Phase::Rows(part, rows.resume_after);
             }
@@ -175,13 +178,13 @@ impl Follower {
         Ok(())
     }
 
-    /// Where what readers see stands, if they see anything.
+    /// Returns the cursor of the published state, or `None` if no state is being served.
     fn published(&self) -> Option<Cursor> {
         let published = self.hub.published.load();
         published.serves.then_some(published.snapshot.cursor)
     }
 
-    /// Gives up what is published, because it belongs to another history or past than the source's. The next state may have
+    /// Discards the published state, because the source's history is different or has diverged. The next state may have
     /// lower positions and revisions, so watchers must list again.
     fn lose(&mut self) {
         let published = self.hub.published.load();
@@ -200,7 +203,7 @@ impl Follower {
         }
     }
 
-    /// Asks the source; `None` when it can't be reached, after a pause of at most `timeout`.
+    /// Calls the source. If it is unreachable, sleeps for at most `timeout` and returns `None`.
     fn ask<T>(
         &self,
         timeout: Duration,
@@ -218,7 +221,7 @@ impl Follower {
         }
     }
 
-    /// All rows are read: follows until the store is whole, then gives it out.
+    /// Called after all rows are read. Publishes the store if it is consistent; otherwise catching up continues.
     fn settled(&mut self) {
         self.phase = Phase::Settle;
         if self.store.is_whole() {
@@ -227,7 +230,8 @@ impl Follower {
         }
     }
 
-    /// Own history begins here: whatever groups shared before is to be read from the source.
+    /// Publishes the transferred state and starts the in-memory history at its revision. Earlier events, including
+    /// those that groups had shared, must be read from the source.
     fn start_history(&mut self) {
         let (hub, revision) = (&self.hub, self.store.cursor().revision);
         hub.window.reset(revision);
@@ -268,7 +272,7 @@ impl Follower {
         }
     }
 
-    /// Tells the source when reads wait long for a position.
+    /// Notifies the source when reads have waited too long for a position.
     fn look_behind(&mut self, now: Instant) {
         let awaited = Position(self.hub.awaited.load(Ordering::Relaxed));
         let reached = self.store.cursor().position;
@@ -298,7 +302,7 @@ impl Follower {
     fn batch(&mut self, frames: &[Arc<Frame>], now: Instant) {
         let hub = self.hub.clone();
         let FanoutConfig { window_bytes_max, stream_chunk_bytes, watch_memory_bytes_max, .. } = hub.config;
-        // An eighth of the memory for what groups shared before, an eighth for what this batch adds.
+        // Existing shared chunks may use an eighth of the memory, and this batch's chunks another eighth.
         self.recent.shrink(watch_memory_bytes_max / 8, now);
         let bounds = ShareBounds { chunk_bytes: stream_chunk_bytes, batch_bytes: watch_memory_bytes_max / 8 };
         let mut events = Vec::new();
@@ -317,7 +321,8 @@ impl Follower {
         let groups = self.recent.keep(matched, now);
         hub.memory.shared.store(self.recent.bytes, Ordering::Relaxed);
         hub.published.store(Arc::new(self.store.publish()));
-        // Behind what is published, which a reader's transfer takes its rows from.
+        // Update the ring after publishing. It must never be ahead of the published state, which transfers read rows
+        // from.
         if let Some(ring) = &*hub.ring.load() {
             ring.pass_on(frames.to_vec());
         }
@@ -327,7 +332,7 @@ impl Follower {
         metrics::window(hub.window.bytes(), revision.0);
     }
 
-    /// Facts and cursor of a frame.
+    /// Applies a frame's facts and advances the cursor.
     fn frame(&mut self, frame: &Frame) {
         frame.facts.iter().for_each(|fact| self.store.fact(fact));
         self.store.reach(self.store.cursor().after(frame));
@@ -338,7 +343,7 @@ impl Follower {
     }
 }
 
-/// When the oldest of some frames was applied, by this process's clock; their own arrival where that is not known.
+/// Returns when the oldest of `frames` was applied, on this process's clock. Falls back to the arrival time, `now`.
 fn committed(frames: &[Arc<Frame>], now: Instant) -> Instant {
     let Some(applied_at_ms) = frames.iter().map(|frame| frame.applied_at_ms).find(|ms| *ms > 0) else { return now };
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -355,7 +360,7 @@ struct Shared {
     group: SharedGroup,
 }
 
-/// Which groups hold shared chunks, oldest first: bounds them in bytes and in time.
+/// Tracks the groups' shared chunks, oldest first, to limit their total size and age.
 #[derive(Default)]
 struct RecentChunks {
     chunks: VecDeque<Shared>,

@@ -23,33 +23,33 @@ use crate::{
 /// Threads that read history for streams that are behind the window.
 const HISTORY_THREADS: usize = 2;
 
-/// The facts of one moment, published together with the store's root.
+/// The cursor and cluster metadata at one moment, published together with the store's root.
 #[derive(Clone, Debug, Default)]
 pub struct ReadSnapshot {
-    /// Everything up to here is visible.
+    /// Everything up to this cursor is visible.
     pub cursor: Cursor,
-    /// Grows each time this fanout gives up its state for one of another past, or of another history. Positions and revisions
-    /// compare only while it stays.
+    /// Incremented whenever this fanout discards its state because the source's history is different or has diverged.
+    /// Positions and revisions are comparable only while this number stays the same.
     pub past: u64,
-    /// Readers see nothing below it; 0 before the first compaction.
+    /// The oldest readable revision; 0 before the first compaction.
     pub compacted: Revision,
-    /// The leader and term as the tail says.
+    /// The leader, as reported by the tail.
     pub leader: Option<MemberId>,
-    /// The term.
+    /// The raft term, as reported by the tail.
     pub term: Term,
     /// The members, sorted by id.
     pub members: Vec<Member>,
-    /// The alarms that are raised.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
     /// Users and roles.
     pub auth: Arc<AuthFacts>,
-    /// "major.minor.0", empty until decided.
+    /// The cluster version as "major.minor.0". Empty until it is decided.
     pub cluster_version: String,
-    /// The version that members are about to be replaced by; empty: none.
+    /// The target version of a downgrade in progress. Empty if there is no downgrade.
     pub downgrade: String,
 }
 
-/// Handle on a running fanout; clones share it. Its threads end with [`Fanout::stop`] or with the tail.
+/// Handle to a running fanout; clones share it. The threads exit on [`Fanout::stop`] or when the tail ends.
 #[derive(Clone)]
 pub struct Fanout {
     hub: Arc<Hub>,
@@ -83,7 +83,7 @@ impl Fanout {
             false => Background::History,
         };
         if hub.config.unread_value_bytes_min.is_some() {
-            // At the process's own priority: live watches wait for it.
+            // This thread keeps normal priority, because live watches wait for it.
             let shared = hub.clone();
             spawn("fanout-values", move || shared.recent.run(&shared));
         }
@@ -100,18 +100,18 @@ impl Fanout {
     /// Waits until the state is transferred, or the fanout has stopped.
     pub async fn ready(&self) {
         let mut reached = self.reached.clone();
-        // An error means that the tail thread is gone, which is an end of waiting too.
+        // An error means that the tail thread has exited, which also ends the wait.
         let _ended = reached.wait_for(|reached| reached.ready || reached.stopped).await;
     }
 
-    /// Whether the state is whole. Not before the first transfer has ended, and not while another one must be made.
+    /// Whether the state is complete. False until the first transfer ends, and during any later transfer.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let reached = self.reached.borrow();
         reached.ready && !reached.stopped
     }
 
-    /// Ends every watch stream that is open now with UNAVAILABLE: clients resume elsewhere at their cursors.
+    /// Ends all open watch streams with UNAVAILABLE, so that clients resume on another node.
     pub fn end_streams(&self) {
         self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::ELSEWHERE.into()));
     }
@@ -122,7 +122,7 @@ impl Fanout {
         self.hub.published.load().snapshot.clone()
     }
 
-    /// Whether users and roles are still these, as [`ReadSnapshot::auth`] told them. Cheaper than a snapshot.
+    /// Whether `auth`, taken from [`ReadSnapshot::auth`], is still current. Cheaper than taking a snapshot.
     #[must_use]
     pub fn is_auth(&self, auth: &Arc<AuthFacts>) -> bool {
         Arc::ptr_eq(&self.hub.published.load().snapshot.auth, auth)
@@ -144,7 +144,7 @@ impl Fanout {
         }
     }
 
-    /// Reads a range from one snapshot. Large or old reads run where blocking is allowed.
+    /// Reads a range from one snapshot. Large reads and reads of old revisions run on a blocking thread.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -152,7 +152,8 @@ impl Fanout {
         self.range_beside(query, 0).await
     }
 
-    /// Like [`Fanout::range`], for an answer whose other lists hold `beside` bytes ([`ListPermit::bytes`](crate::ListPermit::bytes)).
+    /// Like [`Fanout::range`], for a response whose other lists already hold `beside` bytes
+    /// ([`ListPermit::bytes`](crate::ListPermit::bytes)).
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -165,7 +166,7 @@ impl Fanout {
             return answer;
         }
         let hub = self.hub.clone();
-        // A read that panics has met a broken invariant; its caller must not go on as if the store had stopped.
+        // A panic means a broken invariant. Propagate it, so that the caller doesn't mistake it for a stopped store.
         match tokio::task::spawn_blocking(move || plan.read(&hub)).await {
             Ok(answer) => answer,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -183,8 +184,8 @@ impl Fanout {
         Plan::new(&self.hub, query, 0)?.read(&self.hub)
     }
 
-    /// Begins a list that is read piece by piece at one revision. Call it after [`Fanout::ready`], and poll it on a tokio
-    /// runtime.
+    /// Starts a list that is streamed in chunks at one revision. Call this after [`Fanout::ready`], and poll the stream
+    /// on a tokio runtime.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -206,19 +207,20 @@ impl Fanout {
         crate::watch::open(&self.hub, None)
     }
 
-    /// Like [`Fanout::open_stream`], for a client whose address [`Fanout::load`] shows while it is slow.
+    /// Like [`Fanout::open_stream`], with a client address that [`Fanout::load`] reports if the stream is slow.
     #[must_use]
     pub fn open_stream_for(&self, peer: Option<SocketAddr>) -> (WatchControl, WatchStream) {
         crate::watch::open(&self.hub, peer)
     }
 
-    /// The send buffer of a new connection of a client, counted towards the bound of what is held for clients.
+    /// Reserves send buffer space for a new client connection. It counts towards the memory limit for streams.
     #[must_use]
     pub fn share_for_socket(&self) -> SocketShare {
         SocketShare::take(&self.hub)
     }
 
-    /// Counts an answer that is rewritten as text among what is held for clients.
+    /// Creates the memory account for a response that is converted to text. It counts towards the memory limit for
+    /// streams.
     #[must_use]
     pub fn text_memory(&self) -> TextMemory {
         TextMemory::of(&self.hub)
@@ -229,34 +231,34 @@ impl Fanout {
         self.hub.wakeups.end_streams_of(peer, &StreamEnd::Status(UNAVAILABLE, text::STOPPED.into()));
     }
 
-    /// Returns the load now, with at most `slowest_max` of the streams that are furthest behind. It looks at every stream, so
-    /// call it once a second, not for every request. [`FanoutLoad::prefixes`] is from an earlier second, and empty on the first
-    /// call.
+    /// Returns the current load, including up to `slowest_max` of the slowest streams. This visits every stream, so
+    /// call it once a second, not for every request. [`FanoutLoad::prefixes`] comes from an earlier sample, and is
+    /// empty on the first call.
     #[must_use]
     pub fn load(&self, slowest_max: usize) -> FanoutLoad {
         self.hub.load(slowest_max)
     }
 
-    /// Bytes that watch streams hold for their clients, chunks that they share included; the metric is
-    /// [`metrics::STREAM_BYTES`]. Stays within [`FanoutConfig::watch_memory_bytes_max`], but for an event that is larger
-    /// than a piece: a stream may hold one such event by reference.
+    /// Bytes that watch streams hold for their clients, including shared chunks. Exported as [`metrics::STREAM_BYTES`].
+    /// Stays within [`FanoutConfig::watch_memory_bytes_max`], except that each stream may hold a reference to one event
+    /// that is larger than a chunk.
     #[must_use]
     pub fn stream_bytes(&self) -> usize {
         self.hub.memory.bytes()
     }
 
-    /// The keys that this fanout holds. Reads outside of them fail with [`ReadError::OutOfScope`], and a watcher outside of them
-    /// ends its stream with UNAVAILABLE.
+    /// The keys that this fanout holds. Reads of other keys fail with [`ReadError::OutOfScope`], and watching other
+    /// keys ends the stream with UNAVAILABLE.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         &self.hub.scope
     }
 
-    /// This fanout's memory as the source of one reader, for a relay. [`FanoutConfig::relay_bytes_max`] says how far
-    /// behind a reader may be that follows without the window. The reader's calls may block its thread; the tail thread
-    /// never waits for them.
+    /// Returns a source that serves one reader from this fanout's memory, for a relay. A reader that lags by more than
+    /// [`FanoutConfig::relay_bytes_max`] is served from the window. The reader's calls may block its own thread, but
+    /// never the tail thread.
     ///
-    /// A fanout's own history begins where its transfer ended: what a reader asks below it is read through from this
+    /// A fanout's in-memory history starts where its transfer ended. Requests for older history are forwarded to this
     /// fanout's source.
     #[must_use]
     pub fn source(&self) -> Arc<dyn Source> {
@@ -276,33 +278,32 @@ impl Fanout {
     }
 }
 
-/// The work of a fanout whose threads were not started: a simulation gives each of them its turns on a thread of its own
-/// choosing instead.
+/// The workers of a fanout, without their threads. A simulation steps each worker itself, on a thread of its choice.
 pub struct FanoutParts {
     hub: Arc<Hub>,
     follower: Follower,
 }
 
 impl FanoutParts {
-    /// A turn of the tail thread, which waits up to `timeout` for frames. `false` when the fanout has stopped or its tail
-    /// has ended.
+    /// Runs one step of the tail thread, waiting up to `timeout` for frames. Returns `false` once the fanout has
+    /// stopped or its tail has ended.
     pub fn step_tail(&mut self, timeout: Duration) -> bool {
         self.follower.turn(timeout)
     }
 
-    /// A turn of the delivery worker.
+    /// Runs one step of the delivery worker.
     pub fn step_deliver(&self) {
         let hub = &self.hub;
         hub.wakeups.step(hub.now(), hub.progress_interval(), || hub.published.load().revision());
     }
 
-    /// A turn of a history thread: one read. `false` when none waits.
+    /// Runs one read of a history thread. Returns `false` if no read is queued.
     pub fn step_history(&self) -> bool {
         self.hub.recent.step(&self.hub) || self.hub.history.step(&self.hub)
     }
 }
 
-/// Puts a fanout together; nothing runs yet.
+/// Builds a fanout without starting its threads.
 #[must_use]
 pub fn assemble(config: FanoutConfig, source: Arc<dyn Source>, clock: Clock) -> (Fanout, FanoutParts) {
     let hub = Arc::new(Hub::new(config, source, clock));
@@ -311,9 +312,9 @@ pub fn assemble(config: FanoutConfig, source: Arc<dyn Source>, clock: Clock) -> 
     (Fanout { hub: hub.clone(), reached }, FanoutParts { hub, follower })
 }
 
-/// Every thread of a fanout starts here.
+/// Spawns a named thread. Used for all of a fanout's threads.
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
-    // Nobody joins them: they hold nothing that must be flushed, and end by themselves once the hub is stopped.
+    // The threads are detached: they have nothing to flush, and exit once the hub is stopped.
     drop(thread.expect("the operating system can start a thread"));
 }

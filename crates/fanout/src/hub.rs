@@ -24,10 +24,10 @@ use crate::watch::registry::Registry;
 use crate::watch::wakeups::Wakeups;
 use crate::{FanoutConfig, StreamEnd};
 
-/// The smallest piece that a stream hands out under memory pressure.
+/// Lower bound on a stream's chunk size under memory pressure.
 const CHUNK_BYTES_MIN: usize = 1 << 10;
 
-/// Shared by reference; each part says who writes it.
+/// A fanout's shared state. The field docs say which thread writes what.
 pub(crate) struct Hub {
     pub(crate) config: FanoutConfig,
     pub(crate) source: Arc<dyn Source>,
@@ -35,22 +35,22 @@ pub(crate) struct Hub {
     pub(crate) published: ArcSwap<Published>,
     /// Written by the tail thread.
     pub(crate) window: Window,
-    /// Locked by the tail thread while it matches, by streams while a watcher comes or goes.
+    /// Locked by the tail thread while matching events, and by streams while adding or removing a watcher.
     pub(crate) registry: Mutex<Registry>,
     pub(crate) wakeups: Wakeups,
     /// Reads for streams that are behind the window.
     pub(crate) history: HistoryQueue,
-    /// Reads for streams within it, which lack no more than previous values.
+    /// Reads for streams that are within the window and lack only previous values.
     pub(crate) recent: HistoryQueue,
     /// Reads of history that several watchers share.
     pub(crate) reads: SharedReads,
     pub(crate) memory: StreamMemory,
     pub(crate) flow: Flow,
-    /// Noted by the tail thread.
+    /// Written by the tail thread.
     pub(crate) times: CommitTimes,
     pub(crate) lists: ListMemory,
     pub(crate) pages: Pages,
-    /// Written by a thread of its own.
+    /// Written by the census thread.
     pub(crate) census: Census,
     /// The keys that this fanout holds.
     pub(crate) scope: Scope,
@@ -108,7 +108,7 @@ impl Hub {
         self.stopped.load(Ordering::SeqCst)
     }
 
-    /// Whether reads and streams are answered.
+    /// Whether the fanout is serving reads and streams.
     pub(crate) fn is_serving(&self) -> bool {
         self.published.load().serves && !self.is_stopped()
     }
@@ -130,12 +130,13 @@ impl Hub {
         }
     }
 
-    /// While streams hold no more than this, a quarter of their memory, they get whole chunks.
+    /// The memory use up to which streams get full-size chunks: a quarter of the limit, after subtracting socket
+    /// buffers.
     pub(crate) fn ample_bytes(&self) -> usize {
         self.config.watch_memory_bytes_max.saturating_sub(self.memory.sockets.load(Ordering::Relaxed)) / 4
     }
 
-    /// Bytes of the next piece of a stream.
+    /// Returns the size limit for a stream's next piece of output, in bytes.
     pub(crate) fn chunk_bytes(&self) -> usize {
         let most = self.config.stream_chunk_bytes.max(CHUNK_BYTES_MIN);
         let quarter = self.ample_bytes();
@@ -143,8 +144,8 @@ impl Hub {
         if held <= quarter {
             return most;
         }
-        // A part of what is left, so that however many take theirs and stall, it is not used up. Shared chunks have the
-        // last quarter.
+        // Divide the remaining memory among the streams, so that it lasts even if all of them take a piece and stall.
+        // The last quarter is reserved for shared chunks.
         let memory = &self.memory;
         let streams: usize =
             [&memory.streams, &memory.lists, &memory.texts].iter().map(|count| count.load(Ordering::Relaxed)).sum();
@@ -153,17 +154,17 @@ impl Hub {
     }
 }
 
-/// Memory that watch streams and lists in pieces hold for their clients.
+/// Memory that watch streams and streamed lists hold for their clients.
 #[derive(Debug, Default)]
 pub(crate) struct StreamMemory {
     pub(crate) streams: AtomicUsize,
-    /// Lists that are sent in pieces.
+    /// Number of streamed lists.
     pub(crate) lists: AtomicUsize,
-    /// Answers that are rewritten as text; see [`crate::TextMemory`].
+    /// Number of responses being converted to text; see [`crate::TextMemory`].
     pub(crate) texts: AtomicUsize,
-    /// The pieces that streams handed out last, and those that must follow.
+    /// Bytes that streams have passed to the transport or queued to send next.
     pub(crate) held: AtomicUsize,
-    /// Chunks that groups share; written by the tail thread.
+    /// Bytes of the chunks that groups share. Written by the tail thread.
     pub(crate) shared: AtomicUsize,
     /// Memory that the operating system may hold for clients' connections.
     pub(crate) sockets: AtomicUsize,
@@ -171,23 +172,23 @@ pub(crate) struct StreamMemory {
     watchers: [AtomicUsize; WatcherState::ALL.len()],
 }
 
-/// Where a watcher stands.
+/// The state of a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatcherState {
-    /// It waits until its start is published.
+    /// Waiting for its start revision to be published.
     Future,
-    /// It reads the window or history of its own and has not been live yet.
+    /// Reading past events from the window or from history. Has not been live yet.
     CatchingUp,
-    /// It has everything that is published, or gets it from what its group shares.
+    /// Up to date, or served from its group's shared chunks.
     Live,
-    /// It was live, but its client reads too slowly: it catches up again.
+    /// Was live, but is catching up again because its client reads too slowly.
     Slow,
 }
 
 impl WatcherState {
     pub(crate) const ALL: [Self; 4] = [Self::Future, Self::CatchingUp, Self::Live, Self::Slow];
 
-    /// Its name as a label of metrics.
+    /// The state's label in metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Future => "future",
@@ -197,24 +198,24 @@ impl WatcherState {
         }
     }
 
-    /// Whether it reads the window or history of its own.
+    /// Whether the watcher is reading past events from the window or from history.
     pub(crate) fn is_behind(self) -> bool {
         matches!(self, Self::CatchingUp | Self::Slow)
     }
 }
 
 impl StreamMemory {
-    /// Everything that is held.
+    /// Total bytes held by streams and shared chunks.
     pub(crate) fn bytes(&self) -> usize {
         self.held.load(Ordering::Relaxed) + self.shared.load(Ordering::Relaxed)
     }
 
-    /// Watchers in a state.
+    /// Number of watchers in `state`.
     pub(crate) fn watchers_in(&self, state: WatcherState) -> usize {
         self.watchers[state as usize].load(Ordering::Relaxed)
     }
 
-    /// All watchers, and those that are behind.
+    /// Returns the total number of watchers and the number that are behind.
     pub(crate) fn watchers(&self) -> (usize, usize) {
         let count =
             |states: &mut dyn Iterator<Item = &WatcherState>| states.map(|state| self.watchers_in(*state)).sum();

@@ -1,4 +1,4 @@
-//! Matching and encoding alone, for measurements.
+//! Exposes matching and encoding in isolation, for benchmarks.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::watch::group::GroupKey;
 use crate::watch::inbox::Inbox;
 use crate::watch::registry::Registry;
 
-/// Watchers, and who of them an event is for.
+/// A set of watchers to match keys against.
 #[derive(Default)]
 pub struct Matching {
     registry: Registry,
@@ -25,7 +25,7 @@ impl Matching {
         self.registry.acquire(key, 0, &Arc::new(Inbox::new(1)));
     }
 
-    /// How many ranges the key lies in.
+    /// Returns the number of watched ranges that contain `key`.
     pub fn find(&mut self, key: &[u8]) -> usize {
         self.hits.clear();
         self.registry.find(key, &mut self.hits);
@@ -33,7 +33,7 @@ impl Matching {
     }
 }
 
-/// Appends what stands in front of the events of a response.
+/// Appends the part of a watch response that precedes the events.
 pub fn put_head(out: &mut BytesMut, revision: Revision) {
     let head = Head { revision, term: Term(2), watch_id: 3, ..Head::default() };
     head.put(out, NodeIds { cluster_id: 1 << 60, member_id: 1 << 61 }, 512);

@@ -1,4 +1,4 @@
-//! Names of the metrics, and where they are set. Labels never hold keys or client addresses.
+//! Metric names and the code that updates them. Labels never hold keys or client addresses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -24,14 +24,14 @@ pub const WATCHERS: &str = "tailwater_fanout_watchers";
 /// Counter: watchers that ended, by `reason`: `cancelled` or `closed` (by the client), `compacted`, `refused`, `drained`,
 /// `no_leader` or `overrun` (too many requests).
 pub const WATCHERS_ENDED_TOTAL: &str = "tailwater_fanout_watchers_ended_total";
-/// Gauge: revisions that the slowest stream has yet to be given.
+/// Gauge: how many revisions the slowest stream is behind.
 pub const LAG_REVISIONS: &str = "tailwater_fanout_watch_lag_revisions";
-/// Gauge: seconds since the first revision was applied that the slowest stream has yet to be given.
+/// Gauge: seconds since the slowest stream's oldest undelivered revision was applied.
 pub const LAG_SECONDS: &str = "tailwater_fanout_watch_lag_seconds";
-/// Gauge: streams that have yet to be given something.
+/// Gauge: streams with undelivered events.
 pub const STREAMS_BEHIND: &str = "tailwater_fanout_streams_behind";
-/// Histogram as Prometheus reads it (`_bucket` with `le`, `_sum`, `_count`): seconds from the apply of a live watcher's
-/// response to its being handed to the connection. Kept in a few counters of fixed size, whatever is sent.
+/// Histogram in Prometheus form (`_bucket` with `le`, `_sum`, `_count`): seconds from applying events to passing them
+/// to a live watcher's connection. Uses a fixed set of counters, regardless of traffic.
 pub const DELIVERY_SECONDS: &str = "tailwater_fanout_delivery_seconds";
 /// Counter: events sent to watchers that were catching up; its rate is the catch-up rate.
 pub const CATCH_UP_EVENTS_TOTAL: &str = "tailwater_fanout_catch_up_events_total";
@@ -41,30 +41,30 @@ pub const CATCH_UP_BYTES_TOTAL: &str = "tailwater_fanout_catch_up_bytes_total";
 pub const WINDOW_BYTES: &str = "tailwater_fanout_window_bytes";
 /// Gauge: bytes that streams hold for their clients.
 pub const STREAM_BYTES: &str = "tailwater_fanout_stream_bytes";
-/// Gauge: the bound of [`STREAM_BYTES`] (`--watch-memory-bytes`).
+/// Gauge: the limit for [`STREAM_BYTES`] (`--watch-memory-bytes`).
 pub const STREAM_BYTES_MAX: &str = "tailwater_fanout_stream_bytes_max";
-/// Gauge: lists that are sent in pieces (RangeStream); what they hold counts in [`STREAM_BYTES`].
+/// Gauge: streamed lists in progress (RangeStream). Their memory counts towards [`STREAM_BYTES`].
 pub const LIST_STREAM_TOTAL: &str = "tailwater_fanout_list_streams";
-/// Gauge: bytes that big lists in one message hold while they are sent.
+/// Gauge: bytes that large single-message lists hold while they are sent.
 pub const LIST_BYTES: &str = "tailwater_fanout_list_bytes";
-/// Gauge: the bound of [`LIST_BYTES`] (`--list-memory-bytes`).
+/// Gauge: the limit for [`LIST_BYTES`] (`--list-memory-bytes`).
 pub const LIST_BYTES_MAX: &str = "tailwater_fanout_list_bytes_max";
-/// Counter: lists refused because others held the memory.
+/// Counter: lists rejected because other lists had used up the memory.
 pub const LISTS_REFUSED_TOTAL: &str = "tailwater_fanout_lists_refused_total";
-/// Gauge: bytes that the operating system may hold for connections of clients; a part of the bound.
+/// Gauge: bytes that the kernel may buffer for client connections. Counts towards the memory limit for streams.
 pub const SOCKET_BYTES: &str = "tailwater_fanout_socket_bytes";
-/// Gauge: groups of equal watchers.
+/// Gauge: groups of watchers with the same range and options.
 pub const GROUPS: &str = "tailwater_fanout_groups";
 /// Gauge: the newest published revision.
 pub const REVISION: &str = "tailwater_fanout_revision";
 /// Counter: events taken from the tail.
 pub const TAIL_EVENTS_TOTAL: &str = "tailwater_fanout_tail_events_total";
-/// Counter: pairs of an event and a group that it concerns; divided by [`TAIL_EVENTS_TOTAL`]: matches per event.
+/// Counter: matches between an event and a group. Divide by [`TAIL_EVENTS_TOTAL`] to get matches per event.
 pub const MATCHES_TOTAL: &str = "tailwater_fanout_matches_total";
-/// Counter: steps of history read through from the source.
+/// Counter: chunks of history requested from the source.
 pub const HISTORY_READS_TOTAL: &str = "tailwater_fanout_history_reads_total";
 
-/// Counts grow by small numbers; a gauge holds them exactly up to 2^53.
+/// Sets a gauge to a count. Exact up to 2^53.
 #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^53")]
 fn set(name: &'static str, value: usize) {
     gauge!(name).set(value as f64);
@@ -81,7 +81,7 @@ pub(crate) fn window(bytes: usize, revision: i64) {
     gauge!(REVISION).set(revision as f64);
 }
 
-/// Shows all of them from the start. A rate needs a first value, and so misses what happens before there is one.
+/// Registers all metrics at startup. A rate misses everything that happens before the first sample.
 pub(crate) fn register(hub: &Hub) {
     report(hub);
     batch(0, 0);
@@ -109,7 +109,7 @@ impl Ended {
     const ALL: [Self; 7] =
         [Self::Cancelled, Self::Closed, Self::Compacted, Self::Refused, Self::Drained, Self::NoLeader, Self::Overrun];
 
-    /// The meaning of a stream's end for its watchers.
+    /// Maps the way a stream ended to the reason recorded for its watchers.
     pub(crate) fn by(end: &StreamEnd) -> Self {
         match end {
             StreamEnd::ClientClosed => Self::Closed,
@@ -131,7 +131,7 @@ impl Ended {
     }
 }
 
-/// Upper ends of the histogram's buckets, in microseconds, and their labels.
+/// Upper bounds of the histogram's buckets, in microseconds, and their labels.
 const BUCKETS: [(u64, &str); 14] = [
     (500, "0.0005"),
     (1_000, "0.001"),
@@ -149,11 +149,11 @@ const BUCKETS: [(u64, &str); 14] = [
     (16_384_000, "16.384"),
 ];
 
-/// Events and bytes that streams count as they go.
+/// Delivery counters, updated by the streams.
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
     live_events: AtomicU64,
-    /// Responses by delay; the last is for those beyond all buckets.
+    /// Number of responses per delay bucket. The last element is the `+Inf` bucket.
     delays: [AtomicU64; BUCKETS.len() + 1],
     delay_micros: AtomicU64,
     catch_up_events: AtomicU64,
@@ -162,7 +162,7 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// A response of a live watcher.
+    /// Records a response to a live watcher.
     pub(crate) fn live(&self, events: usize, delay: Duration) {
         let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         self.live_events.fetch_add(events as u64, Ordering::Relaxed);
@@ -170,7 +170,7 @@ impl Flow {
         self.delay_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// A response of a watcher that is catching up.
+    /// Records a response to a watcher that is catching up.
     pub(crate) fn caught_up(&self, events: usize, bytes: usize) {
         self.catch_up_events.fetch_add(events as u64, Ordering::Relaxed);
         self.catch_up_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -180,7 +180,7 @@ impl Flow {
         self.ended[reason as usize].fetch_add(watchers as u64, Ordering::Relaxed);
     }
 
-    /// Events that were sent, to live watchers and to those that caught up.
+    /// Total number of events sent, both live and during catch-up.
     pub(crate) fn events(&self) -> u64 {
         self.live_events.load(Ordering::Relaxed) + self.catch_up_events.load(Ordering::Relaxed)
     }

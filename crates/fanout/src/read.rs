@@ -11,26 +11,27 @@ use tailwater_eventlog::{Event, HistoryError, KeyRange, Revision};
 
 pub use crate::read::admission::ListPermit;
 
-/// A read: etcd's RangeRequest after its checks.
+/// A validated etcd RangeRequest.
 #[derive(Clone, Debug)]
 pub struct RangeQuery {
-    /// The keys.
+    /// The range of keys to read.
     pub range: KeyRange,
-    /// At this revision; `None`: the newest.
+    /// The revision to read at, or `None` for the newest.
     pub revision: Option<Revision>,
-    /// At most this many keys; 0: all.
+    /// Maximum number of keys to return; 0 means no limit.
     pub limit: usize,
-    /// Order; `None` is by key, ascending.
+    /// The sort field, and whether the order is descending. `None` sorts by key, ascending.
     pub sort: Option<(SortBy, bool)>,
-    /// Only the number of keys.
+    /// Whether to return only the number of keys.
     pub count_only: bool,
-    /// The caller wants no values: what the answer holds is counted without them.
+    /// Whether the caller needs only keys. Values then don't count towards the response's memory.
     pub keys_only: bool,
-    /// Bounds of mod_revision and create_revision, inclusive; 0: none. (min_mod, max_mod, min_create, max_create)
+    /// Inclusive bounds on mod_revision and create_revision: (min_mod, max_mod, min_create, max_create). 0 means no
+    /// bound.
     pub revision_bounds: (i64, i64, i64, i64),
 }
 
-/// The field to sort by; the flag beside it says descending.
+/// The field to sort by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "etcd's sort targets")]
 pub enum SortBy {
@@ -41,40 +42,40 @@ pub enum SortBy {
     Value,
 }
 
-/// The answer to a [`RangeQuery`].
+/// The result of a [`RangeQuery`].
 #[derive(Clone, Debug)]
 pub struct RangeAnswer {
     /// The newest revision of the snapshot that was read: the header's revision.
     pub header_revision: Revision,
-    /// The live versions, shared with the store; where only keys are wanted perhaps without their values.
+    /// The live versions, shared with the store. Values may be omitted in a keys-only read.
     pub events: Vec<Arc<Event>>,
-    /// Whether the limit cut something off.
+    /// Whether the limit truncated the result.
     pub more: bool,
-    /// Keys alive in the range at the revision, before limit and bounds.
+    /// Number of live keys in the range at the revision, ignoring the limit and the revision bounds.
     pub count: i64,
-    /// Its part of what all big lists may hold; kept until the answer has left.
+    /// This list's reservation of list memory. Keep it until the response has been sent.
     pub permit: Arc<ListPermit>,
 }
 
-/// A read can't be answered.
+/// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Above the newest revision.
+    /// The requested revision is above the newest revision.
     #[error("future revision")]
     FutureRevision,
-    /// Below the compacted revision.
+    /// The requested revision is below the compacted revision.
     #[error("revision compacted")]
     Compacted,
-    /// Other big lists hold all the memory that lists may.
+    /// Other large lists have used up the list memory.
     #[error("too many big lists at once")]
     TooManyRequests,
     /// The source of history failed.
     #[error(transparent)]
     History(HistoryError),
-    /// Not within [`crate::FanoutConfig::ranges`].
+    /// The range is not within [`crate::FanoutConfig::ranges`].
     #[error("no replica here covers the range")]
     OutOfScope,
-    /// The fanout stops, has lost its tail, or transfers another history.
+    /// The fanout is stopping, has lost its tail, or is transferring a different history.
     #[error("stopped")]
     Stopped,
 }

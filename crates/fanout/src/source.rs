@@ -1,8 +1,8 @@
-//! A fanout as the source of others: a relay.
+//! A relay: a fanout that acts as the source for other fanouts.
 //!
-//! Its readers get the state from what is published, frames from a ring of those that the fanout itself received, and
-//! history from its window; what lies behind is read through from its own source. Nobody waits for a reader: it clones
-//! references, and the ring goes on without it.
+//! Readers get the state from the published root, frames from a ring of the frames that this fanout received, and
+//! history from the window. Anything older is read from this fanout's own source. A slow reader blocks nothing: it only
+//! clones references, and the ring advances without it.
 
 pub(crate) mod member_source;
 
@@ -25,19 +25,20 @@ use crate::store::window::WindowQuery;
 use crate::watch::history::shared::{ReadKey, ReadSpan};
 use crate::watch::registry::prev_is_visible;
 
-/// Keys looked at in one step of a transfer, live or not.
+/// Maximum number of keys visited in one step of a transfer, live or not.
 const KEYS_MAX: usize = 8192;
-/// A reader that can't be given anything now is asked to come again after this.
+/// How long a reader that can't be served now waits before it retries.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The fanout's memory as one reader sees it.
 pub(crate) struct RelaySource {
     hub: Arc<Hub>,
-    /// Number of the newest notice given out.
+    /// Number of the newest notice returned to the reader.
     noticed: AtomicU64,
-    /// The ring that a transfer began with. There is another one when this fanout has given up its state.
+    /// The ring at the start of the transfer. The fanout replaces its ring when it discards its state.
     begun: Mutex<Weak<Tail>>,
-    /// The newest revision of any key that was looked at for a transfer: versions are in memory before they are published.
+    /// The highest revision of any key that the transfer has visited. Needed because versions are in memory before they
+    /// are published.
     seen: AtomicI64,
 }
 
@@ -46,7 +47,7 @@ impl RelaySource {
         Self { hub, noticed: AtomicU64::new(0), begun: Mutex::default(), seen: AtomicI64::new(0) }
     }
 
-    /// The ring, while what is published counts.
+    /// Returns the ring, or `None` if the fanout is not serving.
     fn ring(&self) -> Option<Arc<Tail>> {
         self.hub.is_serving().then(|| self.hub.ring.load_full()).flatten()
     }
@@ -57,12 +58,13 @@ impl RelaySource {
         (end, facts)
     }
 
-    /// For a reader behind the ring: the records after `cursor`, whole, as one frame. As of a log, a frame that does not
-    /// reach the end of the ring keeps the cursor's position; the last one carries the end's, and all facts.
+    /// Serves a reader that has fallen behind the ring. Returns complete records after `cursor` as one frame. As with a
+    /// log read, a frame that doesn't reach the end of the ring keeps the cursor's position. The last frame carries the
+    /// ring's end position and all facts.
     fn follow_history(&self, ring: &Tail, cursor: Cursor, bytes_max: usize) -> Result<Vec<Arc<Frame>>, TailError> {
         let (end, facts) = self.snapshot(ring);
         if cursor.revision > end.revision {
-            // It came from a source that is ahead.
+            // The reader comes from a source that is ahead of this fanout.
             return Ok(Vec::new());
         }
         let mut events: Vec<Arc<Event>> = Vec::new();
@@ -85,7 +87,7 @@ impl RelaySource {
             }
         }
         let revision = end.revision;
-        // A reader may come from a source that knows of a later position: then it has these facts, or newer ones.
+        // A reader at a later position came from a faster source, and already has these facts or newer ones.
         let (Cursor { position, term, .. }, facts) = match end.position < cursor.position {
             true => (cursor, Vec::new()),
             false => (end, facts),
@@ -93,7 +95,7 @@ impl RelaySource {
         Ok(vec![Arc::new(Frame { position, term, revision, events, facts, ..Frame::default() })])
     }
 
-    /// Whether this fanout can read up to `to` in these ranges; its compacted revision.
+    /// Checks that this fanout can serve `ranges` up to `to`, and returns its compacted revision.
     fn check_read(&self, ranges: &[KeyRange], to: Revision) -> Result<Revision, HistoryError> {
         let unavailable = |reason: &str| Err(HistoryError::Unavailable(reason.to_owned()));
         if !self.hub.is_serving() {
@@ -109,8 +111,9 @@ impl RelaySource {
         Ok(published.snapshot.compacted)
     }
 
-    /// Rows of a transfer whose values are not in memory, as they are published. A transfer from the source would do only
-    /// when the source is not behind this fanout, and it would disturb one that the fanout itself has under way.
+    /// Reads transfer rows from the source at the published revision, for values that are not in memory. Forwarding the
+    /// transfer itself would be wrong if the source is behind this fanout, and would interfere with this fanout's own
+    /// transfer.
     fn transfer_of_source(
         &self,
         published: &Published,
@@ -128,7 +131,7 @@ impl RelaySource {
         };
         let chunk = self.hub.source.state_at(&query).map_err(|error| match error {
             HistoryError::Storage(error) => SourceError::Storage(error),
-            // What is published next is not compacted yet.
+            // A retry also helps after a compaction, since a newer revision will be published.
             error => SourceError::Unavailable(error.to_string()),
         })?;
         let mut events = chunk.events;
@@ -136,12 +139,12 @@ impl RelaySource {
         Ok(LiveChunk { events, resume_after: chunk.resume_after })
     }
 
-    /// History of everything that this fanout holds.
+    /// Reads the history of all keys that this fanout holds.
     fn read_all(&self, from: HistoryPoint, to: Revision, bytes_max: usize) -> Result<HistoryChunk, HistoryError> {
         self.read_history(self.hub.scope.spans(), from, to, false, bytes_max)
     }
 
-    /// From the window, else read through.
+    /// Reads history from the window if possible, otherwise from the source.
     fn read_history(
         &self,
         ranges: &[KeyRange],
@@ -197,7 +200,7 @@ impl History for RelaySource {
         }
         if self.hub.window.floor() <= query.at {
             let chunk = walk_state(&self.hub, &published, query);
-            // Checked after the walk: what was read under a floor that is still low enough is true.
+            // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
             if self.hub.window.floor() <= query.at && chunk.events.iter().all(|event| event.is_whole()) {
                 return Ok(chunk);
             }
@@ -208,7 +211,7 @@ impl History for RelaySource {
     }
 }
 
-/// Returns what was live at a revision that is still in memory.
+/// Returns the keys that were live at a revision that is still in memory.
 fn walk_state(hub: &Hub, published: &Published, query: &StateQuery) -> StateChunk {
     let after = query.after.as_ref().map(Bytes::as_ref);
     let nodes = nodes(published, &query.range, after, query.at);
@@ -235,12 +238,12 @@ impl Source for RelaySource {
         self.hub.scope.ranges()
     }
 
-    /// Taken from the ring, because what is published is never behind it.
+    /// Starts at the end of the ring, which is never ahead of the published state.
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         let ring = self.ring().ok_or_else(|| SourceError::Unavailable("the relay has no state yet".into()))?;
         let (end, facts) = self.snapshot(&ring);
         *self.begun.lock() = Arc::downgrade(&ring);
-        // What an earlier transfer has seen may be of another past.
+        // Revisions seen by an earlier transfer may belong to a discarded state.
         self.seen.store(0, Ordering::Relaxed);
         Ok((end, facts))
     }
@@ -250,8 +253,8 @@ impl Source for RelaySource {
         published.max(Revision(self.seen.load(Ordering::Relaxed)))
     }
 
-    /// Takes of each key the newest version, published or not: its reader waits until its tail has passed the newest
-    /// that was seen, tombstones included, so nothing depends on how far the window reaches back.
+    /// Returns the newest version of each key, published or not. The reader waits until its tail has passed the highest
+    /// revision seen, including tombstones, so the transfer doesn't depend on the size of the window.
     fn transfer(
         &self,
         range: &KeyRange,
@@ -262,7 +265,7 @@ impl Source for RelaySource {
             return Err(SourceError::Unavailable("the relay has no state yet".into()));
         }
         let published = self.hub.published.load_full();
-        // Looked at after what is published: its ring goes before another state is there.
+        // Check the ring after loading the state: the old ring is removed before a different state is published.
         let is_same = |ring: Arc<Tail>| Weak::ptr_eq(&Arc::downgrade(&ring), &self.begun.lock());
         if !self.ring().is_some_and(is_same) {
             return Err(SourceError::Restart("the relay has given up the state that the transfer began with".into()));
@@ -309,14 +312,14 @@ impl Source for RelaySource {
             }
             Err(TailError::Behind(cursor)) => match self.follow_history(&ring, cursor, bytes_max) {
                 Ok(frames) if frames.is_empty() => wait(),
-                // The source of what memory lacks may be back soon; what matters is that nothing is left out.
+                // The source of the missing history may be back soon. Wait for it, since no event may be skipped.
                 Err(TailError::Storage(reason)) => {
                     tracing::debug!(reason, "history for a reader of the tail can't be read now");
                     wait()
                 }
                 answer => answer,
             },
-            // Another history has begun; the next call says so.
+            // A different history has started. The next call reports that.
             Err(TailError::Closed) if !self.hub.is_stopped() => wait(),
             Err(error) => Err(error),
         }

@@ -1,7 +1,7 @@
-//! The in-memory store: what the tail thread owns and changes, and what it publishes.
+//! The in-memory store: the tail thread's mutable state, and the snapshots that it publishes.
 //!
 //! Invariants: `window floor <= snapshot revision`; a key is in the tree while it is live or its newest version is
-//! above the floor; counts of the tree are those of the newest revision.
+//! above the floor; the tree's counts reflect the newest revision.
 
 pub(crate) mod commit_times;
 pub(crate) mod keys;
@@ -25,7 +25,8 @@ const SEGMENT_BYTES: usize = 64 << 10;
 pub(crate) struct Published {
     pub(crate) snapshot: Arc<ReadSnapshot>,
     pub(crate) keys: KeyTree,
-    /// Whether it may be read: not before the first transfer, and not while another history is transferred.
+    /// Whether this state may be read. False before the first transfer ends, and while a different history is
+    /// transferred.
     pub(crate) serves: bool,
 }
 
@@ -35,20 +36,20 @@ impl Published {
     }
 }
 
-/// The tail thread's side.
+/// The mutable state, owned by the tail thread.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     keys: KeyTree,
     snapshot: ReadSnapshot,
-    /// The revision that the source had reached when the last row was read. The state is whole once the tail has passed it.
+    /// The source's revision when the last row was read. The state is consistent once the tail has reached it.
     transferred: Revision,
-    /// The highest position that readers have seen of this history. The store isn't whole before it reaches it.
+    /// The highest position of this history that readers have seen. The store must reach it before it is published.
     least: Position,
     unread: UnreadValues,
 }
 
 impl Store {
-    /// An empty store at the beginning of a transfer, which must come at least to `least`. `past` is as in [`ReadSnapshot`].
+    /// Creates an empty store for a transfer, which must reach at least `least`. `past` is as in [`ReadSnapshot`].
     pub(crate) fn at(cursor: Cursor, past: u64, facts: &[Fact], least: Option<Cursor>, unread: UnreadValues) -> Self {
         let snapshot = ReadSnapshot { cursor, past, ..ReadSnapshot::default() };
         let mut store = Self { snapshot, unread, ..Self::default() };
@@ -69,25 +70,26 @@ impl Store {
         self.snapshot.compacted
     }
 
-    /// Whether the tail has passed everything that the transfer brought.
+    /// Whether the tail has caught up with all transferred rows, so that the state is consistent.
     pub(crate) fn is_whole(&self) -> bool {
         let Cursor { revision, position, .. } = self.snapshot.cursor;
         revision >= self.transferred && position >= self.least
     }
 
-    /// The transfer ended when the source was at `end`. The rows' own revisions do not tell: a key that was deleted
-    /// while rows were read left none, and its state before the delete is in no row and in no frame from B on.
+    /// Records that the source was at `end` when the rows had been read. The rows' own revisions aren't enough: a key
+    /// deleted during the transfer leaves no row, and its earlier value isn't in any frame after the transfer's start
+    /// either.
     pub(crate) fn transferred(&mut self, end: Revision) {
         self.transferred = self.transferred.max(end);
     }
 
-    /// A transferred row. It may be newer than what the tail will bring next; the higher mod_revision wins.
+    /// Adds a transferred row. It may be newer than the tail's next events; the higher mod_revision wins.
     pub(crate) fn load(&mut self, event: Arc<Event>) {
         self.transferred = self.transferred.max(event.revision());
         self.settle(event);
     }
 
-    /// An event before own history begins: only the newest state matters.
+    /// Applies an event before the in-memory history starts. Only the newest version of the key is kept.
     pub(crate) fn settle(&mut self, event: Arc<Event>) {
         let envelope = event.envelope();
         if let Some(node) = self.keys.get(event.key()) {
@@ -109,7 +111,7 @@ impl Store {
         }
     }
 
-    /// An event of the tail.
+    /// Applies an event from the tail, and returns its entry for the window.
     pub(crate) fn apply(&mut self, event: Arc<Event>) -> WindowEvent {
         let live = event.kind() == EventKind::Put;
         let key = event.key();
@@ -133,7 +135,7 @@ impl Store {
         WindowEvent { version, node, live_change: i8::from(live) - i8::from(was_live) }
     }
 
-    /// A fact of the tail.
+    /// Applies a fact from the tail.
     pub(crate) fn fact(&mut self, fact: &Fact) {
         let snapshot = &mut self.snapshot;
         match fact {
@@ -147,7 +149,7 @@ impl Store {
         }
     }
 
-    /// All facts, for a reader that knows none or old ones.
+    /// Returns all current facts, for a new or outdated reader.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let ReadSnapshot { compacted, leader, term, members, alarms, auth, cluster_version, downgrade, .. } =
             &self.snapshot;
@@ -159,7 +161,7 @@ impl Store {
             Fact::ClusterVersion(cluster_version.clone()),
             Fact::Downgrade(downgrade.clone()),
         ];
-        // Before the first word of one there is nothing to be told.
+        // Term 0 means that no leader has been reported yet.
         if *term > Term(0) {
             facts.push(Fact::Leader(*leader, *term));
         }
@@ -179,7 +181,7 @@ impl Store {
         Published { snapshot: Arc::new(self.snapshot.clone()), keys: self.keys.clone(), serves: true }
     }
 
-    /// Shrinks the window to its bound and forgets keys that are deleted for every reader of memory.
+    /// Shrinks the window to `bytes_max`, and removes deleted keys whose tombstone has left the window.
     pub(crate) fn evict(&mut self, window: &Window, bytes_max: usize) {
         while let Some(segment) = window.evict(bytes_max, self.snapshot.compacted) {
             for event in &segment.events {
@@ -193,7 +195,7 @@ impl Store {
     }
 }
 
-/// Size of the window's segments under this bound.
+/// Returns the segment size for a window of `window_bytes_max` bytes.
 pub(crate) fn segment_bytes(window_bytes_max: usize) -> usize {
     (window_bytes_max / 8).min(SEGMENT_BYTES)
 }

@@ -46,17 +46,18 @@ impl WatchFilter {
 /// etcd's WatchCreateRequest, decoded. All of its checks happen in [`WatchControl::create`].
 #[derive(Clone, Debug)]
 pub struct CreateWatch {
-    /// The keys; an empty range is refused in band.
+    /// The keys to watch. An empty range is rejected with a response on the stream.
     pub range: KeyRange,
-    /// 0: from now on; negative: refused in band, as etcd does.
+    /// The first revision to send; 0 means from now on. As in etcd, a negative value is rejected with a response on the
+    /// stream.
     pub start: Revision,
-    /// Wants periodic progress.
+    /// Whether to send periodic progress notifications.
     pub progress_notify: bool,
-    /// Left out.
+    /// The kinds of events to omit.
     pub filter: WatchFilter,
-    /// Wants the previous version with each event.
+    /// Whether to send the previous version with each event.
     pub prev_kv: bool,
-    /// 0: assigned.
+    /// The watch ID, or 0 to let the server assign one.
     pub watch_id: i64,
     /// Allows large responses to be split.
     pub fragment: bool,
@@ -65,26 +66,27 @@ pub struct CreateWatch {
 /// How the server ends a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamEnd {
-    /// The client closed its side: what is queued is dropped, the stream ends OK.
+    /// The client closed its side. Queued responses are dropped, and the stream ends with OK.
     ClientClosed,
-    /// With this gRPC code and text.
+    /// The stream ends with this gRPC code and message.
     Status(i32, String),
 }
 
-/// State that both halves share; the last one to be dropped frees it.
+/// State shared by both halves of a stream. Freed when both are dropped.
 pub(crate) struct Shared {
     hub: Arc<Hub>,
-    /// The client, where it is known.
+    /// The client's address, if known.
     pub(crate) peer: Option<SocketAddr>,
     inbox: Arc<Inbox>,
-    /// Held for one request or one piece; never by the tail thread or the delivery worker.
+    /// Locked to handle one request or produce one piece of output. Never locked by the tail thread or the delivery
+    /// worker.
     delivery: Mutex<Delivery>,
     held: Arc<Held<Pieces>>,
-    /// Bytes of the pieces that must follow the one that was handed out last.
+    /// Bytes of the pieces that are queued to be sent next.
     under_way: AtomicUsize,
 }
 
-/// Hands out the pieces of a stream.
+/// Charges a stream's pieces to the hub's memory, and wakes the stream when there is room.
 struct Pieces {
     hub: Arc<Hub>,
     inbox: Arc<Inbox>,
@@ -105,7 +107,7 @@ impl Shared {
         self.held.bytes() + self.under_way.load(Ordering::Relaxed)
     }
 
-    /// The range of the watcher that is furthest behind; `None` without any.
+    /// The range of the watcher that is furthest behind, or `None` if the stream has no watchers.
     pub(crate) fn furthest_behind(&self) -> Option<KeyRange> {
         self.delivery.lock().furthest_behind()
     }
@@ -123,35 +125,36 @@ impl Shared {
     }
 }
 
-/// Takes a stream's requests. Never waits for the client.
+/// Handles a stream's requests. Never waits for the client.
 pub struct WatchControl {
     shared: Arc<Shared>,
 }
 
 impl WatchControl {
-    /// Adds a watcher; the created (or refused) answer is queued on the stream, in request order.
-    /// `denied`: the cancel reason when the gateway's auth check refused it.
+    /// Adds a watcher and queues the created (or rejected) response, in request order. `denied` is the cancel reason if
+    /// the gateway's auth check rejected the request.
     pub fn create(&self, create: CreateWatch, denied: Option<String>) {
         self.shared.delivery.lock().create(create, denied);
     }
 
-    /// Ends a watcher; unknown ids get no answer.
+    /// Cancels a watcher. Unknown IDs get no response.
     pub fn cancel(&self, watch_id: i64) {
         self.shared.delivery.lock().cancel(watch_id);
     }
 
-    /// Ends the watchers for whose range `reason` gives one: they are cancelled with it, and given nothing more.
+    /// Calls `reason` with each watcher's range. If it returns a reason, the watcher is cancelled with that reason and
+    /// gets no more events.
     pub fn deny(&self, reason: &dyn Fn(&KeyRange) -> Option<String>) {
         self.shared.delivery.lock().deny(reason);
     }
 
-    /// A progress request for the whole stream (watch id -1 in the answer).
+    /// Requests progress for the whole stream. The response has watch ID -1.
     pub fn progress(&self) {
         self.shared.delivery.lock().request_progress();
     }
 
-    /// Answers that wait for the client to read them. A caller that stops taking requests while this is large gives
-    /// the client back-pressure; beyond 16,384 the stream ends with RESOURCE_EXHAUSTED.
+    /// Number of queued responses that the client hasn't read. The caller can apply back-pressure by not reading
+    /// requests while this is large. Above 16,384 the stream ends with RESOURCE_EXHAUSTED.
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.shared.delivery.lock().backlog()
@@ -162,8 +165,8 @@ impl WatchControl {
         self.shared.inbox.end(end);
     }
 
-    /// The gateway ends the stream by itself, with a status of its own: because its client asked for a leader and there is
-    /// none. Frees everything at once.
+    /// Frees the stream's resources immediately. Called when the gateway ends the stream with its own status, because
+    /// the client requires a leader and there is none.
     pub fn end_without_leader(&self) {
         self.shared.close(Ended::NoLeader);
     }
@@ -176,20 +179,21 @@ impl Drop for WatchControl {
     }
 }
 
-/// Yields what goes to the client: gRPC frames (5-byte prefix and an encoded WatchResponse), whole or in pieces, in
-/// the order in which they must be sent. It is pulled: nothing is prepared before the transport has room.
+/// Yields the bytes for the client in order: gRPC frames (5-byte prefix and an encoded WatchResponse), whole or in
+/// pieces. Output is produced on demand, only when the transport has room.
 pub struct WatchStream {
     shared: Arc<Shared>,
     ended: Option<StreamEnd>,
 }
 
 impl WatchStream {
-    /// The next piece. `None` after [`StreamEnd`]; [`WatchStream::status`] then says how it ended.
+    /// Returns the next piece, or `None` after a [`StreamEnd`]. [`WatchStream::status`] then reports how the stream
+    /// ended.
     pub fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if self.ended.is_some() {
             return Poll::Ready(None);
         }
-        // The waker is left before anything is looked at: what comes later wakes it.
+        // Register the waker before checking any state, so that no wake-up is lost.
         if !self.shared.inbox.leave(cx.waker()) && self.shared.held.is_full(self.shared.hub.chunk_bytes()) {
             return Poll::Pending;
         }
@@ -200,7 +204,7 @@ impl WatchStream {
             self.shared.inbox.stands(delivery.oldest_wanted(), mail);
             (next, delivery.under_way_bytes())
         };
-        // Counted while the stream waits, too: what is under way is held until the client takes it.
+        // Queued pieces count even while the stream waits, because they stay in memory until the client takes them.
         self.shared.set_under_way(under_way);
         match next {
             Next::Piece(piece) => Poll::Ready(Some(self.shared.held.hand_out(piece))),
@@ -217,7 +221,7 @@ impl WatchStream {
         }
     }
 
-    /// gRPC code and message after the end; (0, "") for OK.
+    /// Returns the gRPC code and message of a stream that has ended; (0, "") for OK.
     #[must_use]
     pub fn status(&self) -> (i32, String) {
         match &self.ended {
@@ -247,7 +251,7 @@ pub(crate) fn open(hub: &Arc<Hub>, peer: Option<SocketAddr>) -> (WatchControl, W
     let shared = Arc::new(Shared { hub: hub.clone(), peer, inbox: inbox.clone(), delivery, held, under_way });
     let first_tick = hub.now() + hub.progress_interval();
     hub.wakeups.add_stream(id, inbox.clone(), Arc::downgrade(&shared), first_tick);
-    // Looked at after the stream is known to the worker: anyone who comes later ends it there.
+    // Check after registering the stream. If the fanout stops serving later, the delivery worker ends the stream.
     if hub.is_stopped() {
         inbox.end(StreamEnd::Status(UNAVAILABLE, text::STOPPED.into()));
     } else if !hub.is_serving() {

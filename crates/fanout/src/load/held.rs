@@ -1,6 +1,6 @@
-//! Counts the bytes of answers that the transport has taken but not yet written to a socket.
+//! Counts the response bytes that the transport has taken but not yet written to a socket.
 //!
-//! How many pieces a transport takes ahead is its own affair, so each piece tells when it is dropped.
+//! The transport decides how many pieces of a response it buffers, so each piece updates the count when it is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,24 +9,24 @@ use bytes::Bytes;
 
 use crate::hub::StreamMemory;
 
-/// Hands out pieces.
+/// A producer of response pieces.
 pub(crate) trait Sender: Send + Sync + 'static {
-    /// Where its pieces count.
+    /// The memory counters that the pieces are charged to, if any.
     fn memory(&self) -> Option<&StreamMemory>;
 
-    /// There is room for more.
+    /// Called when there is room for more pieces.
     fn wake(&self);
 }
 
-/// The pieces of one sender.
+/// Tracks the bytes that the transport holds for one sender.
 pub(crate) struct Held<S> {
     pub(crate) sender: S,
     bytes: AtomicUsize,
-    /// The sender waits for room.
+    /// Whether the sender is waiting for room.
     is_waiting: AtomicBool,
 }
 
-/// A piece in the transport's hands.
+/// A piece that the transport holds.
 struct HeldPiece<S: Sender> {
     piece: Bytes,
     held: Arc<Held<S>>,
@@ -49,7 +49,7 @@ impl<S: Sender> Held<S> {
         Bytes::from_owner(HeldPiece { piece, held: self.clone() })
     }
 
-    /// Whether the transport holds so much that it gets no more. If so, the sender is woken when there is room.
+    /// Whether the transport holds at least `bytes_max` bytes. If so, the sender is woken when there is room.
     pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
         if self.bytes() < bytes_max {
             return false;
@@ -71,7 +71,7 @@ impl<S: Sender> Drop for HeldPiece<S> {
         if let Some(memory) = held.sender.memory() {
             memory.held.fetch_sub(bytes, Ordering::Relaxed);
         }
-        // Before the flag is read: a sender sets it before it looks.
+        // Subtract before reading the flag. The sender sets the flag before reading the count, so no wake-up is lost.
         held.bytes.fetch_sub(bytes, Ordering::SeqCst);
         if held.is_waiting.swap(false, Ordering::SeqCst) {
             held.sender.wake();

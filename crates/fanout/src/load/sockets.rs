@@ -1,24 +1,24 @@
-//! Estimates what the operating system may hold for clients' connections, which counts towards the bound.
+//! Estimates the kernel's buffer memory for client connections, which counts towards the memory limit for streams.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::hub::Hub;
 
-/// Buffers of one connection: large enough for a fast client far away, and what is left of them when there are many.
+/// Range of send buffer sizes. The maximum suits a fast, distant client; the minimum applies with many connections.
 const SOCKET_BYTES_MAX: usize = 128 << 10;
 const SOCKET_BYTES_MIN: usize = 16 << 10;
-/// The kernel keeps twice what is asked for, for its own bookkeeping.
+/// The kernel doubles the requested size to allow for its bookkeeping.
 const KERNEL_FACTOR: usize = 2;
 
-/// The share of one connection; given back when dropped.
+/// One connection's reservation of socket memory. Released on drop.
 pub struct SocketShare {
     hub: Arc<Hub>,
     bytes: usize,
 }
 
 impl SocketShare {
-    /// A share of the quarter of the bound that is meant for sockets.
+    /// Reserves a share of the socket budget, which is a quarter of the memory limit for streams.
     pub(crate) fn take(hub: &Arc<Hub>) -> Self {
         let left = (hub.config.watch_memory_bytes_max / 4).saturating_sub(hub.memory.sockets.load(Ordering::Relaxed));
         let bytes = (left / 64).clamp(SOCKET_BYTES_MIN, SOCKET_BYTES_MAX);
@@ -26,7 +26,7 @@ impl SocketShare {
         Self { hub: hub.clone(), bytes }
     }
 
-    /// To ask of the kernel as the size of the send buffer.
+    /// The send buffer size to request from the kernel.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -1,4 +1,4 @@
-//! The memory of answers that are rewritten as text on their way to a client.
+//! Memory accounting for responses that are converted to text before they are sent.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,21 +10,21 @@ use parking_lot::Mutex;
 use crate::hub::{Hub, StreamMemory};
 use crate::load::held::{Held, Sender};
 
-/// Bytes of a piece where no fanout sets a bound.
+/// Chunk size in a process without a fanout.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The text of one answer. What is being written and what the client has yet to take count in the memory of streams, so
+/// Accounts for the text of one response. Text that is being written or is still unsent counts as stream memory, so
 /// that [`crate::FanoutConfig::watch_memory_bytes_max`] covers text too.
 ///
 /// The writer waits with [`TextMemory::poll_room`], writes a piece of up to [`TextMemory::chunk_bytes`], and passes it
 /// through [`TextMemory::hand_out`].
 pub struct TextMemory {
     held: Arc<Held<Writer>>,
-    /// Bytes of the piece that is being written, as far as they are counted.
+    /// Bytes counted so far for the piece that is being written.
     written: usize,
 }
 
-/// Waits for room.
+/// Holds the waker of a writer that is waiting for room.
 struct Writer {
     hub: Option<Arc<Hub>>,
     waker: Mutex<Option<Waker>>,
@@ -44,7 +44,7 @@ impl Sender for Writer {
 }
 
 impl TextMemory {
-    /// For a process without a fanout: pieces have a fixed size, and nothing counts them.
+    /// For a process without a fanout. Pieces have a fixed size and count towards no shared limit.
     #[must_use]
     pub fn uncounted() -> Self {
         Self::new(None)
@@ -59,19 +59,19 @@ impl TextMemory {
         Self { held: Held::new(Writer { hub, waker: Mutex::default() }), written: 0 }
     }
 
-    /// How long the next piece should be.
+    /// The target size of the next piece, in bytes.
     #[must_use]
     pub fn chunk_bytes(&self) -> usize {
         self.held.sender.hub.as_ref().map_or(CHUNK_BYTES, |hub| hub.chunk_bytes())
     }
 
-    /// Ready once the client has taken enough of the last pieces.
+    /// Ready once the client has consumed enough of the earlier pieces.
     pub fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
         *self.held.sender.waker.lock() = Some(cx.waker().clone());
         if self.held.is_full(self.chunk_bytes()) { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    /// Counts the piece that is being written, which has come to `bytes`.
+    /// Records that the piece being written is now `bytes` long.
     pub fn set_written(&mut self, bytes: usize) {
         if let Some(memory) = self.held.sender.memory() {
             memory.held.fetch_add(bytes, Ordering::Relaxed);
@@ -80,8 +80,8 @@ impl TextMemory {
         }
     }
 
-    /// Whether the piece that is being written may grow to `bytes`, though that is more than a chunk. Only while streams
-    /// hold so little that all others still get whole chunks.
+    /// Whether the piece being written may grow to `bytes`, beyond the chunk size. Allowed only if all other streams
+    /// would still get full-size chunks.
     #[must_use]
     pub fn may_grow_to(&self, bytes: usize) -> bool {
         let Some(hub) = &self.held.sender.hub else { return true };
@@ -89,7 +89,7 @@ impl TextMemory {
         others.saturating_add(bytes) <= hub.ample_bytes()
     }
 
-    /// The finished piece as it goes to the transport, which drops it when it has left.
+    /// Wraps a finished piece for the transport. It is counted until the transport has sent and dropped it.
     pub fn hand_out(&mut self, piece: Bytes) -> Bytes {
         let piece = self.held.hand_out(piece);
         self.set_written(0);

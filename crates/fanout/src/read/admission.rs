@@ -1,20 +1,20 @@
-//! How much big lists may hold together.
+//! Limits the total memory of large lists.
 //!
-//! A list that is answered in one message holds every version that it shows until the last byte has left, also those
-//! that the store has replaced meanwhile. So big ones are counted, and refused at once when there are too many: who
-//! waited would hold its client's place in a queue that nobody sees. Small ones are not counted.
+//! A single-message list pins every version that it returns until its last byte is sent, even versions that the store
+//! has since replaced. So large lists are counted, and rejected immediately when memory runs out. Making them wait
+//! would put their clients in an invisible queue. Small lists are not counted.
 //!
-//! Invariant: `held` is above the bound only while one answer alone is larger than it.
+//! Invariant: `held` exceeds the limit only while a single response is larger than the limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::ReadError;
 
-/// Answers up to this are not counted, and neither are those of one key.
+/// Responses up to this size are not counted. Neither are single-key responses.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
-/// The bytes of all big lists.
+/// Tracks the memory of all large lists.
 #[derive(Debug, Default)]
 pub(crate) struct ListMemory {
     held: Arc<AtomicUsize>,
@@ -27,25 +27,27 @@ impl ListMemory {
         Self { bytes_max, ..Self::default() }
     }
 
-    /// Bytes of the lists that are on their way.
+    /// Bytes held by lists that are being sent.
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Lists refused so far.
+    /// Number of lists rejected so far.
     pub(crate) fn refused(&self) -> usize {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Admits nothing yet; see [`ListMemory::grow`]. `beside` is what other lists of the same answer hold.
+    /// Returns an empty permit; see [`ListMemory::grow`]. `beside` is the bytes held by other lists of the same
+    /// response.
     pub(crate) fn begin(&self, beside: usize) -> ListPermit {
         ListPermit { held: self.held.clone(), beside, bytes: 0, uncounted: 0 }
     }
 
-    /// Admits `bytes` more of a list.
+    /// Reserves `bytes` more for a list.
     ///
     /// # Errors
-    /// [`ReadError::TooManyRequests`] when the others hold too much; an answer that is alone is never too large.
+    /// [`ReadError::TooManyRequests`] if other responses hold too much. The only response in progress may have any
+    /// size.
     pub(crate) fn grow(&self, permit: &mut ListPermit, bytes: usize) -> Result<(), ReadError> {
         permit.uncounted += bytes;
         if permit.bytes == 0 && permit.uncounted <= SMALL_BYTES_MAX {
@@ -78,7 +80,7 @@ impl ListPermit {
         self.bytes
     }
 
-    /// Whether nothing was admitted yet.
+    /// Whether no bytes have been added to this permit yet.
     pub(crate) fn is_new(&self) -> bool {
         self.bytes == 0 && self.uncounted == 0
     }

@@ -1,10 +1,10 @@
-//! A list that is sent in pieces, at one revision.
+//! A list that is streamed in chunks, at one revision.
 //!
-//! Each piece is read when the transport asks for it, from the root that is published then, and the next one continues
-//! behind its last key. So a client that dawdles holds one piece: no root, no key, no version. What keeps its revision
-//! readable is what keeps any revision readable: the window, and the source's history until it is compacted.
+//! Each chunk is read when the transport asks for it, from the root that is published at that time. The next chunk
+//! starts after its last key. So a slow client holds only one chunk, and pins no root, key or version. The list's
+//! revision stays readable like any other: from the window, then from the source's history until it is compacted.
 //!
-//! Invariant: what came, and what is behind `after`, is together what was live at `at`.
+//! Invariant: the keys already sent plus the remaining keys after `after` are exactly the keys live at `at`.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,45 +21,45 @@ use crate::hub::Hub;
 use crate::read::range::{count_rest, held, nodes, restore, signed};
 use crate::store::Published;
 
-/// Keys looked at in one turn, live at the revision or not, so that a turn stays short.
+/// Maximum number of keys visited per poll, live or not, so that each poll stays short.
 const KEYS_PER_TURN: usize = 4096;
 
-/// A list that is read in pieces.
+/// A request for a streamed list.
 #[derive(Clone, Debug)]
 pub struct ListQuery {
-    /// The keys.
+    /// The range of keys to list.
     pub range: KeyRange,
-    /// At this revision; `None`: the newest when the list begins.
+    /// The revision to read at, or `None` for the newest revision when the list starts.
     pub revision: Option<Revision>,
-    /// At most this many keys; 0: all.
+    /// Maximum number of keys to return; 0 means no limit.
     pub limit: usize,
-    /// The caller wants no values, so that more keys fit a piece.
+    /// Whether the caller needs only keys. More keys then fit in a chunk.
     pub keys_only: bool,
-    /// Only the number of keys.
+    /// Whether to return only the number of keys.
     pub count_only: bool,
 }
 
-/// A piece of a list. Only the last one may be without events.
+/// A chunk of a list. Only the last chunk may have no events.
 #[derive(Debug)]
 pub struct ListChunk {
-    /// The next keys' versions, in key order; where only keys are wanted perhaps without their values.
+    /// The versions of the next keys, in key order. Values may be omitted in a keys-only list.
     pub events: Vec<Arc<Event>>,
-    /// There in the last piece.
+    /// Set only in the last chunk.
     pub end: Option<ListEnd>,
 }
 
-/// The facts that are known once a list has ended.
+/// The summary of a completed list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListEnd {
     /// The newest revision when the list began: the header's revision.
     pub header_revision: Revision,
-    /// Whether the limit cut something off.
+    /// Whether the limit truncated the result.
     pub more: bool,
-    /// Keys alive in the range at the revision, whatever the limit cut off.
+    /// Number of live keys in the range at the revision, ignoring the limit.
     pub count: i64,
 }
 
-/// A list on its way. It is pulled: a piece is read when it is asked for.
+/// A streamed list in progress. Each chunk is read on demand.
 pub struct ListStream {
     hub: Arc<Hub>,
     query: ListQuery,
@@ -67,31 +67,31 @@ pub struct ListStream {
     header_revision: Revision,
     /// The history that these revisions belong to.
     history: HistoryId,
-    /// The last key that was looked at.
+    /// The last key visited.
     after: Option<Bytes>,
-    /// Keys that came.
+    /// Number of keys returned so far.
     sent: usize,
-    /// Bytes of the last piece, which the transport holds until it asks for the next.
+    /// Size of the last chunk, which the transport holds until it asks for the next.
     held: usize,
     job: Option<JoinHandle<Result<Found, ReadError>>>,
     is_done: bool,
 }
 
-/// The result of one turn.
+/// The result of one read step.
 struct Found {
     events: Vec<Arc<Event>>,
     bytes: usize,
-    /// Where the next turn goes on.
+    /// The next step starts after this key.
     after: Option<Bytes>,
     rest: Rest,
 }
 
-/// The keys after those that were found, as far as they are known.
+/// What is known about the keys that remain after a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rest {
-    /// Some were not looked at.
+    /// Some keys have not been visited yet.
     Unknown,
-    /// So many are live; known at the limit and at the end of the range.
+    /// This many live keys remain. Known once the limit or the end of the range is reached.
     Keys(usize),
 }
 
@@ -112,12 +112,12 @@ impl ListStream {
         Ok(Self { hub, query, at, header_revision, history, after: None, sent: 0, held: 0, job: None, is_done: false })
     }
 
-    /// The next piece; `None` after the last. A piece is at most as large as a watch stream's, unless its one event is
-    /// larger; it counts as held until the next call.
+    /// Returns the next chunk, or `None` after the last. Chunks have the same size limit as a watch stream's, unless a
+    /// single event is larger. A chunk's memory is counted until the next call.
     ///
     /// # Errors
-    /// [`ReadError::Compacted`] when compaction has passed the list's revision meanwhile: what came stands. No more calls
-    /// after an error.
+    /// [`ReadError::Compacted`] if the list's revision has been compacted meanwhile. Earlier chunks remain valid. Don't
+    /// poll again after an error.
     pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<ListChunk>, ReadError>> {
         if self.is_done {
             self.hold(0);
@@ -129,7 +129,8 @@ impl ListStream {
                 self.job = None;
                 match found {
                     Ok(found) => Some(found?),
-                    // A read that panics has met a broken invariant; its caller must not take it for the list's end.
+                    // A panic means a broken invariant. Propagate it, so that the caller doesn't mistake it for the end
+                    // of the list.
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     Err(_) => return Poll::Ready(Err(ReadError::Stopped)),
                 }
@@ -143,14 +144,14 @@ impl ListStream {
         match self.take(found) {
             Some(chunk) => Poll::Ready(Ok(Some(chunk))),
             None => {
-                // A stretch of keys that were not live then; others have their turn first.
+                // None of the visited keys was live at the revision. Yield to other tasks before continuing.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
         }
     }
 
-    /// Keys that may still come.
+    /// How many more keys the limit allows.
     fn left(&self) -> usize {
         match (self.query.count_only, self.query.limit) {
             (true, _) => 0,
@@ -159,8 +160,8 @@ impl ListStream {
         }
     }
 
-    /// Looks in memory. `None`: it does not reach back to the revision, lacks the next value, or there is more to count than
-    /// fits a turn.
+    /// Reads the next chunk from memory. Returns `None` if the revision or the next value is not in memory, or if
+    /// counting the remaining keys is too much work for one poll.
     fn find(&self) -> Result<Option<Found>, ReadError> {
         let published = self.hub.published.load_full();
         if !self.hub.is_serving() || published.snapshot.cursor.history != self.history {
@@ -173,7 +174,7 @@ impl ListStream {
             return Ok(None);
         }
         let found = self.walk(&published);
-        // Checked after the walk: what was read under a floor that is still low enough is true.
+        // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
         Ok(found.filter(|_| self.hub.window.floor() <= self.at))
     }
 
@@ -223,7 +224,7 @@ impl ListStream {
         Some(found)
     }
 
-    /// Looks where blocking is allowed: at the source, or, when only the count was too much, in memory.
+    /// Reads the next chunk from the source, on a blocking thread. The count still comes from memory if possible.
     fn find_at_source(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<ListChunk>, ReadError>> {
         let hub = self.hub.clone();
         let left = self.left();
@@ -237,7 +238,7 @@ impl ListStream {
         };
         let keys_only = self.query.keys_only;
         self.job = Some(tokio::task::spawn_blocking(move || {
-            // Asked for when it matters: where the limit may be reached.
+            // A count is needed only if the list may stop at a limit.
             let counts = left != usize::MAX;
             let counted = || count_rest(&hub, &hub.published.load(), &query.range, query.after.as_ref(), query.at);
             let counted = if counts { counted() } else { None };
@@ -258,7 +259,7 @@ impl ListStream {
         Poll::Pending
     }
 
-    /// Makes a piece of what was found; `None` when it is neither a key nor the end.
+    /// Turns a step's result into a chunk. Returns `None` if it has no keys and doesn't end the list.
     fn take(&mut self, found: Found) -> Option<ListChunk> {
         self.sent += found.events.len();
         self.after = found.after;
@@ -292,7 +293,7 @@ impl Drop for ListStream {
 }
 
 impl Found {
-    /// Gives back what is above `room`: a source reads about as much as it is asked for.
+    /// Truncates the result to `room` bytes, because a source only roughly honours the requested size.
     fn fit(&mut self, room: usize, keys_only: bool) {
         let mut kept = 0;
         for event in &self.events {

@@ -1,19 +1,19 @@
-//! How many keys are left of lists in pages.
+//! Caches the number of remaining keys for paginated lists.
 //!
-//! Each page says how many keys its range holds, and the next one begins behind its last key, at the same revision. At the newest
-//! revision the tree knows the number; at an older one every key would be looked at for each page. But what a page held, less
-//! what it brought, is what the next one holds.
+//! Each page reports the number of keys in its range, and the next page starts after its last key, at the same
+//! revision. At the newest revision the tree knows this count. At an older revision, every page would have to visit
+//! every key. Instead, the next page's count is this page's count minus the keys that it returned.
 //!
-//! Invariant: a number never changes once it is known, since its revision is of the past.
+//! Invariant: a cached count never changes, because it belongs to a fixed revision.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use tailwater_eventlog::{HistoryId, KeyRange, Revision};
 
-/// Lists under way that are remembered; the oldest is counted again.
+/// Maximum number of cached counts. The oldest is evicted, and its list has to count again.
 const LISTS_MAX: usize = 256;
-/// Bytes of a range that is remembered, so that none of them holds much.
+/// Maximum size of a cached range's bounds, in bytes. Keeps entries small.
 const RANGE_BYTES_MAX: usize = 4 << 10;
 
 /// How many keys are left after each page.
@@ -22,11 +22,11 @@ pub(crate) struct Pages {
     left: Mutex<VecDeque<Left>>,
 }
 
-/// The keys of one range at one revision.
+/// The key count of one range at one revision.
 struct Left {
     history: HistoryId,
     at: Revision,
-    /// A copy: what the request came in is not held for it.
+    /// Copied, so that it doesn't keep the request's buffer alive.
     range: KeyRange,
     keys: usize,
 }
@@ -46,8 +46,8 @@ impl Pages {
         left.push_back(Left { history, at, range, keys });
     }
 
-    /// How many keys of `range` were live at `at`, if a page before has told. It is forgotten then: the answer will be noted
-    /// for what comes behind it.
+    /// Removes and returns the number of keys of `range` that were live at `at`, if the previous page cached it. The
+    /// caller then caches the count for the next page.
     pub(crate) fn take(&self, history: HistoryId, at: Revision, range: &KeyRange) -> Option<usize> {
         let mut left = self.left.lock();
         let place = left.iter().rposition(|left| (left.history, left.at) == (history, at) && left.range == *range)?;

@@ -1,7 +1,7 @@
-//! How a range is read: which keys, at which revision, in which order, and what comes back.
+//! Executes a range read: selects the keys at a revision, then filters, sorts and limits them.
 //!
-//! A read takes one published root and walks it without a lock. A revision that memory no longer reaches back to is read
-//! at the source.
+//! A read takes one published root and walks it without a lock. A revision that is no longer in memory is read from the
+//! source.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,23 +15,23 @@ use crate::store::Published;
 use crate::store::version::KeyNode;
 use crate::{RangeAnswer, RangeQuery, ReadError, SortBy};
 
-/// Reads of about this many keys are done at once; larger ones go where blocking is allowed.
+/// Reads of up to about this many keys run inline. Larger reads run on a blocking thread.
 pub(crate) const INLINE_KEYS_MAX: usize = 2000;
-/// A read of what is newest gives up when it was overtaken by compactions for this long.
+/// How long a read of the newest revision retries if compactions keep overtaking it.
 const OVERTAKEN_MAX: Duration = Duration::from_secs(5);
-/// Until it looks again.
+/// Delay between retries of a read that a compaction has overtaken.
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(1);
-/// Fewer keys are asked for by who wants a few, not by who lists many.
+/// Requests with a lower limit are treated as small reads, not as pages of a list.
 const PAGE_KEYS_MIN: usize = 100;
 /// Bytes in one step of a read below the window.
 const STATE_BYTES_MAX: usize = 1 << 20;
-/// Roughly the memory an event in an answer takes besides its bytes; without its value, roughly what is sent besides its key.
+/// Approximate memory overhead per event in a response. In a keys-only read, roughly the bytes sent besides the key.
 pub(crate) const ENTRY_BYTES: usize = 40;
 
-/// A read with everything settled that its answer depends on.
+/// A read whose root and revision have been chosen.
 pub(crate) struct Plan {
     query: RangeQuery,
-    /// Bytes held by the other lists of the same answer.
+    /// Bytes held by the other lists of the same response.
     beside: usize,
     published: Arc<Published>,
     at: Revision,
@@ -40,14 +40,14 @@ pub(crate) struct Plan {
 /// The result of a read from memory.
 struct Found {
     events: Vec<Arc<Event>>,
-    /// Not every key of the range was looked at.
+    /// Whether the walk stopped before the end of the range.
     cut: bool,
-    /// A value that is wanted is not there.
+    /// Whether a required value is missing from memory.
     lacks: bool,
 }
 
 impl Plan {
-    /// Takes the newest root. `beside` is what other lists of the same answer hold.
+    /// Plans a read on the newest root. `beside` is the bytes held by other lists of the same response.
     pub(crate) fn new(hub: &Hub, query: RangeQuery, beside: usize) -> Result<Self, ReadError> {
         let published = hub.published.load_full();
         let now = published.revision();
@@ -61,7 +61,7 @@ impl Plan {
         Ok(Self { query, beside, published, at })
     }
 
-    /// Whether it is cheap enough to be done at once, as far as is known.
+    /// Whether the read looks cheap enough to run inline.
     pub(crate) fn is_small(&self, hub: &Hub) -> bool {
         if self.at < hub.window.floor() {
             return false;
@@ -72,7 +72,7 @@ impl Plan {
             || self.published.keys.count(&self.query.range) <= INLINE_KEYS_MAX
     }
 
-    /// Reads from memory. `None`: memory does not reach back to the revision, or lacks a value.
+    /// Reads from memory. Returns `None` if the revision or a required value is not in memory.
     pub(crate) fn read_memory(&self, hub: &Hub) -> Option<Result<RangeAnswer, ReadError>> {
         if hub.window.floor() > self.at {
             return None;
@@ -89,11 +89,11 @@ impl Plan {
             let count = if found.cut { counted() } else { found.events.len() };
             (found.events, count)
         };
-        // Checked after the walk: what was read under a floor that is still low enough is true.
+        // Check the floor again: the result is valid only if the revision wasn't evicted during the walk.
         (hub.window.floor() <= self.at).then(|| self.answer(hub, events, count, hub.lists.begin(self.beside)))
     }
 
-    /// Reads where blocking is allowed: from memory, else at the source.
+    /// Reads from memory if possible, otherwise from the source. May block.
     pub(crate) fn read(mut self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
         let asked_newest = self.query.revision.is_none_or(|revision| revision.0 <= 0);
         let until = Instant::now() + OVERTAKEN_MAX;
@@ -102,8 +102,8 @@ impl Plan {
                 return answer;
             }
             match self.read_source(hub) {
-                // What was the newest is gone from the source: writes and a compaction have passed it. What is the newest
-                // now is about to be published.
+                // The source has already compacted this fanout's newest revision. A newer one will be published
+                // shortly, so retry.
                 Err(ReadError::Compacted) if asked_newest => {
                     if hub.is_stopped() || Instant::now() >= until {
                         return Err(ReadError::Stopped);
@@ -118,7 +118,7 @@ impl Plan {
 
     fn read_source(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
         let limit = if self.query.count_only { 0 } else { self.fetch_limit() };
-        // All will come, unless there is a limit.
+        // Without a limit all keys are returned, so no separate count is needed.
         let counts = limit != usize::MAX;
         let counted = if counts { self.count(hub) } else { None };
         let mut permit = hub.lists.begin(self.beside);
@@ -135,7 +135,7 @@ impl Plan {
             };
             let chunk = hub.source.state_at(&query)?;
             restore(hub, &chunk.events);
-            // These are copies, so they are counted as they come, not when all are there. One key is no list.
+            // These events are copies, so reserve memory as each chunk arrives. Single-key reads are exempt.
             if !events.is_empty() || chunk.events.len() > 1 || chunk.resume_after.is_some() {
                 hub.lists.grow(&mut permit, chunk.events.iter().map(|event| self.held(event)).sum())?;
             }
@@ -148,7 +148,7 @@ impl Plan {
         }
     }
 
-    /// The keys of the range that were live at the revision, where that takes no look at each.
+    /// Counts the keys of the range that were live at the revision, if that is possible without visiting each key.
     fn count(&self, hub: &Hub) -> Option<usize> {
         let (range, at) = (&self.query.range, self.at);
         let is_page = self.is_page() && at != self.published.revision();
@@ -156,7 +156,7 @@ impl Plan {
         told.or_else(|| count_rest(hub, &self.published, range, None, at))
     }
 
-    /// Whether the rest of a list may be asked for, page by page.
+    /// Whether this read looks like one page of a paginated list.
     fn is_page(&self) -> bool {
         !self.query.count_only && self.query.limit >= PAGE_KEYS_MIN && self.fetch_limit() != usize::MAX
     }
@@ -189,7 +189,8 @@ impl Plan {
         Found { events, cut: false, lacks: false }
     }
 
-    /// Keys to fetch before ordering: one more than the limit, or all when a filter or an order needs all.
+    /// Number of keys to fetch before sorting: the limit plus one, or all keys if a filter or the sort order requires
+    /// it.
     fn fetch_limit(&self) -> usize {
         let query = &self.query;
         let needs_all = query.revision_bounds != (0, 0, 0, 0)
@@ -226,7 +227,7 @@ impl Plan {
                 hub.pages.note(self.history(), self.at, &rest, count - events.len());
             }
         }
-        // One key is no list, however large its value.
+        // Single-key reads are exempt from the list memory limit, however large the value.
         if permit.is_new() && events.len() > 1 {
             hub.lists.grow(&mut permit, events.iter().map(|event| self.held(event)).sum())?;
         }
@@ -235,7 +236,7 @@ impl Plan {
     }
 }
 
-/// Keeps values that memory may have lacked.
+/// Caches values that were read from the source, in case they had been dropped from memory.
 pub(crate) fn restore(hub: &Hub, events: &[Arc<Event>]) {
     if hub.config.unread_value_bytes_min.is_none() {
         return;
@@ -248,12 +249,12 @@ pub(crate) fn restore(hub: &Hub, events: &[Arc<Event>]) {
     }
 }
 
-/// Bytes that an answer holds for `event`.
+/// Bytes that a response holds for `event`.
 pub(crate) fn held(event: &Event, keys_only: bool) -> usize {
     ENTRY_BYTES + if keys_only { event.key().len() } else { event.bytes().len() }
 }
 
-/// The nodes of the keys behind `after` in which a version may be live at `at`.
+/// Iterates over the nodes of the keys after `after` that may have a live version at `at`.
 pub(crate) fn nodes<'a>(
     published: &'a Published,
     range: &'a KeyRange,
@@ -267,8 +268,8 @@ pub(crate) fn nodes<'a>(
     }
 }
 
-/// How many keys of `range` behind `after` were live at `at`: those of now, less what has changed since. `None` when that would
-/// cost more than to walk, or memory does not reach back to `at` any more.
+/// Counts the keys of `range` after `after` that were live at `at`, by subtracting later changes from the current
+/// count. Returns `None` if walking the keys would be cheaper, or if `at` is no longer in memory.
 pub(crate) fn count_rest(
     hub: &Hub,
     published: &Published,
@@ -280,7 +281,7 @@ pub(crate) fn count_rest(
     let newest = published.revision();
     let keys = published.keys.count(&rest);
     let change = if at == newest { 0 } else { hub.window.live_change(&rest, at, newest, keys.max(64))? };
-    // Checked after the count, as after every walk.
+    // The count is valid only if `at` wasn't evicted meanwhile.
     let reaches = hub.window.floor() <= at;
     reaches.then(|| usize::try_from(signed(keys) - change).expect("live keys are not fewer than none"))
 }
@@ -305,7 +306,7 @@ impl From<HistoryError> for ReadError {
     }
 }
 
-/// Ties keep their order by key.
+/// Sorts stably, so that ties stay in key order.
 fn sort(events: &mut [Arc<Event>], by: SortBy, descending: bool) {
     let order = |a: &Arc<Event>, b: &Arc<Event>| {
         let (x, y) = (a.envelope(), b.envelope());

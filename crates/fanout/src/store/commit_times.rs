@@ -1,4 +1,4 @@
-//! When revisions were applied, as far as it is worth remembering.
+//! A bounded sample of the times at which revisions were applied.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tailwater_eventlog::Revision;
 
-/// Moments that are kept: 64 KiB of them.
+/// Maximum number of samples. They fit in 64 KiB.
 const MOMENTS_MAX: usize = 2048;
-/// Moments lie at least so far apart.
+/// Minimum time between samples.
 const STEP: Duration = Duration::from_millis(20);
 
-/// Revisions with the time at which they were reached, ascending: close together lately, further apart the longer ago.
+/// Samples of (revision, apply time) in ascending order. Recent samples are dense; older ones get sparser.
 #[derive(Debug, Default)]
 pub(crate) struct CommitTimes {
     moments: Mutex<VecDeque<(Revision, Instant)>>,
 }
 
 impl CommitTimes {
-    /// `revision` was reached at `at`.
+    /// Records that `revision` was applied at `at`.
     pub(crate) fn note(&self, revision: Revision, at: Instant) {
         let mut moments = self.moments.lock();
         if moments.back().is_some_and(|(last, since)| *last >= revision || at.saturating_duration_since(*since) < STEP)
@@ -31,7 +31,7 @@ impl CommitTimes {
         moments.push_back((revision, at));
     }
 
-    /// How long ago `revision` was applied, about; zero when that is not known.
+    /// Returns roughly how long ago `revision` was applied, or zero if unknown.
     pub(crate) fn since(&self, revision: Revision, now: Instant) -> Duration {
         let moments = self.moments.lock();
         let at = moments.partition_point(|(reached, _)| *reached < revision);
@@ -39,7 +39,8 @@ impl CommitTimes {
     }
 }
 
-/// Leaves moments as far apart as a 64th of their age: about 64 for each factor of e, so 2,048 are never too few.
+/// Thins the samples to a spacing of 1/64 of their age. That leaves about 64 per factor of e in age, so 2,048 always
+/// suffice.
 fn thin(moments: &mut VecDeque<(Revision, Instant)>, now: Instant) {
     let mut thinned: VecDeque<(Revision, Instant)> = VecDeque::with_capacity(MOMENTS_MAX);
     for (index, moment) in moments.iter().enumerate() {

@@ -6,7 +6,7 @@ use tailwater_eventlog::{CountedTree, KeyRange};
 
 use crate::store::version::KeyNode;
 
-/// Keys in order; those deleted within the window stay in it as not live. Clones share what is equal.
+/// The keys in order. Keys deleted within the window remain, marked as not live. Clones share unchanged nodes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyTree {
     tree: CountedTree<Arc<KeyNode>>,
@@ -29,17 +29,17 @@ impl KeyTree {
         self.tree.remove(key);
     }
 
-    /// Live keys.
+    /// Number of live keys.
     pub(crate) fn live_len(&self) -> usize {
         self.tree.live_len()
     }
 
-    /// Live keys in `range`.
+    /// Number of live keys in `range`.
     pub(crate) fn count(&self, range: &KeyRange) -> usize {
         self.tree.count_live(range)
     }
 
-    /// Keys of `range` in order, those behind `after` only, live or not.
+    /// Iterates in order over the keys of `range` that are greater than `after`, live or not.
     pub(crate) fn range_after(&self, range: &KeyRange, after: Option<&[u8]>) -> impl Iterator<Item = &Arc<KeyNode>> {
         self.tree.range_after(range, after).map(|(_, node, _)| node)
     }

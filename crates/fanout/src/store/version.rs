@@ -1,8 +1,8 @@
 //! The versions of one key: a chain from the newest to the oldest that memory still holds.
 //!
-//! One thread writes (the tail thread); readers walk without a lock. A reader at revision R takes the first version
-//! that is not above R. The chain is contiguous from its head, so whatever is found is right; that nothing was found
-//! means "not there" only if the window's floor was at or below R *after* the walk.
+//! Only the tail thread writes; readers walk the chain without a lock. A reader at revision R takes the first version
+//! at or below R. The chain has no gaps, so any version found is correct. Finding none proves that the key didn't exist
+//! only if the window's floor is still at or below R *after* the walk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use tailwater_eventlog::{Event, EventKind, HistoryPoint, Revision};
 
 use crate::store::window::point;
 
-/// One version of a key and the way to the one before.
+/// One version of a key, linked to the previous version.
 #[derive(Debug)]
 pub(crate) struct Version {
     event: Arc<Event>,
@@ -32,9 +32,9 @@ impl Version {
         self.event.kind() == EventKind::Put
     }
 
-    /// The put that was visible just below this version's revision. An earlier event of the same revision is never
-    /// meant. None for a put that creates the key, also where the same revision deleted it before: so etcd has it.
-    /// It may be without its value.
+    /// Returns the put that was visible just before this version's revision, never an earlier event of the same
+    /// revision. Its value may be omitted. As in etcd, returns `None` for a put that creates the key, even if the same
+    /// revision deleted the key first.
     pub(crate) fn before(&self) -> Option<Arc<Event>> {
         let revision = self.revision();
         if self.is_put() && self.event.envelope().create_revision == revision {
@@ -50,7 +50,7 @@ impl Version {
         None
     }
 
-    /// Forgets what lies below.
+    /// Drops all older versions.
     pub(crate) fn cut(&self) {
         self.older.store(None);
     }
@@ -68,35 +68,35 @@ impl Drop for Version {
     }
 }
 
-/// A key in the tree. Most keys have one version and no history in memory: those hold it at once, without a chain.
+/// A key in the tree. Most keys have one version and no history in memory, and store that version without a chain.
 ///
-/// A key that nobody has asked for may be held without its value ([`crate::FanoutConfig::unread_value_bytes_min`]): what
-/// is found is then not whole, and its reader goes to the source.
+/// A key that has never been read may be stored without its value ([`crate::FanoutConfig::unread_value_bytes_min`]). A
+/// reader that needs the value then gets it from the source.
 ///
-/// Invariant: one of the two is there at any time that the writer is not in between; both only while it is.
+/// Invariant: exactly one of `single` and `head` is set, except that both are while the writer switches between them.
 #[derive(Debug)]
 pub(crate) struct KeyNode {
-    /// The only version, of a key without a chain.
+    /// The only version, if the key has no chain.
     single: ArcSwapOption<Event>,
-    /// The newest of several, or of one that is in the window.
+    /// The newest version, if the key has several or its only version is in the window.
     head: ArcSwapOption<Version>,
-    /// Its value was asked for when it was not there: values of this key stay from then on.
+    /// Set once a reader needed a value that had been dropped. From then on, this key's values stay in memory.
     asked: AtomicBool,
 }
 
-/// A reader's finding for a key.
+/// The form in which a reader found a key's versions.
 enum Found {
     Single(Arc<Event>),
     Chain(Arc<Version>),
 }
 
 impl KeyNode {
-    /// Without history.
+    /// Creates a node with one version and no chain.
     pub(crate) fn single(event: Arc<Event>) -> Self {
         Self { single: ArcSwapOption::new(Some(event)), head: ArcSwapOption::empty(), asked: AtomicBool::new(false) }
     }
 
-    /// With its first version, which is returned.
+    /// Creates a node with a chain of one version, and also returns that version.
     pub(crate) fn new(event: Arc<Event>) -> (Self, Arc<Version>) {
         let version = Arc::new(Version { event, older: ArcSwapOption::empty() });
         let head = ArcSwapOption::new(Some(version.clone()));
@@ -111,40 +111,40 @@ impl KeyNode {
             if let Some(single) = self.single.load_full() {
                 return Found::Single(single);
             }
-            // The writer has put a chain in the place of the single version since the first look.
+            // The writer replaced the single version with a chain between the two loads. Retry.
         }
     }
 
-    /// Adds a newer version on top of the others, and returns it.
+    /// Adds a new version at the head of the chain, and returns it.
     pub(crate) fn push(&self, event: Arc<Event>) -> Arc<Version> {
         let older = match self.load() {
             Found::Chain(head) => head,
             Found::Single(event) => Arc::new(Version { event, older: ArcSwapOption::empty() }),
         };
         let version = Arc::new(Version { event, older: ArcSwapOption::new(Some(older)) });
-        // In this order: a reader that finds neither looks again.
+        // Set `head` first, so that a reader that finds neither field succeeds on retry.
         self.head.store(Some(version.clone()));
         self.single.store(None);
         version
     }
 
-    /// Replaces everything by one version, for a state that has no history yet.
+    /// Replaces all versions with a single one that has no history.
     pub(crate) fn replace(&self, event: Arc<Event>) {
         self.single.store(Some(event));
         self.head.store(None);
     }
 
-    /// Gives up the chain when this is its newest version and nothing older is needed any more, and its value, when it is
-    /// large enough and nobody has asked for it.
+    /// Drops the chain if `version` is its head. Call this once no older version is needed. Also drops the value if it
+    /// is large enough and has never been requested.
     pub(crate) fn collapse(&self, version: &Arc<Version>, unread: UnreadValues) {
         if self.is_newest(version) {
             self.replace(if self.is_asked() { version.event.clone() } else { unread.held(version.event.clone()) });
         }
     }
 
-    /// From now on values of this key stay.
+    /// Keeps this key's values in memory from now on.
     pub(crate) fn ask(&self) {
-        // Few writes: readers share the line.
+        // Avoid redundant stores, because readers share this cache line.
         if !self.is_asked() {
             self.asked.store(true, Ordering::Relaxed);
         }
@@ -154,18 +154,18 @@ impl KeyNode {
         self.asked.load(Ordering::Relaxed)
     }
 
-    /// Takes back a value that was read from the source. Any thread.
+    /// Restores a dropped value that was read from the source. Safe to call from any thread.
     pub(crate) fn restore(&self, event: &Arc<Event>) {
         self.ask();
         let held = self.single.load();
         let place = |event: &Event| (event.revision(), event.sub());
         if held.as_ref().is_some_and(|held| !held.is_whole() && place(held) == place(event)) {
-            // The writer may have put another in its place.
+            // The writer may have replaced the version meanwhile.
             self.single.compare_and_swap(&held, Some(event.clone()));
         }
     }
 
-    /// Whether this is the newest version.
+    /// Whether `version` is the head of the chain.
     pub(crate) fn is_newest(&self, version: &Arc<Version>) -> bool {
         self.head.load().as_ref().is_some_and(|head| Arc::ptr_eq(head, version))
     }
@@ -178,8 +178,8 @@ impl KeyNode {
         }
     }
 
-    /// Its versions from a place on, up to and including revision `to`, newest first, behind those in `versions`. A key
-    /// without a chain has none in the window. Takes from `left` how many it looks at; `None` when they are more.
+    /// Appends the key's versions from `from` through revision `to` to `versions`, newest first. A key without a chain
+    /// has none in the window. Decrements `left` for each version visited, and returns `None` if that budget runs out.
     pub(crate) fn collect(
         &self,
         from: HistoryPoint,
@@ -215,11 +215,11 @@ impl KeyNode {
     }
 }
 
-/// Which values are held that nobody has asked for: what changes will be asked for by watches, and lies scattered over the
-/// log, so only values that a key was created with are given up.
+/// Decides which unread values are dropped from memory. Only a key's initial value is dropped: the values of keys that
+/// change are likely to be needed by watches, and are scattered across the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct UnreadValues {
-    /// Those of at least this many bytes are; `None`: none.
+    /// Values of at least this many bytes are dropped. `None` keeps all values.
     pub(crate) bytes_min: Option<usize>,
 }
 
@@ -294,18 +294,18 @@ mod tests {
         assert!(!held.is_whole() && held.value().is_empty());
         let whole = put(3, 0, 2);
         assert_eq!((held.envelope(), held.key()), (whole.envelope(), whole.key()));
-        // An update finds it below itself.
+        // After an update, the previous version is the one without a value.
         let version = node.push(put(4, 0, 2));
         assert!(!version.before().is_some_and(|before| before.is_whole()));
         version.cut();
         node.collapse(&version, unread);
-        // What was read is of a version that is gone meanwhile; but it was asked for.
+        // Restoring a superseded version has no effect, except that it marks the key as requested.
         node.restore(&whole);
         assert!(!node.newest().is_whole());
         node.restore(&put(4, 0, 2));
         assert_eq!(node.newest().value(), b"v");
         assert!(pushed(&node, 5).is_whole());
-        // What was changed after it was created stays.
+        // The value of a key that has been updated is kept.
         let envelope = Envelope { version: 2, ..whole.envelope() };
         assert!(unread.held(Arc::new(Event::put(envelope, b"k", b"v"))).is_whole());
         assert!(unread.held(held).revision() == Revision(3));

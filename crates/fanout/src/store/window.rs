@@ -1,11 +1,12 @@
 //! Recent events in revision order, bounded in bytes.
 //!
-//! The window holds every event above its floor, and for each of their keys what was visible at the floor. So reads
-//! at or above the floor, and watches that continue above it, need nothing but memory. Events live in *segments* of
-//! whole revisions; a reader takes a reference to one segment under a short lock and then works without it.
+//! The window holds every event above its floor and, for each of their keys, the version that was visible at the floor.
+//! So reads at or above the floor, and watches that continue above it, are served from memory. Events are stored in
+//! *segments* of whole revisions. A reader locks briefly to get a reference to a segment, then reads it without the
+//! lock.
 //!
-//! Invariant: `floor <= first revision of the oldest segment - 1`, and the floor is raised before anything below it
-//! is forgotten, so that a reader who finds the floor still low after reading has read the truth.
+//! Invariant: `floor <= first revision of the oldest segment - 1`, and the floor is raised before anything below it is
+//! dropped. So a read is valid if the floor is still low enough afterwards.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,24 +20,24 @@ use crate::store::keys::KeyTree;
 use crate::store::version::{KeyNode, Version};
 use crate::watch::encode::event_field_len;
 
-/// Roughly the memory a key's version, window entry and tree node take besides the event's bytes.
+/// Approximate memory overhead per event, for its version, window entry and tree node.
 const ENTRY_BYTES: usize = 192;
-/// Events of a scan that cost about as much as one key or one of its versions.
+/// Visiting one key or version costs about as much as scanning this many events.
 const EVENTS_PER_KEY: usize = 8;
-/// Events looked at in one step of a scan, matching or not.
+/// Maximum number of events visited in one step of a scan, matching or not.
 const SCAN_EVENTS_MAX: usize = 8192;
 
 /// An event in the window.
 #[derive(Debug)]
 pub(crate) struct WindowEvent {
     pub(crate) version: Arc<Version>,
-    /// Where it belongs.
+    /// The node of the event's key.
     pub(crate) node: Arc<KeyNode>,
     /// How the event changed the number of live keys: 1, 0 or -1.
     pub(crate) live_change: i8,
 }
 
-/// Some whole revisions.
+/// The events of one or more whole revisions.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) events: Vec<WindowEvent>,
@@ -44,7 +45,7 @@ pub(crate) struct Segment {
     bytes: usize,
 }
 
-/// A piece of history: events, and where to go on (`None`: all were seen).
+/// A chunk of history: its events, and where the next read continues (`None` at the end).
 #[derive(Debug)]
 pub(crate) struct Piece {
     pub(crate) events: Vec<HistoryEvent>,
@@ -52,7 +53,7 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    /// Ends the piece before `at`, which isn't in memory; `None` if nothing is left of it.
+    /// Ends the piece before `at`, whose previous value isn't in memory. Returns `None` if the read made no progress.
     fn up_to(self, at: HistoryPoint, query: &WindowQuery<'_>) -> Option<Self> {
         (at > query.from).then_some(Self { next: Some(at), ..self })
     }
@@ -60,11 +61,11 @@ impl Piece {
 
 /// A read of events from the window.
 pub(crate) struct WindowQuery<'a> {
-    /// Not none.
+    /// The key ranges to match. Must not be empty.
     pub(crate) ranges: &'a [KeyRange],
     pub(crate) filter: WatchFilter,
     pub(crate) from: HistoryPoint,
-    /// Inclusive; must be published.
+    /// The last revision to read. Must be published.
     pub(crate) to: Revision,
     pub(crate) with_prev: bool,
     pub(crate) bytes_max: usize,
@@ -79,7 +80,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// History is complete in memory for revisions at or above it.
+    /// The oldest revision whose state can be read from memory. All later events are in the window.
     pub(crate) fn floor(&self) -> Revision {
         Revision(self.floor.load(Ordering::SeqCst))
     }
@@ -110,9 +111,9 @@ impl Window {
         self.segments.write().extend(segments);
     }
 
-    /// Takes the oldest segment out if the window holds more than `bytes_max` or the segment lies below `below`, and
-    /// cuts the versions that only readers below the new floor could want. The caller removes keys whose newest
-    /// version is a tombstone of the segment.
+    /// Evicts the oldest segment if the window exceeds `bytes_max` or the segment ends before revision `below`. Also
+    /// drops the versions that are visible only below the new floor. The caller removes keys whose newest version is a
+    /// tombstone in the segment.
     pub(crate) fn evict(&self, bytes_max: usize, below: Revision) -> Option<Arc<Segment>> {
         let segment = {
             let segments = self.segments.read();
@@ -131,27 +132,28 @@ impl Window {
         Some(segment)
     }
 
-    /// Forgets everything; history begins at `floor`.
+    /// Empties the window and restarts it at `floor`.
     pub(crate) fn reset(&self, floor: Revision) {
         self.floor.store(floor.0, Ordering::SeqCst);
         self.segments.write().clear();
         self.bytes.store(0, Ordering::Relaxed);
     }
 
-    /// Matching events from `query.from` on, or `None` when memory does not reach back that far, or lacks the first one's
-    /// previous value. `keys` are published, and not before `query.to` was.
+    /// Returns the matching events from `query.from` on. Returns `None` if the window doesn't go back that far, or if
+    /// the first event's previous value is not in memory. `keys` must be a tree published at or after `query.to`.
     pub(crate) fn read(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Piece> {
         let piece = match self.collect(keys, query) {
             Some(versions) => pick(keys, versions, query),
             None => self.scan(query),
         };
-        // Checked after the scan: what was read under a floor that is still low enough is whole.
+        // Check the floor last: the result is complete only if none of it was evicted during the read.
         piece.filter(|_| self.floor() < query.from.revision)
     }
 
-    /// The versions of the keys in the ranges, in order; `None` when to look at every event, or at as many as in one step of
-    /// a scan, is about as cheap. Anyone who comes back after a minute watches a few of the keys that were written meanwhile.
-    /// But where a piece is full before they all are in it, each would begin with all that are left.
+    /// Looks up the versions of the keys in the ranges, sorted by revision. This suits a watcher that resumes after a
+    /// minute and watches few of the keys written since. Returns `None` if scanning all events, or one step's worth, is
+    /// about as cheap. The one-step cap matters when the result spans several pieces: each would collect all remaining
+    /// versions again.
     fn collect(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Vec<Arc<Version>>> {
         let mut left = self.events_from(query.from.revision).min(SCAN_EVENTS_MAX) / EVENTS_PER_KEY;
         let live: usize = query.ranges.iter().map(|range| keys.count(range)).sum();
@@ -210,8 +212,8 @@ impl Window {
         Some(piece)
     }
 
-    /// The changes of the number of live keys in `range` within (after, to], summed; `None` when that would look at
-    /// more than `events_max` events.
+    /// Returns the net change in the number of live keys in `range` over the revisions `(after, to]`. Returns `None` if
+    /// that would visit more than `events_max` events.
     pub(crate) fn live_change(
         &self,
         range: &KeyRange,
@@ -283,7 +285,8 @@ mod tests {
     use crate::store::Store;
     use crate::store::version::UnreadValues;
 
-    /// A store and a window after this many revisions of a busy range of this many keys and, seldom, of rare keys that come and go.
+    /// Builds a store and a window by writing up to revision `revisions`. Each revision updates one of `busy` keys, and
+    /// some also put or delete a rare key.
     fn written(revisions: i64, busy: i64, window_bytes: usize) -> (Store, Window) {
         let (mut store, window) =
             (Store::at(Cursor::default(), 0, &[], None, UnreadValues::default()), Window::default());
@@ -386,7 +389,7 @@ mod tests {
         };
         let (mut found, mut next) = (0, Some(HistoryPoint { revision: Revision(2), sub: 0 }));
         while let Some(from) = next {
-            // Else each piece would cost as much as all that are left.
+            // Many versions must be scanned for. With lookups, each piece would cost as much as all remaining versions.
             let few = window.collect(&keys, &query(from)).is_some();
             assert!(few || from.revision.0 < 5000, "625 of 5000 are few: {from:?}");
             assert!(!few || from.revision.0 > 1800, "1025 are not, of however many: {from:?}");

@@ -1,11 +1,12 @@
-//! One watch stream: its watchers, and what goes to the client next.
+//! Manages the watchers of one watch stream and decides what to send next.
 //!
-//! This is the synchronous heart of a stream. Requests come in through [`Delivery::create`] and its siblings; the
-//! transport pulls pieces with [`Delivery::next`]. Between two pulls a stream holds cursors, answers to requests (the
-//! number of which is bounded) and at most one piece that is under way.
+//! This is the synchronous logic of a stream. Requests arrive through [`Delivery::create`] and similar methods. The
+//! transport pulls size-limited *pieces* of output with [`Delivery::next`]. Between pulls, a stream holds only cursors,
+//! a bounded number of responses to requests, and at most one pending piece.
 //!
-//! Order within a stream: answers in the order of their requests, `created` before any event of its watcher, a
-//! message that has begun before anything else, and progress R after everything up to R and before anything above it.
+//! Ordering within a stream: responses follow the order of their requests; `created` precedes all events of its
+//! watcher; a partly sent message is finished before anything else; progress R comes after all events up to R and
+//! before any later event.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use progress::Progress;
 use replay::{Job, Message};
 use watchers::Watchers;
 
-/// etcd's texts.
+/// Error texts sent to clients. Most are etcd's.
 pub(crate) mod text {
     pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
     pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -46,37 +47,37 @@ pub(crate) mod text {
 pub(crate) const UNAVAILABLE: i32 = 14;
 /// gRPC's RESOURCE_EXHAUSTED.
 const RESOURCE_EXHAUSTED: i32 = 8;
-/// The watch id of answers that concern no watcher.
+/// The watch ID of responses that don't belong to a watcher.
 const NO_WATCH: i64 = -1;
-/// Answers that wait for the client to read; a client that sends requests and reads nothing is ended beyond it.
+/// Maximum number of queued responses. Ends the stream of a client that keeps sending requests without reading.
 const ANSWERS_MAX: usize = 16 << 10;
-/// Ids that watchers ended by compaction keep in use; beyond it the lowest is free again.
+/// Maximum number of IDs reserved for watchers that compaction has ended. Beyond it, the lowest ID is freed.
 const ENDED_MAX: usize = 16 << 10;
-/// Room for this many answers and ids of watchers is kept while there are none.
+/// Maximum capacity that an idle stream keeps in its queues of responses and watch IDs.
 const IDLE_MAX: usize = 16;
-/// Steps of a scan that one pull makes at most, so that a stream far behind does not hold its thread.
+/// Maximum number of scan steps per pull, so that a stream that is far behind doesn't monopolize its thread.
 const STEPS_MAX: usize = 32;
-/// Shared bytes below this are copied into the piece; above it they are referenced.
+/// Shared data up to this size is copied into the piece. Larger data is passed by reference.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
-/// One watch id.
+/// The state of one watch ID.
 struct Watcher {
     group: SharedGroup,
-    /// The next revision that it needs.
+    /// The next revision to send.
     next: Revision,
     state: WatcherState,
-    /// Its start was not published when it was created, and it has not moved since.
+    /// Set if the watcher was created with an unpublished start revision and has not advanced since.
     unreached: bool,
     progress_notify: bool,
     fragment: bool,
-    /// Something was sent since the last tick.
+    /// Whether any event was sent since the last tick.
     sent: bool,
-    /// It is in `Delivery::ready`.
+    /// Whether the watcher is in `Delivery::ready`.
     queued: bool,
 }
 
 impl Watcher {
-    /// Whether the revision that it was asked to start at is published.
+    /// Whether the watcher's start revision has been published.
     fn has_started(&self, published: Revision) -> bool {
         !self.unreached || self.next <= published
     }
@@ -85,7 +86,7 @@ impl Watcher {
 /// The result of a pull.
 pub(crate) enum Next {
     Piece(Bytes),
-    /// Nothing now; the inbox wakes.
+    /// Nothing to send. The inbox will wake the stream.
     Idle,
     /// Nothing yet, but there is more to scan: pull again soon.
     Again,
@@ -94,17 +95,17 @@ pub(crate) enum Next {
 
 /// The result of one step of a watcher.
 enum Step {
-    /// A response was added, or a message was begun.
+    /// A response was added, or a large message was started.
     Sent,
-    /// It has everything that is published.
+    /// The watcher is up to date.
     Drained,
-    /// It looked at events and has to go on.
+    /// The watcher scanned some events and needs another step.
     Scanned,
-    /// It waits for history.
+    /// The watcher is waiting for a history read.
     Waits,
-    /// The piece has no room for it; hand out the piece first.
+    /// The current piece has no room and must be sent first.
     Full,
-    /// It was ended.
+    /// The watcher was cancelled.
     Gone,
 }
 
@@ -124,9 +125,9 @@ pub(crate) struct Delivery {
     job: Option<Job>,
     progress: Progress,
     slices: Vec<Bytes>,
-    /// The past that the stream began with; see [`crate::ReadSnapshot::past`].
+    /// The value of [`crate::ReadSnapshot::past`] when the stream was opened.
     past: u64,
-    /// Watchers whose state was given up, and whose clients have yet to be told.
+    /// Watchers that ended because the fanout discarded its state, and whose cancel responses are still unsent.
     given_up: Vec<i64>,
     closed: bool,
 }
@@ -159,7 +160,7 @@ impl Delivery {
             return;
         }
         if !self.hub.scope.covers(&create.range) {
-            // Not in band: clients take that for the end of the watch.
+            // End the stream instead of cancelling the watch, because clients treat a cancellation as final.
             return self.inbox.end(StreamEnd::Status(UNAVAILABLE, text::OUT_OF_SCOPE.into()));
         }
         let published = self.hub.published.load_full();
@@ -206,7 +207,7 @@ impl Delivery {
         let next = if create.start.0 == 0 { reached.next() } else { create.start };
         let is_future = next > reached.next();
         if create.start <= reached {
-            // From now on means from the header of the answer on: clients resume there.
+            // "From now on" starts at the response's header revision, which is where clients resume.
             self.progress.tell(if create.start.0 == 0 { reached } else { create.start });
         }
         let watcher = Watcher {
@@ -225,7 +226,7 @@ impl Delivery {
         if is_future {
             self.hub.wakeups.wait_for(before(next), watch_id, &self.inbox);
         }
-        // A batch that is matched but not yet published was not matched against a new group.
+        // A new group has missed any batch that is already matched but not yet published.
         if self.hub.published.load().revision() < matched {
             self.hub.wakeups.wait_for(matched, watch_id, &self.inbox);
             if self.hub.published.load().revision() >= matched {
@@ -265,7 +266,7 @@ impl Delivery {
         self.answer(head);
     }
 
-    /// Cancels the watchers for whose range there is a reason.
+    /// Cancels each watcher for whose range `reason` returns a cancel reason.
     pub(crate) fn deny(&mut self, reason: &dyn Fn(&KeyRange) -> Option<String>) {
         let ranges = self.watchers.range_from(i64::MIN).map(|(id, watcher)| (id, watcher.group.key().range()));
         let denied: Vec<_> = ranges.filter_map(|(id, range)| Some((id, reason(&range)?))).collect();
@@ -278,18 +279,18 @@ impl Delivery {
         }
     }
 
-    /// Answers that the client has not read yet.
+    /// Number of responses that the client has not read yet.
     pub(crate) fn backlog(&self) -> usize {
         self.answers.len()
     }
 
-    /// The first revision that has yet to be given to the client, as far as the last pull has seen.
+    /// The oldest undelivered revision, as of the last pull.
     pub(crate) fn oldest_wanted(&self) -> Option<Revision> {
         let first = || self.ready.front().and_then(|watch_id| self.watchers.get(*watch_id)).map(|w| w.next);
         self.message.as_ref().map(Message::revision).or_else(first)
     }
 
-    /// The range of the watcher that is furthest behind among those that have something to be given.
+    /// The range of the watcher that is furthest behind, among those with undelivered events.
     pub(crate) fn furthest_behind(&self) -> Option<KeyRange> {
         let waiting = |w: &&Watcher| w.queued;
         let furthest = self.watchers.values().filter(waiting).min_by_key(|w| w.next);
@@ -320,14 +321,14 @@ impl Delivery {
                 self.message = None;
             }
         }
-        // The id may be taken anew, with another range; only a message that has begun reads on.
+        // The ID may be reused for another range, so drop its history read unless a partly sent message needs it.
         if !finishes && self.job.as_ref().is_some_and(|job| job.watch_id == watch_id) {
             self.job = None;
         }
         true
     }
 
-    /// Releases what others hold for a watcher that is gone.
+    /// Removes a watcher from the registry, its group, the wake-up list and the counters.
     fn release(&self, watch_id: i64, watcher: &Watcher) {
         let is_gone = self.hub.registry.lock().release(&watcher.group);
         if !is_gone {
@@ -369,7 +370,7 @@ impl Delivery {
         for watch_id in mail.ready.drain(..) {
             self.enqueue(watch_id);
         }
-        // Read before anything is drained: progress up to here is true once all of it was handed out.
+        // Load before draining, so that progress at this revision is correct once everything has been sent.
         let published = self.hub.published.load_full();
         if mail.tick {
             self.tick(&published);
@@ -421,7 +422,7 @@ impl Delivery {
         }
     }
 
-    /// Gives back what a burst of requests or events took and a silent stream does not need.
+    /// Frees the queue capacity left over from a burst of requests or events.
     fn trim(&mut self) {
         if self.answers.is_empty() && self.answers.capacity() > IDLE_MAX {
             self.answers = VecDeque::new();
@@ -448,7 +449,7 @@ impl Delivery {
         }
     }
 
-    /// Gives the ready watchers their turn until one has something to say.
+    /// Steps the ready watchers in turn until one makes progress.
     fn step_ready(&mut self, published: &Published, chunk: usize, out: &mut BytesMut) -> Result<Step, StreamEnd> {
         if !self.answers.is_empty() {
             return Ok(Step::Full);
@@ -480,7 +481,7 @@ impl Delivery {
         Ok(if self.ready.is_empty() { Step::Drained } else { Step::Waits })
     }
 
-    /// One response of one watcher, if there is anything for it.
+    /// Produces one response for a watcher, if it has pending events.
     fn step(
         &mut self,
         watch_id: i64,
@@ -498,14 +499,14 @@ impl Delivery {
             self.progress.tell(watcher.next);
         }
         let shared = if watcher.group.key().prev_kv() && watcher.next == published.snapshot.compacted {
-            // What its group shares may have been encoded when this revision's previous versions were still visible.
+            // The shared chunks may include previous versions that have since been compacted.
             Take::Missed(watcher.next)
         } else {
             watcher.group.take(watcher.next, to, room, &mut self.slices)
         };
         match shared {
             Take::Drained => {
-                // Everything up to `to` was matched against its group and nothing is left of it.
+                // All events up to `to` were matched against the group, and none is left to send.
                 watcher.next = watcher.next.max(to.next());
                 let is_future = watcher.next > to.next();
                 self.set_state(watch_id, if is_future { WatcherState::Future } else { WatcherState::Live });
@@ -530,10 +531,10 @@ impl Delivery {
         }
     }
 
-    /// A response made of the shared slices.
+    /// Builds a response from the shared slices.
     fn put_shared(&mut self, watch_id: i64, published: &Published, taken: Taken, out: &mut BytesMut) {
         let bytes = taken.bytes;
-        // Room for all at once: growing step by step would allocate several times per response.
+        // Reserve the full size up front, to avoid several allocations per response.
         out.reserve(HEAD_BYTES_MAX + if bytes <= COPY_BYTES_MAX { bytes } else { 0 });
         answer(published, watch_id).put(out, self.hub.ids(), bytes);
         if bytes <= COPY_BYTES_MAX {
@@ -560,12 +561,13 @@ impl Delivery {
     }
 }
 
-/// A response's head at what is published now.
+/// Builds a response head at the published revision.
 fn answer(published: &Published, watch_id: i64) -> Head {
     Head { revision: published.revision(), term: published.snapshot.term, watch_id, ..Head::default() }
 }
 
-/// etcd sends this answer with revision 0 and no reason; its client makes ErrCompacted of it.
+/// Builds the cancel response for a compacted watcher. etcd sends it with revision 0 and no reason, and its client
+/// turns it into ErrCompacted.
 fn compacted_cancel(published: &Published, watch_id: i64, compacted: Revision) -> Head {
     Head { revision: Revision(0), canceled: true, compact_revision: compacted, ..answer(published, watch_id) }
 }

@@ -1,4 +1,4 @@
-//! Watch responses as bytes: the head is written here, events are copied or referenced as they are.
+//! Encodes watch responses. Only the head is encoded here; events are already encoded, and are copied or referenced.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tailwater_api::{grpc, wire};
@@ -18,7 +18,7 @@ mod field {
 /// Number of `mvccpb.Event.prev_kv`.
 const PREV_KV: u32 = 3;
 
-/// Bytes that the head of a response with events takes at most: gRPC's prefix, header, watch id, fragment.
+/// Maximum size of the head of a response with events: gRPC prefix, header, watch ID and fragment flag.
 pub(crate) const HEAD_BYTES_MAX: usize = grpc::PREFIX_BYTES + 2 + 4 * 11 + 11 + 2;
 
 /// The IDs in the header of every response.
@@ -28,7 +28,7 @@ pub(crate) struct NodeIds {
     pub(crate) member_id: u64,
 }
 
-/// All of a response but its events.
+/// All fields of a response except its events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) revision: Revision,
@@ -42,7 +42,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Appends gRPC's prefix and everything in front of `events_bytes` bytes of events, which the caller appends.
+    /// Appends the gRPC prefix and the head. The caller must then append `events_bytes` bytes of events.
     pub(crate) fn put(&self, out: &mut BytesMut, ids: NodeIds, events_bytes: usize) {
         let header_len = wire::uint_field_len(1, ids.cluster_id)
             + wire::uint_field_len(2, ids.member_id)
@@ -77,7 +77,7 @@ fn event_len(event: &Event, prev: Option<&Event>) -> usize {
     event.bytes().len() + prev.map_or(0, |prev| wire::bytes_field_len(PREV_KV, prev.key_value().len()))
 }
 
-/// Bytes of an event as a field of a watch response.
+/// Encoded size of an event as a field of a watch response.
 pub(crate) fn event_field_len(event: &Event, prev: Option<&Event>) -> usize {
     wire::bytes_field_len(field::EVENTS, event_len(event, prev))
 }

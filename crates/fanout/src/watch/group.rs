@@ -1,7 +1,7 @@
-//! Watchers with equal range and options: matched once, encoded once.
+//! Groups of watchers with the same range and options. Each event is matched and encoded once per group.
 //!
-//! Most groups have one watcher and nothing to say, and there may be a million of them: such a group is one small
-//! allocation and its range, and whatever it needs beyond comes and goes with events.
+//! There may be a million groups, most with one watcher and no events. Such a group is one small allocation that
+//! includes its range. Further memory is allocated only while the group has events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
@@ -22,18 +22,18 @@ mod key;
 
 pub(crate) use key::{GroupKey, KeyView, Kind};
 
-/// Ranges of revisions that a group remembers to have dropped; beyond it neighbours are merged, which costs a late
-/// watcher only a longer scan.
+/// Maximum number of dropped revision ranges that a group tracks. Beyond it, neighbouring ranges are merged, which only
+/// costs a lagging watcher a longer scan.
 const DROPPED_MAX: usize = 4;
-/// Roughly the memory a chunk takes besides its bytes.
+/// Approximate memory overhead per chunk.
 const CHUNK_OVERHEAD_BYTES: usize = 192;
 
-/// Matching events of some whole revisions, encoded as fields of a watch response.
+/// The matching events of one or more whole revisions, encoded as fields of a watch response.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     bytes: Bytes,
     marks: Vec<Mark>,
-    /// When the oldest of it was applied, by this process's clock.
+    /// When the chunk's oldest event was applied, on this process's clock.
     committed: Instant,
 }
 
@@ -41,9 +41,9 @@ pub(crate) struct Chunk {
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     revision: Revision,
-    /// Offset at which its events end.
+    /// The byte offset at which the revision's events end.
     end: u32,
-    /// Events of the chunk up to here.
+    /// Number of events in the chunk up to that offset.
     events: u32,
 }
 
@@ -52,42 +52,42 @@ impl Chunk {
         self.marks[0].revision
     }
 
-    /// Its last revision.
+    /// The chunk's last revision.
     pub(crate) fn last(&self) -> Revision {
         self.marks[self.marks.len() - 1].revision
     }
 
-    /// Bytes held.
+    /// Approximate memory use, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.len() + CHUNK_OVERHEAD_BYTES
     }
 }
 
-/// A live watcher's share of the chunks.
+/// The result of reading a group's shared chunks for one watcher.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Take {
-    /// Everything up to the asked revision was handed out.
+    /// No events remain up to the requested revision.
     Drained,
-    /// Something was appended.
+    /// Events were appended to the output.
     Taken(Taken),
-    /// The next events are no longer shared: read them from this revision on.
+    /// The next events are not in the shared chunks. Replay them from this revision on.
     Missed(Revision),
-    /// The next revision alone is larger than asked for.
+    /// The next revision alone exceeds the size limit.
     TooLarge(Revision),
 }
 
-/// The bytes that were appended to a piece.
+/// Describes the events that were appended to the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Taken {
     pub(crate) bytes: usize,
     pub(crate) events: usize,
-    /// Everything up to here is in it.
+    /// The last revision included.
     pub(crate) last: Revision,
-    /// When the oldest of it was applied.
+    /// When the oldest included event was applied.
     pub(crate) committed: Instant,
 }
 
-/// The length of a revision's matching events, found by one watcher for all.
+/// The encoded size of a revision's matching events. One watcher measures it, and the others reuse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Measured {
     pub(crate) revision: Revision,
@@ -99,37 +99,38 @@ pub(crate) struct Measured {
 #[derive(Debug, Default)]
 struct Recent {
     chunks: VecDeque<Chunk>,
-    /// Revisions (first, last) whose matches are no longer, or never were, among the chunks; ascending.
+    /// Ranges of revisions (first, last) whose matching events are not in `chunks`, in ascending order.
     dropped: Vec<(Revision, Revision)>,
     measured: Option<Measured>,
 }
 
-/// Members by stream and watch id.
+/// A group's watchers, by stream and watch ID.
 type Crowd = BTreeMap<(u64, i64), Arc<Inbox>>;
 
 /// The watchers to wake.
 #[derive(Clone, Debug)]
 enum Members {
     One(Arc<Inbox>, i64),
-    /// A lock of its own, so that the tail thread never waits while thousands are woken.
+    /// Has a separate lock, so that the tail thread never waits while thousands of watchers are woken.
     Many(Arc<Mutex<Crowd>>),
 }
 
 #[derive(Debug)]
 struct State {
     members: Members,
-    /// Batches above it were matched against this group, and what matched is among the recent chunks or noted as dropped.
+    /// All batches after this revision were matched against the group. Their matches are in the recent chunks or
+    /// recorded as dropped.
     since: Revision,
     recent: Option<Box<Recent>>,
 }
 
-/// A reference to a group and, behind it in the same allocation, the bytes of its key; its watchers and the registry share
-/// it.
+/// A reference to a group, shared by its watchers and the registry. The key's bytes follow the group in the same
+/// allocation.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedGroup(ThinArc<Group, u8>);
 
 impl SharedGroup {
-    /// A group of one.
+    /// Creates a group with one watcher.
     pub(crate) fn new(key: &GroupKey, since: Revision, watch_id: i64, inbox: &Arc<Inbox>) -> Self {
         Self(ThinArc::from_header_and_slice(Group::new(key.flags, since, watch_id, inbox), &key.bytes))
     }
@@ -155,12 +156,12 @@ impl Deref for SharedGroup {
 /// A group of watchers, except for its key.
 #[derive(Debug)]
 pub(crate) struct Group {
-    /// A leaf lock, held for a few instructions or one copy of references.
+    /// A leaf lock, held only for a few instructions or to clone chunk references.
     state: Mutex<State>,
-    /// Changed under the registry's lock.
+    /// Number of watchers. Changed under the registry's lock.
     pub(crate) watchers: AtomicU32,
     flags: u8,
-    /// Set while it is in the delivery worker's list.
+    /// Set while the group is in the delivery worker's list.
     marked: AtomicBool,
 }
 
@@ -175,7 +176,7 @@ impl Group {
         }
     }
 
-    /// Another watcher.
+    /// Adds a watcher to the group.
     pub(crate) fn join(&self, watch_id: i64, inbox: &Arc<Inbox>) {
         let mut state = self.state.lock();
         if let Members::One(first, first_id) = &state.members {
@@ -188,13 +189,13 @@ impl Group {
         members.lock().insert((inbox.stream(), watch_id), inbox.clone());
     }
 
-    /// A watcher is gone, but not the last.
+    /// Removes a watcher that is not the group's last.
     pub(crate) fn leave(&self, watch_id: i64, inbox: &Inbox) {
         let members = {
             let mut state = self.state.lock();
             match &state.members {
                 Members::Many(members) => members.clone(),
-                // Another comes, but has not joined yet.
+                // Another watcher has acquired the group but not joined yet.
                 Members::One(..) => {
                     state.members = Members::Many(Arc::default());
                     return;
@@ -208,14 +209,14 @@ impl Group {
         self.state.lock().members.clone()
     }
 
-    /// Whether the caller is the first to mark it since the last [`Group::wake`].
+    /// Marks the group for waking. Returns `true` for the first call since the last [`Group::wake`].
     pub(crate) fn mark(&self) -> bool {
         !self.marked.swap(true, Ordering::SeqCst)
     }
 
-    /// Marks the watchers as ready for what was published up to `revision` and wakes their streams.
+    /// Marks the watchers as ready for the events up to `revision`, and wakes their streams.
     pub(crate) fn wake(&self, revision: Revision) {
-        // Cleared first: what is published from here on marks it again.
+        // Clear the mark first, so that any later batch marks the group again.
         self.marked.store(false, Ordering::SeqCst);
         match self.members() {
             Members::One(inbox, watch_id) => inbox.ready(watch_id, revision),
@@ -227,7 +228,7 @@ impl Group {
         }
     }
 
-    /// Appends shared chunks; by the tail thread, before the revision is published.
+    /// Appends shared chunks. The tail thread calls this before it publishes their revisions.
     pub(crate) fn append(&self, chunks: Vec<Chunk>, dropped: Option<(Revision, Revision)>) {
         if chunks.is_empty() && dropped.is_none() {
             return;
@@ -240,7 +241,7 @@ impl Group {
         }
     }
 
-    /// Drops the chunks that end at or below `last`; late watchers read them from the window.
+    /// Drops the chunks that end at or below `last`. Lagging watchers read those events from the window.
     pub(crate) fn drop_until(&self, last: Revision) {
         let mut state = self.state.lock();
         let Some(recent) = &mut state.recent else { return };
@@ -252,7 +253,7 @@ impl Group {
         }
     }
 
-    /// Forgets all chunks: nothing up to `to` can be had from here.
+    /// Drops all chunks. Events up to `to` must then be replayed.
     pub(crate) fn reset(&self, from: Revision, to: Revision) {
         let mut state = self.state.lock();
         let recent = state.recent.get_or_insert_default();
@@ -283,9 +284,9 @@ impl Group {
         take
     }
 
-    /// Whether everything up to `to`, which is published, was handed to a watcher at `next`.
+    /// Whether a watcher at `next` has received all events up to the published revision `to`.
     pub(crate) fn is_drained(&self, next: Revision, to: Revision) -> bool {
-        // Nothing fits zero bytes, so this only looks.
+        // With a limit of zero bytes, no events are taken.
         self.take(next, to, 0, &mut Vec::new()) == Take::Drained
     }
 
@@ -300,14 +301,14 @@ impl Group {
 }
 
 impl State {
-    /// A group's only watcher needs nothing below `next` any more.
+    /// Frees the recent data if the group has one watcher and all of the data is below that watcher's `next`.
     fn forget(&mut self, next: Revision) {
         let (Members::One(..), Some(recent)) = (&self.members, &self.recent) else { return };
         // Dropped ranges are sorted by where they begin, and may overlap.
         let last = recent.dropped.iter().map(|(_, last)| *last).chain(recent.chunks.back().map(Chunk::last)).max();
         let last = last.max(recent.measured.map(|measured| measured.revision));
         if last.is_none_or(|last| last < next) {
-            // A second watcher that begins further back finds nothing here, and reads the window.
+            // A second watcher with an earlier start then gets a miss and reads the window.
             self.since = self.since.max(last.unwrap_or(self.since));
             self.recent = None;
         }
@@ -356,8 +357,8 @@ impl Recent {
         self.dropped.push(range);
         self.dropped.sort_unstable();
         if self.dropped.len() > DROPPED_MAX {
-            // The smallest gap goes: a long silence must stay one, lest a watcher that slept through it is taken
-            // for one that fell behind the compacted revision.
+            // Merge across the smallest gap. A long quiet period must remain a gap, or a watcher that was idle during
+            // it would appear to have fallen behind the compacted revision.
             let gap = |i: &usize| self.dropped[*i].0.0 - self.dropped[*i - 1].1.0;
             let at = (1..self.dropped.len()).min_by_key(gap).expect("there are several");
             let (_, last) = self.dropped.remove(at);
@@ -366,19 +367,19 @@ impl Recent {
     }
 }
 
-/// A group's chunks of the batch that is being matched.
+/// Builds one group's chunks for the batch that is being matched.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkBuilder {
     done: Vec<(Bytes, Vec<Mark>)>,
     buffer: BytesMut,
     marks: Vec<Mark>,
-    /// Set when one revision was larger than a chunk, or a previous value is not in memory: from there on the batch is
-    /// read from the window.
+    /// Set if a revision is larger than a chunk, or a previous value is not in memory. Watchers read the batch from the
+    /// window, starting at this revision.
     dropped_from: Option<Revision>,
 }
 
 impl ChunkBuilder {
-    /// Adds an event; events come in order.
+    /// Adds an event. Events must be added in order.
     pub(crate) fn push(&mut self, event: &Event, prev: Option<&Event>, bounds: &mut ShareBounds) {
         // Offsets are kept in 32 bits.
         let chunk_bytes = bounds.chunk_bytes.min(1 << 30);
@@ -413,7 +414,7 @@ impl ChunkBuilder {
         }
     }
 
-    /// From this revision on the batch is read from the window.
+    /// Stops sharing at `revision`. Watchers read the rest of the batch from the window.
     pub(crate) fn drop_from(&mut self, revision: Revision) {
         if self.dropped_from.is_none() {
             let whole = self.marks.iter().rev().find(|m| m.revision < revision).map_or(0, |m| m.end as usize);
@@ -429,7 +430,8 @@ impl ChunkBuilder {
         }
     }
 
-    /// The chunks, and the revisions of the batch that are not in them. `committed`: when the batch was applied.
+    /// Returns the chunks, and the range of the batch's revisions that they omit. `committed` is when the batch was
+    /// applied.
     pub(crate) fn finish(
         mut self,
         batch_last: Revision,
@@ -464,14 +466,14 @@ mod tests {
         assert_eq!(take(&group, 20, 30), Take::Missed(Revision(20)));
         assert_eq!(take(&group, 31, 40), Take::Drained);
         assert!(group.state.lock().recent.is_none());
-        // What it has forgotten, another watcher reads elsewhere.
+        // Another watcher has to replay the revisions that the group has forgotten.
         assert_eq!(take(&group, 30, 40), Take::Missed(Revision(30)));
         assert_eq!(take(&group, 31, 40), Take::Drained);
     }
 
     #[test]
     fn a_group_of_one_is_small() {
-        // With the reference count and the key's length in front of the key, 72 bytes.
+        // The reference count and the key's length bring this to 72 bytes, plus the key.
         assert!(size_of::<Group>() <= 56, "{}", size_of::<Group>());
         assert_eq!(size_of::<SharedGroup>(), 8);
         assert_eq!(size_of::<Members>(), 16);

@@ -1,5 +1,5 @@
-//! Threads that read history from the source: for watchers that are behind the window, and for those within it that want
-//! previous values which are not in memory.
+//! Threads that read history from the source. They serve watchers that are behind the window, and watchers that need
+//! previous values that are not in memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,9 +15,9 @@ pub(crate) mod shared;
 
 use shared::{ReadKey, ReadSpan};
 
-/// Below this many queued reads none is looked for that could go.
+/// Minimum queue length at which cancelled reads are purged.
 const PURGE_MIN: usize = 64;
-/// Results that nobody has used for this long are dropped.
+/// Cached results are dropped after being unused for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// A read of history.
@@ -28,11 +28,11 @@ pub(crate) struct HistoryRequest {
     pub(crate) to: Revision,
     pub(crate) with_prev: bool,
     pub(crate) bytes_max: usize,
-    /// Whether all of it lies in the window, and only previous values are missing.
+    /// Whether all requested events are in the window, and only previous values are missing.
     pub(crate) is_recent: bool,
 }
 
-/// Where the answer arrives.
+/// Receives the result of a history read.
 #[derive(Debug, Default)]
 pub(crate) struct HistorySlot {
     answer: Mutex<Option<Result<HistoryChunk, HistoryError>>>,
@@ -63,13 +63,13 @@ impl Job {
 
 #[derive(Default)]
 struct Queue {
-    /// By what can be read together. At most one job per stream that is still wanted. A key whose read is under way
-    /// stays, also without a job.
+    /// Jobs, keyed by the read that they can share. Each stream has at most one uncancelled job. A key stays in the map
+    /// while its read is running, even with no jobs.
     jobs: BTreeMap<Arc<ReadKey>, VecDeque<Job>>,
-    /// Keys with jobs that no thread serves, each once.
+    /// Keys that have jobs and are waiting for a thread. No duplicates.
     turns: VecDeque<Arc<ReadKey>>,
     count: usize,
-    /// Reads that nobody wants any more are taken out when there are this many.
+    /// Cancelled jobs are purged when `count` reaches this value.
     purge_at: usize,
     stopped: bool,
 }
@@ -83,7 +83,7 @@ impl Queue {
         self.purge_at = PURGE_MIN.max(2 * self.count);
     }
 
-    /// The jobs of the key whose turn it is.
+    /// Takes the next key in line, with its jobs.
     fn take(&mut self) -> Option<(Arc<ReadKey>, VecDeque<Job>)> {
         let key = self.turns.pop_front()?;
         let jobs = std::mem::take(self.jobs.get_mut(&key).expect("a key that has a turn is there"));
@@ -91,7 +91,7 @@ impl Queue {
         Some((key, jobs))
     }
 
-    /// Puts back the jobs that a read left over, before the newer ones.
+    /// Requeues the jobs that a read did not satisfy, ahead of newer jobs.
     fn give_back(&mut self, key: Arc<ReadKey>, mut left: VecDeque<Job>) {
         let jobs = self.jobs.get_mut(&key).expect("a key that is served stays");
         self.count += left.len();
@@ -105,8 +105,8 @@ impl Queue {
     }
 }
 
-/// The queue that the threads serve: one bounded read per turn, for everybody who waits for what it brings; first come
-/// first served among those who want the same, and in turn among others.
+/// The work queue of the history threads. Each turn does one bounded read and completes every job that the result
+/// covers. Jobs with the same key are served in order; different keys are served round-robin.
 #[derive(Default)]
 pub(crate) struct HistoryQueue {
     queue: Mutex<Queue>,
@@ -114,8 +114,8 @@ pub(crate) struct HistoryQueue {
 }
 
 impl HistoryQueue {
-    /// Queues a read; the inbox is woken when its answer is in the slot. Dropping the slot cancels a read that has
-    /// not begun. A stream has at most one.
+    /// Queues a read. The inbox is woken when the result is in the slot. Dropping the slot cancels a read that has not
+    /// started. A stream has at most one read at a time.
     pub(crate) fn submit(&self, request: HistoryRequest, inbox: &Arc<Inbox>) -> Arc<HistorySlot> {
         let slot = Arc::new(HistorySlot::default());
         let HistoryRequest { range, from, to, with_prev, bytes_max, is_recent } = request;
@@ -158,7 +158,7 @@ impl HistoryQueue {
         }
     }
 
-    /// Serves one turn; `false` when nothing waits.
+    /// Serves one turn. Returns `false` if the queue is empty.
     pub(crate) fn step(&self, hub: &Hub) -> bool {
         let taken = self.queue.lock().take();
         let found = taken.is_some();
@@ -168,7 +168,7 @@ impl HistoryQueue {
         found
     }
 
-    /// Reads for the first job that is wanted, and answers all that are answered by it.
+    /// Runs the read for the first uncancelled job, and completes all jobs that the result covers.
     fn serve(&self, hub: &Hub, key: Arc<ReadKey>, mut jobs: VecDeque<Job>) {
         let compacted = || hub.published.load().snapshot.compacted;
         jobs.retain(Job::is_wanted);

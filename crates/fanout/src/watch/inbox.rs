@@ -1,4 +1,4 @@
-//! Where a stream is told that something waits for it. A leaf lock, held for a few instructions.
+//! Notifies a stream of pending work. Uses a leaf lock that is held for a few instructions.
 
 use std::task::Waker;
 
@@ -7,28 +7,28 @@ use tailwater_eventlog::Revision;
 
 use crate::StreamEnd;
 
-/// Room for this many watch ids is kept while there is no mail.
+/// Maximum capacity for watch IDs that an empty inbox keeps.
 const KEPT_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 struct State {
-    /// Watch ids, some of them perhaps twice.
+    /// IDs of ready watchers. May contain duplicates.
     ready: Vec<i64>,
     tick: bool,
     end: Option<StreamEnd>,
     waker: Option<Waker>,
-    /// The first revision, about, that the stream has yet to be given; `None`: it has everything.
+    /// The stream's approximate oldest undelivered revision, or `None` if it is up to date.
     oldest: Option<Revision>,
 }
 
 impl State {
     fn add(&mut self, watch_id: i64) {
-        // A stream that is not read is told of the same few watchers again and again: before the list grows, what is
-        // twice in it goes.
+        // A stalled stream is notified about the same few watchers repeatedly, so remove duplicates before growing the
+        // list.
         if self.ready.len() == self.ready.capacity() {
             self.ready.sort_unstable();
             self.ready.dedup();
-            // Few were: it would soon be full again.
+            // If there were few duplicates, grow anyway, or the list would soon be full again.
             if self.ready.len() > self.ready.capacity() / 4 * 3 {
                 self.ready.reserve(self.ready.len());
             }
@@ -62,12 +62,12 @@ impl Inbox {
         Self { stream, state: Mutex::default() }
     }
 
-    /// Number of the stream.
+    /// The stream's ID.
     pub(crate) fn stream(&self) -> u64 {
         self.stream
     }
 
-    /// A watcher may have something to send, which is not older than `revision`.
+    /// Signals that a watcher may have events to send, at `revision` or later.
     pub(crate) fn ready(&self, watch_id: i64, revision: Revision) {
         self.change(|state| {
             state.add(watch_id);
@@ -75,42 +75,42 @@ impl Inbox {
         });
     }
 
-    /// Where the stream stands after a pull: the first revision that it has yet to be given, if any.
-    /// Gives the empty mail back, so that the next needs no memory of its own.
+    /// Records the stream's oldest undelivered revision after a pull. Also takes back the emptied `mail` to reuse its
+    /// allocation.
     pub(crate) fn stands(&self, oldest: Option<Revision>, mail: Mail) {
         let mut state = self.state.lock();
         if state.ready.capacity() == 0 && mail.ready.capacity() <= KEPT_MAX {
             state.ready = mail.ready;
         }
-        // What came in meanwhile keeps what was noted with it.
+        // Don't clear the revision of notifications that arrived during the pull.
         if oldest.is_some() || state.ready.is_empty() {
             state.oldest = oldest;
         }
     }
 
-    /// The first revision, about, that the stream has yet to be given.
+    /// The stream's approximate oldest undelivered revision.
     pub(crate) fn oldest(&self) -> Option<Revision> {
         self.state.lock().oldest
     }
 
-    /// The progress interval has passed.
+    /// Signals that the progress interval has passed.
     pub(crate) fn tick(&self) {
         self.change(|state| state.tick = true);
     }
 
-    /// Ends the stream; the first reason stays.
+    /// Ends the stream. The first reason given wins.
     pub(crate) fn end(&self, end: StreamEnd) {
         self.change(|state| {
             state.end.get_or_insert(end);
         });
     }
 
-    /// Something else changed.
+    /// Wakes the stream without changing the inbox.
     pub(crate) fn wake(&self) {
         self.change(|_| {});
     }
 
-    /// Leaves the waker for what comes later; whether the stream must end.
+    /// Registers the waker for later notifications. Returns whether the stream must end.
     pub(crate) fn leave(&self, waker: &Waker) -> bool {
         let mut state = self.state.lock();
         if !state.waker.as_ref().is_some_and(|w| w.will_wake(waker)) {
@@ -119,7 +119,7 @@ impl Inbox {
         state.end.is_some()
     }
 
-    /// Takes everything.
+    /// Takes all pending notifications.
     pub(crate) fn take(&self) -> Mail {
         let mut state = self.state.lock();
         Mail { ready: std::mem::take(&mut state.ready), tick: std::mem::take(&mut state.tick), end: state.end.clone() }

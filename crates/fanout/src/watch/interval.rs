@@ -1,11 +1,12 @@
-//! Which of many key ranges contain a key: a treap ordered by start that knows the largest end of each subtree.
+//! An interval tree that finds the ranges containing a key. It is a treap ordered by start, where each node stores the
+//! largest end in its subtree.
 //!
-//! Finding k ranges among n costs O(log n + k log n). Priorities come from a counter through a mixing function, so
-//! that the shape depends on nothing but the order of calls and no client can choose it cheaply.
+//! Finding k ranges among n costs O(log n + k log n). Priorities are hashes of a counter, so the tree's shape depends
+//! only on the order of calls, and clients can't easily control it.
 
 use bytes::Bytes;
 
-/// An end of a range; `None` is behind every key.
+/// The end of a range. `None` means unbounded.
 type End = Option<Bytes>;
 
 #[derive(Debug)]
@@ -22,7 +23,7 @@ struct Node {
 
 type Tree = Option<Box<Node>>;
 
-/// Half-open ranges with a value each; a range may be there several times with different values.
+/// Half-open ranges, each with a value. A range may appear several times with different values.
 #[derive(Debug, Default)]
 pub(crate) struct IntervalTree {
     root: Tree,
@@ -45,7 +46,7 @@ impl IntervalTree {
         self.root = merge(below, above);
     }
 
-    /// Calls `visit` with the value of each range that contains `key`; returns the number of nodes looked at.
+    /// Calls `visit` with the value of each range that contains `key`. Returns the number of nodes examined.
     pub(crate) fn stab(&self, key: &[u8], visit: &mut impl FnMut(usize)) -> usize {
         stab(&self.root, key, visit)
     }
@@ -86,7 +87,7 @@ fn update(mut node: Box<Node>) -> Tree {
     Some(node)
 }
 
-/// Everything below (start, value), and the rest.
+/// Splits the tree into the nodes below (start, value) and the rest.
 fn split(tree: Tree, start: &[u8], value: usize) -> (Tree, Tree) {
     let Some(mut node) = tree else { return (None, None) };
     if (node.start.as_ref(), node.value) < (start, value) {

@@ -1,7 +1,7 @@
-//! Which groups an event concerns. Matching costs by what matches, not by how many watch.
+//! Finds the groups that match an event. The cost depends on the number of matches, not on the number of watchers.
 //!
-//! A single key and a range of prefix shape are looked up in one hash table, prefixes by one lookup per prefix *length*
-//! in use; any other range in an interval tree.
+//! Single keys and prefixes are stored in one hash table; prefixes take one lookup per prefix *length* in use. All
+//! other ranges are stored in an interval tree.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -18,7 +18,7 @@ use crate::watch::group::{Chunk, ChunkBuilder, GroupKey, Kind, SharedGroup};
 use crate::watch::inbox::Inbox;
 use crate::watch::interval::IntervalTree;
 
-/// The chunks of one group that a batch made.
+/// The chunks that a batch produced for one group.
 #[derive(Debug)]
 pub(crate) struct Matched {
     pub(crate) group: SharedGroup,
@@ -26,7 +26,7 @@ pub(crate) struct Matched {
     pub(crate) dropped: Option<(Revision, Revision)>,
 }
 
-/// How much groups may share of one batch; the rest is read from the window.
+/// Limits on the shared chunks of one batch. Events beyond them are read from the window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShareBounds {
     /// The limit for one chunk.
@@ -35,15 +35,15 @@ pub(crate) struct ShareBounds {
     pub(crate) batch_bytes: usize,
 }
 
-/// A batch that is to be matched.
+/// A batch of events to match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Batch<'a> {
     pub(crate) events: &'a [WindowEvent],
-    /// Its last revision.
+    /// The batch's last revision.
     pub(crate) last: Revision,
-    /// Previous versions below it are not given out.
+    /// The compacted revision. Events at or below it are sent without their previous version.
     pub(crate) compacted: Revision,
-    /// When it was applied, by this process's clock.
+    /// When the batch was applied, on this process's clock.
     pub(crate) committed: Instant,
 }
 
@@ -52,20 +52,21 @@ pub(crate) struct Batch<'a> {
 pub(crate) struct Registry {
     slots: Vec<Option<SharedGroup>>,
     free: Vec<u32>,
-    /// Slots by kind and range of their groups.
+    /// Slot numbers, hashed by the kind and range of their groups.
     index: HashTable<u32>,
     hasher: RandomState,
-    /// Length of prefixes in use → how many groups have one.
+    /// The number of groups for each prefix length in use.
     prefix_lengths: BTreeMap<usize, usize>,
     odd: IntervalTree,
-    /// Every batch up to here has been matched.
+    /// Every batch up to this revision has been matched.
     matched: Revision,
     hits: Vec<usize>,
 }
 
 impl Registry {
-    /// The group for a new watcher. One that is made has it as its only member; in any other it must be joined, without
-    /// the registry's lock. Each call is paired with a [`Registry::release`].
+    /// Returns the group for a new watcher, and whether the group is new. A new group already contains the watcher. The
+    /// caller must join an existing group after releasing the registry's lock. Pair each call with a
+    /// [`Registry::release`].
     pub(crate) fn acquire(&mut self, key: GroupKey, watch_id: i64, inbox: &Arc<Inbox>) -> (SharedGroup, bool) {
         let hash = self.hash(key.view().kind(), key.view().written());
         let slots = &self.slots;
@@ -77,7 +78,7 @@ impl Registry {
         }
         let made = SharedGroup::new(&key, self.matched, watch_id, inbox);
         let at = self.free.pop().unwrap_or_else(|| {
-            // By an eighth rather than by doubling: half of the memory would lie idle.
+            // Grow by an eighth. Doubling could leave half of the memory unused.
             if self.slots.len() == self.slots.capacity() {
                 self.slots.reserve_exact(64 + self.slots.len() / 8);
             }
@@ -99,7 +100,7 @@ impl Registry {
         (made, true)
     }
 
-    /// A watcher of the group is gone; whether it was the last, and the group with it.
+    /// Releases a watcher's reference to a group. Returns `true` if it was the last one and the group was removed.
     pub(crate) fn release(&mut self, released: &SharedGroup) -> bool {
         if released.watchers.fetch_sub(1, Ordering::Relaxed) > 1 {
             return false;
@@ -139,7 +140,8 @@ impl Registry {
         self.slots.iter().flatten()
     }
 
-    /// Takes the groups of the next `slots_max` slots, from `next` on; `true` when these were the last.
+    /// Appends the groups of up to `slots_max` slots, starting at `next`, and advances `next`. Returns `true` at the
+    /// end.
     pub(crate) fn part(&self, next: &mut usize, slots_max: usize, groups: &mut Vec<SharedGroup>) -> bool {
         let end = self.slots.len().min(next.saturating_add(slots_max));
         groups.extend(self.slots.get(*next..end).unwrap_or_default().iter().flatten().cloned());
@@ -147,17 +149,17 @@ impl Registry {
         end == self.slots.len()
     }
 
-    /// Batches up to `revision` count as matched; groups made from now on start behind it.
+    /// Marks the batches up to `revision` as matched. New groups start after that revision.
     pub(crate) fn set_matched(&mut self, revision: Revision) {
         self.matched = revision;
     }
 
-    /// Every batch up to here has been matched.
+    /// The revision up to which all batches have been matched.
     pub(crate) fn matched(&self) -> Revision {
         self.matched
     }
 
-    /// Appends the slots whose range contains `key`; returns how many places were looked at.
+    /// Appends the slots whose range contains `key`. Returns the number of table lookups and tree nodes visited.
     pub(crate) fn find(&self, key: &[u8], hits: &mut Vec<usize>) -> usize {
         let begin = hits.len();
         let mut looked = 1;
@@ -167,7 +169,7 @@ impl Registry {
             self.find_written(Kind::Prefix, &key[..length], hits);
         }
         looked += self.odd.stab(key, &mut |at| hits.push(at));
-        // The table's order is by chance.
+        // The hash table's order is random, so sort for determinism.
         hits[begin..].sort_unstable();
         looked
     }
@@ -199,7 +201,7 @@ impl Registry {
                 let prev = if with_prev { event.version.before() } else { None };
                 let builder = builders.entry(at).or_default();
                 if prev.as_ref().is_some_and(|prev| !prev.is_whole()) {
-                    // This thread waits for no disk: watchers read it where that is allowed.
+                    // The tail thread must not wait for the disk. Watchers fetch the value on a thread that may block.
                     event.node.ask();
                     builder.drop_from(event.version.revision());
                     continue;
@@ -226,7 +228,8 @@ fn hash_of(hasher: &RandomState, group: &SharedGroup) -> u64 {
     hasher.hash_one((group.key().kind(), group.key().written()))
 }
 
-/// etcd reads the previous version at one below the event's revision, and finds nothing when that is compacted.
+/// Whether the event's previous version may be sent. etcd reads it at the event's revision minus one, and finds nothing
+/// if that revision is compacted.
 pub(crate) fn prev_is_visible(event: &Event, compacted: Revision) -> bool {
     event.revision() > compacted
 }

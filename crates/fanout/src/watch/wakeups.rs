@@ -1,4 +1,4 @@
-//! The delivery worker: wakes the streams that a published batch concerns, so that the tail thread need not.
+//! The delivery worker. It wakes the streams affected by a published batch, so that the tail thread doesn't have to.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,15 +13,15 @@ use crate::watch::Shared;
 use crate::watch::group::SharedGroup;
 use crate::watch::inbox::Inbox;
 
-/// How often the gauges of streams are set.
+/// How often the stream gauges are updated.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Work {
-    /// Each group at most once: see [`Group::mark`](crate::watch::group::Group::mark).
+    /// Groups to wake, without duplicates; see [`Group::mark`](crate::watch::group::Group::mark).
     groups: Vec<SharedGroup>,
     published: bool,
-    /// End every stream.
+    /// If set, all streams must end with this status.
     end: Option<StreamEnd>,
     stopped: bool,
 }
@@ -32,15 +32,15 @@ struct Stream {
     next_tick: Instant,
 }
 
-/// The work that the tail thread hands to the delivery worker, and the streams that it knows.
+/// The delivery worker's state: work queued by the tail thread, and all open streams.
 #[derive(Default)]
 pub(crate) struct Wakeups {
     work: Mutex<Work>,
     changed: Condvar,
     streams: Mutex<BTreeMap<u64, Stream>>,
     ticks: Mutex<BTreeMap<(Instant, u64), ()>>,
-    /// Watchers that wait until a revision is published: their start, or one that their group was not matched against.
-    /// By revision, stream and watch id.
+    /// Watchers waiting for a revision to be published: either their start, or a revision that their group was not
+    /// matched against. Keyed by revision, stream and watch ID.
     awaiting: Mutex<BTreeMap<(Revision, u64, i64), Arc<Inbox>>>,
 }
 
@@ -56,7 +56,7 @@ impl Wakeups {
         }
     }
 
-    /// Streams that have yet to be given something, with the first revision of it.
+    /// Returns the streams with undelivered events, each with its oldest undelivered revision.
     pub(crate) fn behind(&self) -> Vec<(Revision, Weak<Shared>)> {
         let streams = self.streams.lock();
         streams.values().filter_map(|stream| Some((stream.inbox.oldest()?, stream.shared.clone()))).collect()
@@ -65,24 +65,24 @@ impl Wakeups {
     /// Ends the streams of one client connection.
     pub(crate) fn end_streams_of(&self, peer: SocketAddr, end: &StreamEnd) {
         let is_of = |stream: &&Stream| stream.shared.upgrade().is_some_and(|shared| shared.peer == Some(peer));
-        // Collected first: who is woken may want this lock.
+        // Release the lock before waking, because a woken stream may need it.
         let inboxes: Vec<_> = self.streams.lock().values().filter(is_of).map(|stream| stream.inbox.clone()).collect();
         inboxes.iter().for_each(|inbox| inbox.end(end.clone()));
     }
 
-    /// Wakes a watcher once `revision` is published; the caller checks again after this call.
+    /// Wakes a watcher once `revision` is published. The caller must recheck the published revision after this call.
     pub(crate) fn wait_for(&self, revision: Revision, watch_id: i64, inbox: &Arc<Inbox>) {
         self.awaiting.lock().insert((revision, inbox.stream(), watch_id), inbox.clone());
     }
 
-    /// A watcher that waited is gone.
+    /// Cancels the wait of a removed watcher.
     pub(crate) fn wait_no_more(&self, revision: Revision, watch_id: i64, inbox: &Inbox) {
         self.awaiting.lock().remove(&(revision, inbox.stream(), watch_id));
     }
 
-    /// A batch was published that concerns these groups.
+    /// Queues wake-ups for the groups that a newly published batch matched.
     pub(crate) fn published(&self, groups: impl IntoIterator<Item = SharedGroup>) {
-        // Anyone who begins to wait after this sees what is published.
+        // A watcher that starts waiting after this check already sees the published revision.
         let awaited = !self.awaiting.lock().is_empty();
         let mut work = self.work.lock();
         work.groups.extend(groups.into_iter().filter(|group| group.mark()));
@@ -92,7 +92,7 @@ impl Wakeups {
         }
     }
 
-    /// Ends all streams; the first reason stays.
+    /// Ends all streams. The first reason given wins.
     pub(crate) fn end(&self, end: StreamEnd) {
         self.work.lock().end.get_or_insert(end);
         self.changed.notify_one();
@@ -103,7 +103,7 @@ impl Wakeups {
         self.changed.notify_one();
     }
 
-    /// Works until [`Wakeups::stop`]. `revision` reads what is published now; `report` sets the metrics.
+    /// Runs until [`Wakeups::stop`]. `revision` returns the published revision; `report` updates the metrics.
     pub(crate) fn run(&self, interval: Duration, revision: impl Fn() -> Revision, report: impl Fn()) {
         let mut reported = Instant::now();
         loop {
@@ -119,7 +119,7 @@ impl Wakeups {
         }
     }
 
-    /// Does what waits, and what the time asks for. `true` once it is stopped.
+    /// Handles the queued work and any progress ticks that are due. Returns `true` once stopped.
     pub(crate) fn step(&self, now: Instant, interval: Duration, revision: impl Fn() -> Revision) -> bool {
         let work = self.take();
         let published = revision();
@@ -154,8 +154,8 @@ impl Wakeups {
 
     fn wait(&self) {
         let next_tick = self.ticks.lock().keys().next().map(|(at, _)| *at);
-        // A stream opened meanwhile is due a whole interval from now, so waiting for the ones known is enough as long
-        // as the wait itself is bounded.
+        // A stream opened during the wait isn't due for a whole interval. So a short, bounded wait only needs to
+        // consider the known streams.
         let bound = Instant::now() + Duration::from_millis(50);
         let until = next_tick.map_or(bound, |at| at.min(bound));
         let mut work = self.work.lock();

@@ -1,8 +1,8 @@
-//! Ends the watches of a fanout that has given up its state for one of another past.
+//! Cancels watches after the fanout has discarded its state because the source's history diverged.
 //!
-//! Their clients hold keys and revisions that the new state may not have. If the stream only ended, they would resume elsewhere
-//! at their revision, and never learn what differs. So each watcher is cancelled as after a compaction, which makes clients
-//! list again. etcd has no other word for it.
+//! The clients hold keys and revisions that the new state may not have. If the stream simply ended, they would resume
+//! elsewhere at their revision and never notice the difference. So each watcher is cancelled as if compacted, which
+//! makes clients list again. etcd's API has no better signal for this.
 
 use bytes::{Bytes, BytesMut};
 use tailwater_eventlog::Revision;
@@ -12,8 +12,8 @@ use super::{Delivery, compacted_cancel};
 use crate::metrics::Ended;
 
 impl Delivery {
-    /// Returns the next piece of what the client is told before its stream ends. `None` when that is all, or if the state still
-    /// has the past that the stream began with.
+    /// Returns the next piece of the final responses before the stream ends. Returns `None` once all are sent, or if
+    /// the state has not been discarded since the stream was opened.
     pub(super) fn give_up(&mut self) -> Option<Bytes> {
         let published = self.hub.published.load_full();
         if published.snapshot.past == self.past {
@@ -23,7 +23,7 @@ impl Delivery {
             return Some(piece);
         }
         if self.message.take().is_some_and(|message: Message| message.has_begun()) {
-            // Its end is lost with the state, and nothing can follow before it.
+            // The rest of the message was lost with the state, and nothing can follow an unfinished message.
             return None;
         }
         if !self.watchers.is_empty() {
@@ -35,9 +35,9 @@ impl Delivery {
             self.given_up.push(watch_id);
         }
         let (mut out, chunk) = (BytesMut::new(), self.hub.chunk_bytes());
-        // First, since a watcher's creation is told before its end.
+        // Send queued responses first: a watcher's `created` must precede its cancellation.
         self.put_answers(&mut out, chunk);
-        // Clients may watch again from there, and get all that the new state still has.
+        // Clients can watch again from this revision and get all events that the new state still has.
         let from = published.snapshot.compacted.max(Revision(1));
         while out.len() < chunk
             && let Some(watch_id) = self.given_up.pop()

@@ -1,11 +1,11 @@
-//! Progress at revision R: everything up to R was handed out, and nothing above it.
+//! Progress notifications. Progress at revision R means that all events up to R were sent, and no later ones.
 //!
-//! Clients resume from the last progress that they were told of. So a revision that is too high loses events, and one
-//! below an event that was sent before brings that event twice.
+//! Clients resume from the last progress that they received. A revision that is too high loses events. A revision below
+//! an event that was already sent duplicates that event.
 //!
-//! For one watcher this is easy to keep. An answer for the whole stream needs a moment at which all watchers are at
-//! the same revision, and under steady writes that never comes by itself. Therefore the watchers that are ahead are
-//! held there until the others have come to them.
+//! For one watcher this is easy to guarantee. Progress for the whole stream needs all watchers to be at the same
+//! revision, which never happens by itself under steady writes. So the watchers that are ahead are held back until the
+//! others catch up.
 
 use tailwater_eventlog::Revision;
 
@@ -13,31 +13,31 @@ use super::{Delivery, NO_WATCH, Watcher, answer};
 use crate::store::Published;
 use crate::watch::encode::Head;
 
-/// Watchers are held at once when the others have no more than this many revisions to catch up.
+/// Watchers are held back immediately if the others are at most this many revisions behind.
 const HELD_REVISIONS_MAX: i64 = 1000;
 
-/// The revisions that the client was told of, and its requests for progress of the whole stream.
+/// Tracks the highest revision sent to the client, and its progress requests for the whole stream.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The highest revision that this stream has told its client: of an event, of a watcher's start, or of progress.
+    /// The highest revision reported to the client, whether in an event, as a watcher's start, or as progress.
     told: Revision,
     request: Option<Request>,
-    /// Requests that came while another was open get one answer together, at or above the revision of the newest.
+    /// Requests that arrive while another is pending share one response, at or above the newest request's revision.
     later: Option<Revision>,
     /// Watchers that are held until the request is answered.
     held: Vec<i64>,
 }
 
-/// A request that has no answer yet.
+/// A pending progress request.
 #[derive(Debug)]
 struct Request {
-    /// The revision of the answer, unless the client is told of a higher one before.
+    /// The revision to report. Raised if a higher revision is sent to the client first.
     revision: Revision,
     /// The first watcher that may not have everything up to `revision`.
     from: i64,
-    /// How far `revision` was raised last.
+    /// The size of the last increase of `revision`.
     raised: i64,
-    /// Nothing above `revision` is handed out.
+    /// Whether events above `revision` are held back.
     holds: bool,
 }
 
@@ -46,10 +46,10 @@ impl Request {
         Self { revision, from: i64::MIN, raised: i64::MAX, holds: false }
     }
 
-    /// Every watcher has everything up to `revision`, but some were handed more, up to `told`.
+    /// Raises the target to `told`. Called when all watchers have reached `revision`, but some are already past it.
     ///
-    /// While one catches up with much history, the others should not stand still. So they are held only for the short
-    /// rest, or when the distance no longer shrinks by half each time; this also bounds the time until the answer.
+    /// A watcher with a long backlog should not stall the others. So they are held back only once the gap is small, or
+    /// when it stops halving each round. This also bounds the response time.
     fn raise(&mut self, told: Revision) {
         let raised = told.0 - self.revision.0;
         let holds = self.holds || raised <= HELD_REVISIONS_MAX || raised > self.raised / 2;
@@ -58,7 +58,7 @@ impl Request {
 }
 
 impl Progress {
-    /// The client was told of `revision`: no progress below it may follow.
+    /// Records that `revision` was reported to the client. Later progress must not be lower.
     pub(super) fn tell(&mut self, revision: Revision) {
         self.told = self.told.max(revision);
     }
@@ -71,29 +71,29 @@ impl Progress {
         }
     }
 
-    /// A watcher was added, perhaps below those that were already looked at.
+    /// Includes a new watcher in the pending request. Its ID may be below those already checked.
     pub(super) fn added(&mut self, watch_id: i64) {
         if let Some(request) = &mut self.request {
             request.from = request.from.min(watch_id);
         }
     }
 
-    /// Where watchers are held.
+    /// The revision at which watchers are held back, if any.
     fn held_at(&self) -> Option<Revision> {
         self.request.as_ref().filter(|request| request.holds).map(|request| request.revision)
     }
 
-    /// The revision up to which watchers may be handed events.
+    /// The highest revision whose events may be sent.
     pub(super) fn limit(&self, published: Revision) -> Revision {
         self.held_at().map_or(published, |revision| revision.min(published))
     }
 
-    /// Whether a watcher that needs `next` has come to where watchers are held.
+    /// Whether a watcher that needs revision `next` must be held back.
     pub(super) fn is_held(&self, next: Revision) -> bool {
         self.held_at().is_some_and(|revision| next > revision)
     }
 
-    /// Keeps a watcher until the request is answered, if [`Progress::is_held`] says so.
+    /// Parks a watcher until the request is answered, if [`Progress::is_held`] is true. Returns whether it was parked.
     pub(super) fn hold(&mut self, watch_id: i64, next: Revision) -> bool {
         let is_held = self.is_held(next);
         if is_held {
@@ -102,20 +102,20 @@ impl Progress {
         is_held
     }
 
-    /// Frees what it holds.
+    /// Resets the state and frees its memory.
     pub(super) fn close(&mut self) {
         *self = Self::default();
     }
 }
 
 impl Watcher {
-    /// Whether everything up to `revision`, which is published, was handed out. What is promised is behind the watcher
-    /// from then on: it is not read for again, and it may be compacted.
+    /// Returns whether all events up to the published `revision` were sent. If so, advances the watcher past it, so
+    /// that those revisions are not read again and can safely be compacted.
     fn pass(&mut self, revision: Revision) -> bool {
         let drained = self.group.is_drained(self.next, revision);
         if drained && self.next <= revision {
             self.next = revision.next();
-            // The start is published; with a later `next` it would look as if it still lay ahead.
+            // The start revision is published. Without this, the advanced `next` would look like a future start.
             self.unreached = false;
         }
         drained
@@ -132,7 +132,7 @@ impl Delivery {
         self.inbox.wake();
     }
 
-    /// Like etcd, says nothing on a stream without watchers, or with one that hasn't reached its start.
+    /// As in etcd, no progress is sent if the stream has no watchers, or if any watcher's start is in the future.
     fn may_tell_progress(&self, revision: Revision) -> bool {
         !self.watchers.is_empty() && self.watchers.values().all(|watcher| watcher.has_started(revision))
     }
@@ -150,7 +150,7 @@ impl Delivery {
                 .find_map(|(watch_id, watcher)| (!watcher.pass(revision)).then_some(watch_id));
             if let Some(watch_id) = behind {
                 request.from = watch_id;
-                // One that was long silent may have to scan what its group no longer knows.
+                // A watcher that was idle for long may need to scan revisions that its group no longer tracks.
                 self.enqueue(watch_id);
                 return;
             }
@@ -163,16 +163,16 @@ impl Delivery {
                     self.answers.push_back(Head { revision, ..answer(published, NO_WATCH) });
                 }
             }
-            // They are still queued, and may go on, or as far as the raised revision.
+            // Release the held watchers, which are still marked as queued. They may be held again at the raised
+            // revision.
             self.ready.extend(std::mem::take(&mut self.progress.held));
         }
     }
 
-    /// The interval has passed: watchers that asked for it and have got nothing meanwhile are told where they are,
-    /// if they are there.
+    /// Sends periodic progress to each watcher that requested it, got no events during the interval, and is up to date.
     pub(super) fn tick(&mut self, published: &Published) {
         if self.progress.held_at().is_some() {
-            // All of them are told in a moment. A higher revision now would only delay that.
+            // Progress for the whole stream is about to be sent. Reporting a higher revision now would only delay it.
             return;
         }
         let revision = published.revision();

@@ -1,4 +1,5 @@
-//! Catching up: a watcher's own reading of the window, or of history behind it, and messages larger than a piece.
+//! Catch-up: reads past events for one watcher, from the window or from older history. Also sends messages that are
+//! larger than a piece.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::watch::group::{Measured, SharedGroup};
 use crate::watch::history::{HistoryRequest, HistorySlot};
 use crate::watch::registry::prev_is_visible;
 
-/// A read of history that is under way.
+/// A history read in progress.
 pub(super) struct Job {
     pub(super) watch_id: i64,
     from: HistoryPoint,
@@ -23,25 +24,25 @@ pub(super) struct Job {
     slot: Arc<HistorySlot>,
 }
 
-/// One revision that is larger than a piece.
+/// The response for a single revision that is too large for one piece.
 pub(super) struct Message {
     pub(super) watch_id: i64,
     group: SharedGroup,
     revision: Revision,
-    /// Whether previous versions are given out; settled when the message begins, so that its length holds.
+    /// Whether previous versions are included. Fixed when the message starts, so that its length doesn't change.
     with_prev: bool,
     at: HistoryPoint,
     phase: Phase,
-    /// Its watcher is gone; what has begun is finished all the same.
+    /// Whether the watcher was removed. A partly sent message is still finished.
     pub(super) orphaned: bool,
 }
 
 enum Phase {
-    /// Adds up the length of the message, which its first bytes must say.
+    /// Summing the message's length, which is needed for its prefix.
     Measure(usize),
-    /// Writes it; this many bytes of events are left.
+    /// Writing the message. This many bytes of events remain.
     Produce(usize),
-    /// Writes it as one message per piece; whether any went out.
+    /// Writing one fragment per piece. The flag is set once a fragment has been sent.
     Fragment(bool),
 }
 
@@ -50,7 +51,7 @@ impl Message {
         self.revision
     }
 
-    /// Whether bytes of it went out, so that it must be finished.
+    /// Whether part of the message has been sent, so that it must be finished.
     pub(super) fn has_begun(&self) -> bool {
         match self.phase {
             Phase::Measure(_) => false,
@@ -60,9 +61,9 @@ impl Message {
     }
 }
 
-/// Where a read of past events stands.
+/// The outcome of a read of past events.
 enum Fetch {
-    /// The events and the revision up to which was read.
+    /// The events, and the last revision that the read asked for.
     Read(Piece, Revision),
     Waits,
     Compacted(Revision),
@@ -80,7 +81,7 @@ struct Wanted {
 }
 
 impl Delivery {
-    /// One response out of past events, for the watcher at its cursor.
+    /// Produces one response from the past events at the watcher's cursor.
     pub(super) fn replay(
         &mut self,
         watch_id: i64,
@@ -139,7 +140,7 @@ impl Delivery {
         self.message = Some(Message { watch_id, group, revision, with_prev, at, phase, orphaned: false });
     }
 
-    /// One step of the message that is larger than a piece.
+    /// Advances the current oversized message by one step.
     pub(super) fn continue_message(&mut self, published: &Published, chunk: usize) -> Result<Step, StreamEnd> {
         let Some(mut message) = self.message.take() else { return Ok(Step::Drained) };
         let known = message.group.measured(message.revision, message.with_prev);
@@ -181,10 +182,11 @@ impl Delivery {
                 }
             }
             Phase::Produce(left) => {
-                // A previous version that was there when the length was taken and is not any more, or the like.
+                // The events may no longer match the measured length, for example if a previous version has
+                // disappeared.
                 *left = left.checked_sub(bytes).ok_or_else(unavailable)?;
                 if *left == 0 {
-                    // What is left of the revision does not concern this watcher.
+                    // The rest of the revision has no events for this watcher.
                     piece.next = None;
                 } else if done {
                     return Err(unavailable());
@@ -214,7 +216,7 @@ impl Delivery {
 
     fn begin_produce(&mut self, mut message: Message, published: &Published, bytes: usize) -> Step {
         if bytes == 0 {
-            // Nothing of a large revision concerns this watcher; a response without events would mean progress.
+            // The revision has no events for this watcher. Send nothing: an empty response would mean progress.
             self.end_message(&message);
             return Step::Scanned;
         }
@@ -239,7 +241,7 @@ impl Delivery {
         watcher.sent |= message.has_begun();
     }
 
-    /// Queues events as pieces of at most `chunk` bytes; large ones by reference.
+    /// Queues events as pieces of at most `chunk` bytes. Large events are referenced instead of copied.
     fn push_events(&mut self, events: &[HistoryEvent], mut out: BytesMut, chunk: usize) {
         for HistoryEvent { event, prev } in events {
             let len = event_field_len(event, prev.as_deref());
@@ -261,7 +263,7 @@ impl Delivery {
         }
     }
 
-    /// Reads past events: from the window, else from history on another thread.
+    /// Reads past events from the window if possible, otherwise from history on another thread.
     fn fetch(&mut self, wanted: &Wanted) -> Result<Fetch, StreamEnd> {
         let Wanted { watch_id, from, to, with_prev, bytes_max, .. } = *wanted;
         let (range, filter) = (wanted.group.key().range(), wanted.group.key().filter());
@@ -278,15 +280,15 @@ impl Delivery {
                 };
                 return history_answer(answer, wanted, job.to);
             }
-            // Another watcher's read is waited for, lest the two take turns in discarding each other's. But during a
-            // message no other watcher has a turn to take its answer: it asks again later.
+            // Wait for another watcher's read, or the two would keep cancelling each other's reads. During an oversized
+            // message, however, the other watcher can't collect its result. Its read is dropped and retried later.
             if !wanted.for_message && job.watch_id != watch_id && self.is_waiting(&job) {
                 self.job = Some(job);
                 return Ok(Fetch::Waits);
             }
         }
         metrics::history_read();
-        // Where every value is held, nothing else can be missing than what lies behind the window.
+        // If all values stay in memory, a miss can only mean that the events are older than the window.
         let leaves_values = self.hub.config.unread_value_bytes_min.is_some();
         let is_recent = leaves_values && self.hub.window.floor() < from.revision;
         let request = HistoryRequest { range, from, to, with_prev, bytes_max, is_recent };
@@ -295,7 +297,7 @@ impl Delivery {
         Ok(Fetch::Waits)
     }
 
-    /// Whether the watcher that a job reads for still wants it.
+    /// Whether the job's watcher still needs its result.
     fn is_waiting(&self, job: &Job) -> bool {
         let wants = |w: &Watcher| w.queued && w.state.is_behind() && w.next == job.from.revision;
         self.watchers.get(job.watch_id).is_some_and(wants) && !self.progress.is_held(job.from.revision)
@@ -335,8 +337,8 @@ fn hide_compacted(events: &mut [HistoryEvent], compacted: Revision) {
     }
 }
 
-/// How many events fit into `bytes_max` as whole revisions, their bytes, and the next revision after them. That is
-/// the first one again when it alone does not fit or was not read whole.
+/// Returns how many events fit into `bytes_max` as whole revisions, their size, and the revision to continue at. That
+/// is the first revision itself if it is too large or was only partly read.
 fn fit(piece: &Piece, to: Revision, bytes_max: usize) -> (usize, usize, Revision) {
     let end = piece.next.map_or(to.next(), |next| next.revision);
     let (mut fitting, mut bytes, mut sum) = (0, 0, 0);

@@ -1,21 +1,21 @@
 //! The watchers of a stream by id.
 //!
-//! Ids nearly always come in ascending order, and a stream may have a million: so they lie side by side in one sorted
-//! list, and only those that come out of order wait in a tree until there are enough of them to be merged.
+//! IDs nearly always arrive in ascending order, and a stream may have a million of them, so they are stored in a sorted
+//! vector. IDs that arrive out of order go into a tree until there are enough to merge.
 
 use std::collections::BTreeMap;
 use std::ops::Index;
 
-/// Below this many out of order, or gaps, nothing is moved.
+/// Minimum number of out-of-order IDs, or of gaps, that triggers a merge.
 const SLACK_MIN: usize = 32;
 
-/// A map from watch ids, in order.
+/// An ordered map keyed by watch ID.
 #[derive(Debug)]
 pub(super) struct Watchers<T> {
-    /// Ascending; `None`: removed.
+    /// Sorted by ID. `None` is a gap left by a removed watcher.
     sorted: Vec<(i64, Option<T>)>,
     gaps: usize,
-    /// Disjoint from `sorted`, gaps included.
+    /// Out-of-order IDs. None of them is in `sorted`, not even as a gap.
     others: BTreeMap<i64, T>,
 }
 
@@ -56,7 +56,7 @@ impl<T> Watchers<T> {
         self.get(watch_id).is_some()
     }
 
-    /// Adds one whose id is not in use.
+    /// Adds a watcher. Its ID must not be in use.
     pub(super) fn insert(&mut self, watch_id: i64, watcher: T) {
         match self.find(watch_id) {
             Ok(at) => {
@@ -64,7 +64,7 @@ impl<T> Watchers<T> {
                 self.gaps -= 1;
             }
             Err(at) if at == self.sorted.len() => {
-                // By an eighth rather than by doubling: half of the memory would lie idle.
+                // Grow by an eighth. Doubling could leave half of the memory unused.
                 if self.sorted.len() == self.sorted.capacity() {
                     self.sorted.reserve_exact(1 + self.sorted.len() / 8);
                 }
@@ -103,12 +103,12 @@ impl<T> Watchers<T> {
         (self.sorted, self.gaps) = (merged, 0);
     }
 
-    /// In any order.
+    /// Iterates over the watchers in no particular order.
     pub(super) fn values(&self) -> impl Iterator<Item = &T> {
         self.sorted.iter().filter_map(|(_, watcher)| watcher.as_ref()).chain(self.others.values())
     }
 
-    /// From an id on, in order.
+    /// Iterates over the watchers in ID order, starting at `from`.
     pub(super) fn range_from(&mut self, from: i64) -> impl Iterator<Item = (i64, &mut T)> {
         if !self.others.is_empty() {
             self.merge();
@@ -117,7 +117,7 @@ impl<T> Watchers<T> {
         self.sorted[at..].iter_mut().filter_map(|(id, watcher)| Some((*id, watcher.as_mut()?)))
     }
 
-    /// Takes out all, in any order.
+    /// Removes and returns all watchers, in no particular order.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = (i64, T)> {
         let all = std::mem::take(self);
         all.sorted.into_iter().filter_map(|(id, watcher)| Some((id, watcher?))).chain(all.others)

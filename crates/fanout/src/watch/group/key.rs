@@ -9,24 +9,23 @@ const KIND: u8 = 0b0000_0011;
 const NO_PUT: u8 = 0b0000_0100;
 const NO_DELETE: u8 = 0b0000_1000;
 const PREV_KV: u8 = 0b0001_0000;
-/// Bytes of a span's split, behind its two ends.
+/// Size of the split offset that follows a span's start and end.
 const SPLIT_BYTES: usize = size_of::<u32>();
 
-/// How a range is written, and where it is looked for.
+/// The shape of a range, which determines how it is encoded and indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// One key.
     Exact = 0,
-    /// Every key that begins so.
+    /// All keys with a given prefix.
     Prefix = 1,
-    /// From here on.
+    /// All keys from a start key on.
     From = 2,
-    /// Start and end, one behind the other, then the length of the start.
+    /// Any other range. Encoded as start, end, and the length of start.
     Span = 3,
 }
 
-/// Range and options of a group. The bytes are its own: those of a request would keep the buffer alive that the request
-/// was read into.
+/// The range and options of a group. The bytes are copied, so that they don't keep the request's buffer alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupKey {
     pub(super) bytes: Box<[u8]>,
@@ -55,7 +54,7 @@ impl GroupKey {
     }
 }
 
-/// A [`GroupKey`] where it lies.
+/// A borrowed [`GroupKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyView<'a> {
     pub(super) bytes: &'a [u8],
@@ -72,7 +71,7 @@ impl<'a> KeyView<'a> {
         }
     }
 
-    /// The range as it is written; with [`KeyView::kind`] what two groups of the same range have in common.
+    /// The encoded range. Together with [`KeyView::kind`], it identifies the range.
     pub(crate) fn written(self) -> &'a [u8] {
         self.bytes
     }
@@ -85,7 +84,7 @@ impl<'a> KeyView<'a> {
         self.flags & PREV_KV != 0
     }
 
-    /// The start, and the end of a range that is neither a key nor a prefix.
+    /// Returns the start of the range and, for a span, its end.
     pub(crate) fn ends(self) -> (&'a [u8], Option<&'a [u8]>) {
         if self.kind() != Kind::Span {
             return (self.bytes, None);
@@ -96,7 +95,7 @@ impl<'a> KeyView<'a> {
         (start, Some(end))
     }
 
-    /// The range; copies it.
+    /// Returns a copy of the range.
     pub(crate) fn range(self) -> KeyRange {
         let (start, end) = self.ends();
         let copy = Bytes::copy_from_slice;
@@ -115,8 +114,8 @@ impl<'a> KeyView<'a> {
     }
 }
 
-/// Whether [start, end) are exactly the keys that begin with `start`: the end is the start with its last byte
-/// incremented. (A start that ends in 0xff has an end that is shorter; it is rare, and the interval tree serves it.)
+/// Whether `start..end` is exactly the keys with the prefix `start`, meaning that `end` is `start` with its last byte
+/// incremented. A prefix that ends in 0xff has a shorter end; that rare case is left to the interval tree.
 fn is_prefix(start: &[u8], end: &[u8]) -> bool {
     match (start.split_last(), end.split_last()) {
         (Some((a, head)), Some((b, tail))) => head == tail && a.checked_add(1) == Some(*b),

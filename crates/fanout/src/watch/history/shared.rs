@@ -1,8 +1,9 @@
-//! One read of the source for all who want the same history at about the same place.
+//! Shares one read of the source among all readers that need the same range at about the same revision.
 //!
-//! After a fanout has died its watchers resume on another, thousands at nearly the same revision of the same range. The
-//! first to read gets a large piece, which is kept for a while; anyone who stands within it takes a slice. Reads that go
-//! nowhere near each other cost one read of the source each, one at a time for equal ranges.
+//! When a fanout dies, thousands of its watchers resume on another one, at nearly the same revision of the same range.
+//! The first reader fetches a large piece of history, which is cached for a while. Readers that start within that piece
+//! take a slice of it. Reads that are far apart each cost one read of the source; for equal ranges they run one at a
+//! time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,9 +13,9 @@ use tailwater_eventlog::{History, HistoryChunk, HistoryError, HistoryEvent, Hist
 
 /// Bytes of events in one read of the source.
 const READ_BYTES: usize = 1 << 20;
-/// Pieces kept at most, however small.
+/// Maximum number of cached pieces, regardless of their size.
 const PIECES_MAX: usize = 64;
-/// Roughly the memory an event takes besides its bytes.
+/// Approximate memory overhead per event.
 const EVENT_OVERHEAD_BYTES: usize = 192;
 
 /// Reads with equal keys share their results.
@@ -22,27 +23,27 @@ const EVENT_OVERHEAD_BYTES: usize = 192;
 pub(crate) struct ReadKey {
     pub(crate) ranges: Vec<KeyRange>,
     pub(crate) with_prev: bool,
-    /// See [`super::HistoryRequest`]. Reads of both kinds don't wait for each other: others are made by threads that
-    /// seldom get a turn.
+    /// See [`super::HistoryRequest`]. Part of the key so that recent reads never wait for other reads, which run on
+    /// low-priority threads.
     pub(crate) is_recent: bool,
 }
 
-/// A piece of history that somebody wants.
+/// The part of the history that a reader requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadSpan {
     pub(crate) from: HistoryPoint,
-    /// Inclusive; the source has reached it.
+    /// The last revision to read. The source has reached it.
     pub(crate) to: Revision,
     pub(crate) bytes_max: usize,
 }
 
-/// The result of a read: all events of the key in `from..end`.
+/// A cached result: all events in `from..end` that match `key`.
 struct Kept {
     key: Arc<ReadKey>,
     from: HistoryPoint,
     end: HistoryPoint,
     events: Vec<HistoryEvent>,
-    /// The compacted revision that the source named after the read.
+    /// The compacted revision that the source reported after the read.
     compacted: Revision,
     bytes: usize,
 }
@@ -79,18 +80,18 @@ fn bytes_of(found: &HistoryEvent) -> usize {
 
 #[derive(Default)]
 struct State {
-    /// Keys of which a read is under way.
+    /// Keys with a read in progress.
     under_way: BTreeSet<Arc<ReadKey>>,
-    /// The oldest first.
+    /// Cached pieces, oldest first.
     kept: VecDeque<Arc<Kept>>,
     bytes: usize,
-    /// Pieces were taken or added since the last [`SharedReads::forget_idle`].
+    /// Whether any piece was used or added since the last [`SharedReads::forget_idle`].
     used: bool,
 }
 
 impl State {
     fn find(&self, key: &ReadKey, from: HistoryPoint) -> Option<Arc<Kept>> {
-        // The newest reach furthest.
+        // Prefer the newest pieces, which reach furthest.
         let found = self.kept.iter().rev().find(|kept| kept.from <= from && from < kept.end && *kept.key == *key);
         found.cloned()
     }
@@ -105,14 +106,14 @@ impl State {
     }
 }
 
-/// The reads of the source; any thread that may block.
+/// Deduplicates and caches history reads from the source. Usable from any thread that may block.
 pub(crate) struct SharedReads {
     state: Mutex<State>,
     ended: Condvar,
     bytes_max: usize,
 }
 
-/// A read that is under way, whatever becomes of it.
+/// Marks a read as in progress until dropped, whether the read succeeds or fails.
 struct UnderWay<'a>(&'a SharedReads, Arc<ReadKey>);
 
 impl Drop for UnderWay<'_> {
@@ -127,7 +128,7 @@ impl SharedReads {
         Self { state: Mutex::default(), ended: Condvar::new(), bytes_max }
     }
 
-    /// Returns what is kept, if `span` begins within it. `compacted` is the compacted revision that this fanout knows.
+    /// Returns a cached result if `span` starts within one. `compacted` is this fanout's compacted revision.
     pub(crate) fn kept(
         &self,
         key: &ReadKey,
@@ -144,7 +145,7 @@ impl SharedReads {
         Some(Ok(kept.slice(span, compacted)))
     }
 
-    /// Reads what is not kept; waits while the same is being read by another.
+    /// Reads from the cache, or from the source on a miss. Waits while another thread is reading for the same key.
     pub(crate) fn read(
         &self,
         source: &dyn Source,
@@ -177,7 +178,7 @@ impl SharedReads {
         Ok(kept.slice(span, compacted()))
     }
 
-    /// Called now and then while nobody reads: frees what nobody has used since the last call.
+    /// Clears the cache if it was not used since the last call. Called periodically by idle history threads.
     pub(crate) fn forget_idle(&self) {
         let mut state = self.state.lock();
         if !std::mem::take(&mut state.used) {
@@ -186,7 +187,7 @@ impl SharedReads {
         }
     }
 
-    /// History of before does not count any more.
+    /// Clears the cache, because the history in it is no longer valid.
     pub(crate) fn forget(&self) {
         let mut state = self.state.lock();
         state.kept.clear();
