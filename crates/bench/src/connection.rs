@@ -1,4 +1,5 @@
-//! How an endpoint is reached: with TLS where its URL says so, in a user's name where one is given. The flags are etcdctl's.
+//! Connects to endpoints, using TLS if the URL requires it and logging in if a user is given. The flags match
+//! etcdctl's.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -25,31 +26,31 @@ use tower::Service;
 
 use crate::messages::{self, Messages};
 
-/// The header that etcd's own clients use.
+/// The header in which etcd's clients send the auth token.
 const TOKEN: &str = "token";
 
-/// The authority that signs the servers' certificates, and the user to log in as.
+/// TLS files and login credentials.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Access {
-    /// A file with the authorities that may sign the certificates of https endpoints (PEM); else those that this machine trusts.
+    /// CA file for verifying https endpoints (PEM). Without it, the system's trusted CAs are used.
     #[arg(long, value_name = "FILE", global = true)]
     cacert: Option<PathBuf>,
-    /// A file with the certificate that clients show (PEM).
+    /// Client certificate file (PEM).
     #[arg(long, value_name = "FILE", requires = "key", global = true)]
     cert: Option<PathBuf>,
-    /// A file with the key of --cert (PEM).
+    /// Private key file for --cert (PEM).
     #[arg(long, value_name = "FILE", requires = "cert", global = true)]
     key: Option<PathBuf>,
-    /// The user that all clients are: NAME:PASSWORD.
+    /// The user that all clients log in as: NAME:PASSWORD.
     #[arg(long, value_name = "NAME:PASSWORD", global = true)]
     user: Option<String>,
 }
 
 impl Access {
-    /// Opens `count` connections, to the endpoints in turn.
+    /// Opens `count` connections, round-robin across the endpoints.
     ///
     /// # Errors
-    /// One can't be reached or doesn't take the certificate, or the user isn't known there.
+    /// An endpoint is unreachable, or rejects the certificate or the user.
     pub(crate) async fn connect(&self, endpoints: &[String], count: usize) -> anyhow::Result<Vec<Connection>> {
         let tls = ClientTls::new(TlsConfig {
             cert_file: self.cert.clone(),
@@ -71,7 +72,7 @@ impl Access {
         Ok(connections)
     }
 
-    /// Completes an endpoint without a scheme like etcdctl: with TLS when certificates are named.
+    /// Adds a missing scheme as etcdctl does: `https` if certificates are configured, otherwise `http`.
     fn url(&self, endpoint: &str) -> String {
         if endpoint.contains("://") {
             return endpoint.to_owned();
@@ -92,17 +93,17 @@ async fn authenticate(connection: Connection, user: &str) -> anyhow::Result<Head
     Ok(token)
 }
 
-/// Bytes that a server may send before they are read: of a stream, and of all streams of a connection.
+/// HTTP/2 flow control windows: the unread bytes that a server may send per stream and per connection.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 5 << 20;
 
-/// Where a connection leads, and the one that is open.
+/// An endpoint's address and its current connection.
 struct Link {
     scheme: Scheme,
     authority: Authority,
     tls: Option<ClientTls>,
     current: Mutex<Open>,
-    /// Held by who opens it again.
+    /// Held while reconnecting.
     redial: tokio::sync::Mutex<()>,
 }
 
@@ -118,9 +119,9 @@ impl Open {
     }
 }
 
-/// A connection to an endpoint, opened again when it has broken; clones share it. Requests go to HTTP/2 directly: tonic's
-/// channel would hand each to a task of its own first, and so would hyper's client. What a call costs here is taken from the
-/// load that one core can send.
+/// A connection to an endpoint that reconnects after a failure; clones share it. Requests go directly to HTTP/2,
+/// because tonic's channel and hyper's client both pass each request to a separate task first. Any overhead per call
+/// reduces the load that one CPU can generate.
 #[derive(Clone)]
 pub(crate) struct Connection {
     link: Arc<Link>,
@@ -128,7 +129,7 @@ pub(crate) struct Connection {
     token: Option<HeaderValue>,
 }
 
-/// Makes the head of a gRPC request.
+/// Builds the headers of a gRPC request.
 fn head(uri: Uri, token: Option<&HeaderValue>) -> Request<()> {
     let mut request = Request::post(uri)
         .header(http::header::CONTENT_TYPE, "application/grpc")
@@ -141,14 +142,14 @@ fn head(uri: Uri, token: Option<&HeaderValue>) -> Request<()> {
     request
 }
 
-/// A response may begin long after the request has left.
+/// A pending response, which may start long after the request was sent.
 type Responding = Pin<Box<dyn Future<Output = anyhow::Result<Response<Answer>>> + Send>>;
 
 impl Connection {
-    /// Calls the method at this path, with these requests to begin with.
+    /// Opens a streaming call to the method at `path`, and sends the initial requests.
     ///
     /// # Errors
-    /// The server refuses it, or the connection breaks.
+    /// The server rejects the call, or the connection breaks.
     pub(crate) async fn stream<T: Message>(&self, path: &str, requests: &[T]) -> anyhow::Result<Messages> {
         let open = if self.open.has_ended() { self.link.reopened().await? } else { self.open.clone() };
         let (scheme, authority) = (self.link.scheme.clone(), self.link.authority.clone());
@@ -181,7 +182,7 @@ async fn dial(authority: &Authority, tls: Option<&ClientTls>) -> anyhow::Result<
     let (sender, connection) = builder.handshake(stream).await?;
     let has_ended = Arc::new(AtomicBool::new(false));
     let ended = Arc::clone(&has_ended);
-    // Why it ended is told to who waits for an answer.
+    // The connection's error can be ignored here, because every pending call receives it.
     tokio::spawn(async move {
         _ = connection.await;
         ended.store(true, Ordering::Relaxed);
@@ -208,7 +209,7 @@ impl Service<Request<Body>> for Connection {
     type Future = Responding;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
-        // A connection that has broken is opened again by the call.
+        // Ignore errors, because `call` reopens a broken connection.
         self.open.sender.poll_ready(cx).map(|_| Ok(()))
     }
 
@@ -234,14 +235,14 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// A request that has left, all of it or its beginning.
+/// A request that has been sent in full or in part.
 struct Sent {
     response: h2::client::ResponseFuture,
-    /// Dropped when nobody wants the answer any more: ends the task that sends the rest.
+    /// Dropped when the response is no longer needed, which stops the task that sends the rest of the request.
     is_wanted: Option<oneshot::Sender<()>>,
 }
 
-/// Sends what there is of the request at once, which is all of a unary call's; the rest is sent by a task.
+/// Sends the available part of the request immediately, which is all of it for a unary call. A task sends the rest.
 fn send(sender: &mut SendRequest<Bytes>, request: Request<Body>) -> anyhow::Result<Sent> {
     let (head, mut body) = request.into_parts();
     let (response, mut stream) = sender.send_request(Request::from_parts(head, ()), false)?;
@@ -277,7 +278,7 @@ async fn answer(sent: Sent) -> anyhow::Result<Response<Answer>> {
     Ok(response.await?.map(|stream| Answer { stream, _is_wanted: is_wanted }))
 }
 
-/// Sends what a caller adds to a request, until it has no more or the call is over.
+/// Sends the rest of a streaming request, until its body or the call ends.
 struct Rest {
     body: Body,
     stream: SendStream<Bytes>,
@@ -307,7 +308,7 @@ impl Future for Rest {
     }
 }
 
-/// The body of an answer. What is not read stays within the window of its stream.
+/// A response body. Unread data counts against the stream's flow control window.
 pub(crate) struct Answer {
     stream: RecvStream,
     _is_wanted: Option<oneshot::Sender<()>>,

@@ -1,8 +1,8 @@
-//! The loop that all workloads of requests share.
+//! The request loop shared by all workloads.
 //!
-//! Closed: a client sends its next request when it has the answer to the last. Open: requests are due at a fixed rate,
-//! whatever becomes of those before, and are measured from when they were due; so a server that stalls for a second is
-//! charged with everything that waited for that second, not with one request.
+//! In a closed loop, a client sends its next request after it gets the previous response. In an open loop, requests are
+//! scheduled at a fixed rate regardless of earlier responses, and latency is measured from the scheduled time. So a
+//! one-second server stall counts against every request scheduled during that second, not just one.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,39 +16,39 @@ use tokio::task::JoinSet;
 
 use crate::load::{histogram, micros_between};
 
-/// A closed loop that fails does not spin.
+/// Keeps a closed loop from spinning when its requests fail.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(10);
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// How requests leave.
+/// The request rate and the length of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// Requests per second that are due, of all clients together; 0: a closed loop.
+    /// Requests per second across all clients; 0 selects a closed loop.
     pub(crate) rate: u64,
-    /// Ends after this many requests.
+    /// Maximum number of requests.
     pub(crate) total: Option<u64>,
-    /// Ends after this time.
+    /// Maximum duration of the run.
     pub(crate) time: Duration,
 }
 
 /// Sends requests, one at a time.
 pub(crate) trait Client: Send + 'static {
-    /// Sends the request with this number, which no other has, and tells how many bytes of keys and values it moved.
+    /// Sends the request with this unique number. Returns the number of key and value bytes transferred.
     fn request(&mut self, number: u64) -> impl Future<Output = anyhow::Result<u64>> + Send;
 }
 
-/// The measurements of a run. Times are microseconds.
+/// The measurements of a run. Times are in microseconds.
 pub(crate) struct Measured {
-    /// From when a request was due (closed loop: sent) to its answer.
+    /// Time from when a request was scheduled (or sent, in a closed loop) to its response.
     pub(crate) latency: Histogram<u64>,
-    /// From when it left to its answer: what the server and the way to it took.
+    /// Time from sending a request to its response: the server's time plus the network's.
     pub(crate) answer: Histogram<u64>,
-    /// From when it could have left (it was due, and a client was free) to when it did: what this generator was behind.
+    /// The generator's own delay: from when a request was due and a client was free, to when it was sent.
     pub(crate) lateness: Histogram<u64>,
-    /// `latency` by the minute in which a request was due, two digits; empty for a run that is not longer than one.
+    /// `latency` for each minute of the schedule, to two significant digits. Empty for runs of a minute or less.
     pub(crate) by_minute: Vec<Histogram<u64>>,
-    /// Keys and values.
+    /// Key and value bytes transferred.
     pub(crate) bytes: u64,
     pub(crate) failed: u64,
     pub(crate) first_error: Option<String>,
@@ -90,11 +90,11 @@ impl Measured {
     }
 }
 
-/// Sends requests at this pace; `done` counts the answered ones as they come.
+/// Sends requests at the given pace. `done` is incremented for each successful response.
 pub(crate) async fn drive<C: Client>(clients: Vec<C>, pace: Pace, done: &Arc<AtomicU64>) -> anyhow::Result<Measured> {
     let next = Arc::new(AtomicU64::new(0));
-    // One for all: a client's own three histograms are half a MiB, and touching those of 256 clients for the first time
-    // held the generator up by 130 ms.
+    // All clients share one set of histograms. A set of three takes half a MiB, and first touching a set for each of
+    // 256 clients delayed the generator by 130 ms.
     let all = Arc::new(Mutex::new(Measured::new()));
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
@@ -167,7 +167,7 @@ async fn one<C: Client>(
 mod tests {
     use super::*;
 
-    /// Answers at once, but for one request that holds everything up.
+    /// A client that responds immediately, except for one request that blocks all others.
     struct Stalls(Arc<tokio::sync::Mutex<()>>);
 
     impl Client for Stalls {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_loop_charges_a_stall_to_all_that_were_due() {
+    async fn an_open_loop_counts_a_stall_against_every_delayed_request() {
         let stalls = |clients: usize| {
             let lock = Arc::default();
             (0..clients).map(|_| Stalls(Arc::clone(&lock))).collect::<Vec<_>>()
@@ -191,7 +191,7 @@ mod tests {
         let pace = |rate| Pace { rate, total: Some(500), time: Duration::from_secs(60) };
         let done = Arc::default();
         let open = drive(stalls(4), pace(1000), &done).await.expect("it runs");
-        // About a fifth of a second of requests waited.
+        // About 200 ms worth of requests were delayed.
         assert!(open.latency.value_at_quantile(0.8) > 20_000, "{}", open.latency.value_at_quantile(0.8));
         assert!(open.answer.value_at_quantile(0.8) < 20_000, "only those in flight took long themselves");
         assert_eq!((open.failed, open.bytes, done.load(Ordering::Relaxed)), (1, 499, 499));

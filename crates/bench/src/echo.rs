@@ -1,7 +1,7 @@
 //! Measures the RPC layer alone: a bare tonic server that answers etcd's calls without doing anything.
 //!
-//! It stores nothing, so that under the same load its rate and its CPU time per call are a limit for anyone who builds on
-//! tonic, and the measure for who does not.
+//! The server stores nothing. Under the same load, its throughput and CPU time per call are the best that any
+//! tonic-based server can achieve, and a baseline for other servers.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
     listen: SocketAddr,
 }
 
-/// Serves until it is killed.
+/// Serves until the process is killed.
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let services =
         tonic::transport::Server::builder().add_service(KvServer::new(Echo)).add_service(LeaseServer::new(Echo));
@@ -30,7 +30,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 struct Echo;
 
-/// Bytes of the value that gets find.
+/// Size of the value that every get returns.
 const VALUE_BYTES: usize = 256;
 
 type Answers<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;

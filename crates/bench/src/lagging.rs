@@ -1,7 +1,7 @@
-//! Measures how much a watch that starts far back costs the writers, and how much a compaction does.
+//! Measures how writers are affected by a watch that starts at an old revision, and by a compaction.
 //!
-//! Open-loop puts go on while a watch from the first revision catches up (with a small window: mostly from disk), and
-//! while everything but the newest revisions is compacted.
+//! Open-loop puts continue while a watch catches up from the first revision (mostly from disk, if the window is small),
+//! and while all but the newest revisions are compacted.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -24,7 +24,7 @@ pub(crate) struct Arguments {
     /// The etcd binary.
     #[arg(long, conflicts_with = "tailwater")]
     etcd: Option<PathBuf>,
-    /// Revisions that the watch lies behind, and that are compacted.
+    /// Number of revisions that the watch must catch up on. They are compacted afterwards.
     #[arg(long, default_value_t = 200_000)]
     revisions: u64,
     /// Puts per second.
@@ -38,7 +38,7 @@ pub(crate) struct Arguments {
     pin: bool,
 }
 
-/// Runs the three phases and prints them.
+/// Runs the three phases and prints the results.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let (program, extra) = match (&arguments.tailwater, &arguments.etcd) {

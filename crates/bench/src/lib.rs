@@ -1,12 +1,12 @@
-//! Load on any etcd v3 endpoint, and a table of two servers beside each other in one run.
+//! A load generator for any etcd v3 endpoint, and benchmarks that compare two servers in one run.
 //!
-//! `tailwater bench` is `workload`: requests in a closed or an open loop (`drive`), what they measured (`report`), and
-//! whether what came back was right (`validate`).
+//! The `workload` module implements `tailwater bench`. It sends requests in a closed or open loop (`drive`), reports
+//! the measurements (`report`), and checks the responses (`validate`).
 //!
-//! `tailwater-bench` starts servers too. `suite` starts both in turn (A B A B …) with fresh directories, the server on one
-//! CPU and this process on another, runs those workloads, and judges the ratios by targets. CPU time is the server
-//! process's own, read from /proc, so that it does not depend on how busy the machine is. `stalled`, `lagging` and `tier`
-//! are experiments of several phases, the last with fanouts.
+//! The `tailwater-bench` program also starts the servers. `suite` alternates between the two (A B A B …) with fresh
+//! directories, running the server on one CPU and this process on another. It runs the workloads and compares the
+//! ratios with targets. CPU time is read from /proc for the server process, so it does not depend on how busy the
+//! machine is. `stalled`, `lagging` and `tier` are experiments with several phases; `tier` includes fanouts.
 
 mod connection;
 mod drive;
@@ -35,30 +35,30 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// All rows of the benchmark beside etcd, with targets.
+    /// Run the benchmark suite, compare with etcd and check the targets.
     Suite(suite::Arguments),
-    /// How much a client that stops reading costs the others.
+    /// Measure how a client that stops reading affects the others.
     Stalled(stalled::Arguments),
-    /// How much a watch that starts far back, and a compaction, cost the writers.
+    /// Measure how a lagging watch and a compaction affect writers.
     Lagging(lagging::Arguments),
-    /// How much watchers cost writes: live, stalled and far behind, beside etcd.
+    /// Measure how live, stalled and lagging watchers affect writes, compared with etcd.
     Isolation(tier::isolation::Arguments),
-    /// How much memory stalled watches and lists hold while many events pass them.
+    /// Measure the memory that stalled watches and lists hold during heavy writes.
     Bound(tier::bound::Arguments),
-    /// Memory per stream, per watch and per key, beside etcd.
+    /// Measure memory per stream, per watch and per key, compared with etcd.
     Memory(tier::memory::Arguments),
-    /// How much long lists cost writes, and how much memory they take, beside etcd.
+    /// Measure the memory use of large lists and their effect on writes, compared with etcd.
     Lists(tier::lists::Arguments),
-    /// How much the leader spends on fanouts below it.
+    /// Measure the leader's cost of feeding fanouts.
     Topology(tier::topology::Arguments),
-    /// How cost grows with keys, history, watchers, fanouts and time; plotted.
+    /// Plot how cost grows with keys, history, watchers, fanouts and time.
     Growth(tier::growth::Arguments),
-    /// A server that answers puts, gets, transactions and keep-alives without doing anything: what the RPC layer costs.
+    /// Run a no-op server for puts, gets, transactions and keep-alives, to measure the cost of the RPC layer.
     Echo(echo::Arguments),
-    /// Watch clients in a process of their own; used by the experiments above.
+    /// Run watch clients in a separate process; used by the experiments above.
     #[command(hide = true)]
     Clients(tier::clients::Arguments),
-    /// Reads a watch once it is told on its input how far; used by `stalled`.
+    /// Open a watch, then read it up to the revision given on standard input; used by `stalled`.
     #[command(hide = true)]
     Follow {
         /// URL of the server.
@@ -70,10 +70,10 @@ enum Command {
     },
 }
 
-/// The program `tailwater-bench`.
+/// Runs the `tailwater-bench` program.
 ///
 /// # Errors
-/// The experiment can't be run, or a server answered something that can't be.
+/// The experiment can't be run, or a server returned an invalid response.
 pub async fn main() -> anyhow::Result<()> {
     match Arguments::parse().command {
         Command::Suite(arguments) => suite::run(arguments).await,

@@ -13,19 +13,19 @@ use crate::messages::Messages;
 /// A client of the KV service.
 pub(crate) type Kv = pb::kv_client::KvClient<Connection>;
 
-/// A client on this connection.
+/// Creates a KV client on this connection.
 pub(crate) fn kv(channel: &Connection) -> Kv {
     Kv::new(channel.clone()).max_decoding_message_size(1 << 30)
 }
 
-/// A value of this length, another for each number.
+/// Generates a value of the given length. Its content varies with `number`.
 pub(crate) fn value(length: usize, number: u64) -> Bytes {
     let mut value = Vec::with_capacity(length);
     fill(&mut value, length, number);
     value.into()
 }
 
-/// Lengthens a value to `length` with bytes that don't compress: what a server compresses would cost it less than it will.
+/// Pads a value to `length` with incompressible bytes, because compressible values would understate a server's costs.
 pub(crate) fn fill(value: &mut Vec<u8>, length: usize, number: u64) {
     const NOISE_BYTES: usize = 1 << 20;
     static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -39,7 +39,7 @@ pub(crate) fn fill(value: &mut Vec<u8>, length: usize, number: u64) {
         };
         (0..NOISE_BYTES / 8).flat_map(|_| next()).collect()
     });
-    // A prime, so that neighbours differ.
+    // Multiply by a prime, so that consecutive numbers give different values.
     let mut begin = usize::try_from(number.wrapping_mul(4099) % NOISE_BYTES as u64).unwrap_or_default();
     while value.len() < length {
         let end = NOISE_BYTES.min(begin + length - value.len());
@@ -48,24 +48,25 @@ pub(crate) fn fill(value: &mut Vec<u8>, length: usize, number: u64) {
     }
 }
 
-/// Opens `count` connections to a server without TLS or users.
+/// Opens `count` connections to a server, without TLS or authentication.
 pub(crate) async fn connect(endpoint: &str, count: usize) -> anyhow::Result<Vec<Connection>> {
     Access::default().connect(&[endpoint.to_owned()], count).await
 }
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// A stream with these watches; all of them are created.
+/// Opens a stream with the given watches, and waits until all are created.
 ///
 /// # Errors
-/// One is refused, or the stream ends.
+/// A watch is rejected, or the stream ends.
 pub(crate) async fn watch(channel: &Connection, creates: Vec<pb::WatchCreateRequest>) -> anyhow::Result<Messages> {
     let requests: Vec<_> = creates
         .into_iter()
         .map(|create| pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) })
         .collect();
     let mut stream = channel.stream(WATCH, &requests).await?;
-    // Watches that begin now are all created before there is an event; one that begins before is alone on its stream.
+    // No event arrives between these responses. Watches on the current revision are created before any write, and a
+    // watch on an older revision is alone on its stream.
     for _ in requests {
         let created: pb::WatchResponse = stream.message().await?;
         anyhow::ensure!(created.created && !created.canceled, "a watch was refused: {}", created.cancel_reason);
@@ -73,23 +74,23 @@ pub(crate) async fn watch(channel: &Connection, creates: Vec<pb::WatchCreateRequ
     Ok(stream)
 }
 
-/// A watch of the prefix that the writers use, from `start_revision` on (0: from now); `created` has been read.
+/// Watches the writers' prefix from `start_revision` (0 means now), and consumes the `created` response.
 pub(crate) async fn open_watch(channel: &Connection, start_revision: i64) -> anyhow::Result<Messages> {
     let (key, range_end) = ("/watch/".into(), "/watch0".into());
     watch(channel, vec![pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }]).await
 }
 
-/// Microseconds, three digits.
+/// Creates a histogram of microseconds with three significant digits.
 pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("constant bounds are valid")
 }
 
-/// Microseconds since then, at least 1.
+/// Returns the elapsed microseconds, at least 1.
 pub(crate) fn micros(since: Instant) -> u64 {
     micros_between(since, Instant::now())
 }
 
-/// Microseconds between two moments, at least 1.
+/// Returns the microseconds between two instants, at least 1.
 pub(crate) fn micros_between(from: Instant, to: Instant) -> u64 {
     u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX).max(1)
 }

@@ -1,4 +1,4 @@
-//! The program `tailwater-bench`; see the library beside it.
+//! The `tailwater-bench` program. The crate's library has the implementation.
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
 async fn main() -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
-//! A call of many messages, written without a task of its own and read without copying.
+//! A streaming call that sends without a separate task and receives without copying.
 //!
-//! tonic sends requests from a body that another task asks, and copies each frame of the answers into a buffer of its own.
-//! Where one core is a thousand clients, that core is what is measured then.
+//! tonic polls the request body from another task, and copies each response frame into its own buffer. With a thousand
+//! clients on one CPU, that overhead would make the load generator the bottleneck.
 
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
@@ -10,18 +10,18 @@ use http::HeaderMap;
 use prost::Message;
 use tailwater_api::grpc::{self, FrameDecoder};
 
-/// The limit of other clients for large lists.
+/// Maximum response size, the same as the other clients use for large lists.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
-/// A call; it ends when this is dropped.
+/// A streaming call. Dropping it ends the call.
 pub(crate) struct Messages {
     answers: RecvStream,
     requests: SendStream<Bytes>,
-    /// Bytes that have arrived and are not read yet.
+    /// Bytes that have been received but not decoded yet.
     came: FrameDecoder,
 }
 
-/// Requests as they are sent.
+/// Encodes requests with gRPC framing.
 pub(crate) fn framed<T: Message>(requests: &[T]) -> Bytes {
     let mut out = BytesMut::new();
     for request in requests {
@@ -44,7 +44,7 @@ impl Messages {
         Ok(self.requests.send_data(framed(std::slice::from_ref(request)), false)?)
     }
 
-    /// The next message; an error when the call has ended. May be dropped and called again.
+    /// Returns the next message, or an error if the call has ended. Cancel-safe.
     pub(crate) async fn message<T: Message + Default>(&mut self) -> anyhow::Result<T> {
         loop {
             if let Some(message) = self.came.next_message()? {
@@ -65,7 +65,7 @@ impl Messages {
     }
 }
 
-/// Why a call ended.
+/// Converts the trailers of a finished call to an error.
 pub(crate) fn ended(trailers: &HeaderMap) -> anyhow::Error {
     let status = tonic::Status::from_header_map(trailers).context("a call ended without a status");
     status.map_or_else(|error| error, |status| anyhow::Error::from(status).context("a stream ended"))

@@ -1,4 +1,4 @@
-//! The report of a run: a line or two for people, or JSON.
+//! The report of a run, as short text or as JSON.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::drive::Measured;
 
-/// Percentiles of a latency, milliseconds.
+/// Latency percentiles, in milliseconds.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Percentiles {
     pub(crate) p50: f64,
@@ -20,7 +20,7 @@ pub(crate) struct Percentiles {
 }
 
 impl Percentiles {
-    /// Reads a histogram of microseconds; `None` when nothing was measured.
+    /// Computes percentiles from a histogram of microseconds. Returns `None` if it is empty.
     pub(crate) fn of(histogram: &Histogram<u64>) -> Option<Self> {
         let at = |quantile| millis(histogram.value_at_quantile(quantile));
         (!histogram.is_empty()).then(|| Self {
@@ -39,7 +39,7 @@ fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
-/// One run of one workload.
+/// The results of one run of one workload.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) workload: &'static str,
@@ -53,31 +53,31 @@ pub(crate) struct Report {
     pub(crate) per_second: f64,
     /// Bytes of keys and values.
     pub(crate) bytes: u64,
-    /// From when an operation was due, or, in a closed loop, from when it left.
+    /// Latency from when an operation was scheduled or, in a closed loop, sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) latency_ms: Option<Percentiles>,
-    /// From when it left.
+    /// Latency from when the request was actually sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) answer_ms: Option<Percentiles>,
-    /// How late the generator itself was; only with a rate.
+    /// The generator's own delay in sending. Only measured in an open loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lateness_ms: Option<Percentiles>,
-    /// p99 of `latency_ms` minute by minute; of runs that are longer than one.
+    /// The p99 of `latency_ms` for each minute. Only for runs longer than a minute.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) p99_ms_by_minute: Vec<f64>,
-    /// Further figures of the workload, with their units in their names.
+    /// Workload-specific measurements. Each name includes its unit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) figures: BTreeMap<String, f64>,
-    /// Wrong answers; none when nothing was validated.
+    /// Number of validation failures, or `None` if validation was off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) violations: Option<u64>,
-    /// The first of them in words.
+    /// Descriptions of the first few violations.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) violations_told: Vec<String>,
 }
 
 impl Report {
-    /// Reports measured requests.
+    /// Builds a report from the request loop's measurements.
     pub(crate) fn new(workload: &'static str, unit: &'static str, measured: Measured) -> Self {
         let answer_ms = Percentiles::of(&measured.lateness).and(Percentiles::of(&measured.answer));
         Self {
@@ -91,7 +91,7 @@ impl Report {
         }
     }
 
-    /// Reports something else that was counted.
+    /// Builds a report from a latency histogram, for operations other than requests.
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
     pub(crate) fn of(workload: &'static str, unit: &'static str, latency: &Histogram<u64>, elapsed: Duration) -> Self {
         Self {
@@ -113,12 +113,12 @@ impl Report {
         }
     }
 
-    /// Whether a script may go on: everything was answered, and answered right.
+    /// Whether the run succeeded: no request failed and no violation was found.
     pub(crate) fn is_good(&self) -> bool {
         self.failed == 0 && self.violations.unwrap_or(0) == 0
     }
 
-    /// For people.
+    /// Formats the report as human-readable text.
     pub(crate) fn text(&self) -> String {
         let mut lines = vec![format!(
             "{}: {} {} in {:.1} s, {:.0} per second, {} failed",

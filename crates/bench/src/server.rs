@@ -12,30 +12,30 @@ use tailwater_api::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-/// Which server, and how it is started.
+/// A server binary and how to start it.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
-    /// Stands in the table.
+    /// The name shown in the result tables.
     pub(crate) name: &'static str,
     pub(crate) path: PathBuf,
     subcommand: Option<&'static str>,
 }
 
-/// The name of the server that only answers.
+/// The name of the no-op server.
 pub(crate) const ECHO: &str = "bare echo";
 
 impl Program {
-    /// Ours.
+    /// The Tailwater server.
     pub(crate) fn tailwater(path: PathBuf) -> Self {
         Self { name: "tailwater", path, subcommand: Some("serve") }
     }
 
-    /// The reference.
+    /// The etcd server, which is the baseline.
     pub(crate) fn etcd(path: PathBuf) -> Self {
         Self { name: "etcd", path, subcommand: None }
     }
 
-    /// Starts this program itself as a server that has only an RPC layer.
+    /// This program itself, run as a server that has only an RPC layer.
     ///
     /// # Errors
     /// The program's own path isn't known.
@@ -49,16 +49,16 @@ impl Program {
 pub(crate) struct Usage {
     /// User and system time.
     pub(crate) cpu_seconds: f64,
-    /// High-water mark of resident memory, bytes.
+    /// Peak resident memory, in bytes.
     pub(crate) memory_bytes_max: u64,
-    /// In a difference: by how much the high-water mark rose.
+    /// The increase in peak resident memory. Only set by `since`.
     pub(crate) memory_bytes_added: u64,
     /// Bytes that reached the block layer.
     pub(crate) written_bytes: u64,
 }
 
 impl Usage {
-    /// The difference; the high-water mark stays.
+    /// Returns the usage since `before`. The peak memory remains an absolute value.
     pub(crate) fn since(&self, before: &Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds - before.cpu_seconds,
@@ -69,21 +69,21 @@ impl Usage {
     }
 }
 
-/// A running server, or a group of them, with fresh data directories.
+/// A running server or cluster, with fresh data directories.
 pub(crate) struct Running {
-    /// The client URL of the one, or of the leader.
+    /// The client URL of the leader, or of the only server.
     pub(crate) endpoint: String,
-    /// The client URLs of all, the leader's first.
+    /// The client URLs of all members, leader first.
     pub(crate) endpoints: Vec<String>,
-    /// The peer URLs of all, the leader's first.
+    /// The peer URLs of all members, leader first.
     pub(crate) peers: Vec<String>,
-    /// The leader first.
+    /// The member processes, leader first.
     children: Vec<Child>,
     start: Start,
     data: TempDir,
 }
 
-/// How the only member of a group was started.
+/// The settings needed to restart a single-member cluster.
 struct Start {
     program: Program,
     pin: bool,
@@ -92,12 +92,12 @@ struct Start {
     arguments: Vec<String>,
 }
 
-/// CPU time that idle servers use in a second.
+/// The servers count as idle if they use at most this much CPU time per second.
 const QUIET_CPU_SECONDS: f64 = 0.1;
-/// Nobody waits longer for that: the first compaction of 12 GiB takes minutes.
+/// Maximum wait for the servers to become idle. The first compaction of 12 GiB takes minutes.
 const SETTLED_SECONDS_MAX: u32 = 900;
 
-/// Keeps this process on CPU 1.
+/// Pins this process to CPU 1.
 pub(crate) fn pin_self() -> anyhow::Result<()> {
     let done = std::process::Command::new("taskset")
         .args(["-a", "-p", "-c", "1", &std::process::id().to_string()])
@@ -111,14 +111,14 @@ pub(crate) fn free_port() -> anyhow::Result<u16> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
         let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        // A port that nobody listens on yet may come twice.
+        // The kernel may return a port again if no server is listening on it yet.
         if GIVEN.lock().expect("nothing panics with it").insert(port) {
             return Ok(port);
         }
     }
 }
 
-/// Where a member is reached.
+/// A member's client and peer URLs.
 struct Place {
     client: String,
     peer: String,
@@ -130,7 +130,7 @@ impl Running {
         Self::start_group(program, 1, data, pin, arguments).await
     }
 
-    /// Starts a group of `members`, all on one CPU when pinned, and waits until each answers.
+    /// Starts a cluster and waits until each member responds. With `pin`, all members share one CPU.
     pub(crate) async fn start_group(
         program: &Program,
         members: usize,
@@ -173,9 +173,10 @@ impl Running {
         })
     }
 
-    /// Kills the only member and starts it on what it left; returns how long it took until it answered a linearizable read.
+    /// Kills the only member and restarts it on its existing data. Returns the time until it serves a linearizable
+    /// read.
     pub(crate) async fn restart(&mut self) -> anyhow::Result<Duration> {
-        anyhow::ensure!(self.children.len() == 1, "only a group of one is restarted");
+        anyhow::ensure!(self.children.len() == 1, "only a single-member cluster can be restarted");
         self.children[0].kill().await?;
         let begin = Instant::now();
         let Start { program, pin, place, group, arguments } = &self.start;
@@ -184,7 +185,7 @@ impl Running {
         Ok(begin.elapsed())
     }
 
-    /// Waits until the members have finished what earlier load left to do: merging files above all.
+    /// Waits until the members have finished the background work from earlier load, mainly merging files.
     pub(crate) async fn settle(&self) -> anyhow::Result<()> {
         for _ in 0..SETTLED_SECONDS_MAX {
             let before = self.usage()?.cpu_seconds;
@@ -196,7 +197,7 @@ impl Running {
         Ok(())
     }
 
-    /// Bytes that the data take on the disk.
+    /// Returns the disk space used by the data directories, in bytes.
     pub(crate) fn disk_bytes(&self) -> anyhow::Result<u64> {
         fn below(dir: &Path) -> std::io::Result<u64> {
             let mut bytes = 0;
@@ -205,7 +206,7 @@ impl Running {
                 bytes += match entry.metadata() {
                     Ok(about) if about.is_dir() => below(&entry.path())?,
                     Ok(about) => about.blocks() * 512,
-                    // Removed since it was listed.
+                    // The file was removed after it was listed.
                     Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
                     Err(error) => return Err(error),
                 };
@@ -215,7 +216,7 @@ impl Running {
         Ok(below(self.data.path())?)
     }
 
-    /// Sums up all members, from /proc; the processes must live.
+    /// Returns the total usage of all members, from /proc. The processes must still be running.
     pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
         let mut sum = Usage { cpu_seconds: 0.0, memory_bytes_max: 0, memory_bytes_added: 0, written_bytes: 0 };
         for child in &self.children {
@@ -233,13 +234,13 @@ impl Running {
         usage_of(&self.children[0])
     }
 
-    /// Resident memory now, bytes; of a group, the leader's.
+    /// Returns the leader's current resident memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> anyhow::Result<u64> {
         let id = self.children[0].id().context("the server has ended")?;
         Ok(field(&format!("/proc/{id}/status"), "VmRSS:")? * 1024)
     }
 
-    /// Ends all; their data goes with them.
+    /// Kills all members. Their data is deleted when this value is dropped.
     pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         for child in &mut self.children {
             child.kill().await?;
@@ -281,10 +282,10 @@ fn spawn(
     command.spawn().with_context(|| format!("starting {}", program.path.display()))
 }
 
-/// How long a server may take until it answers: a fanout takes its whole store over before.
+/// Timeout for a server to start responding. It is long because a fanout first loads the whole store.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Whether the member leads.
+/// Waits until the server responds, and returns whether it is the leader.
 pub(crate) async fn wait_until_it_answers(program: &Program, endpoint: &str) -> anyhow::Result<bool> {
     let begin = Instant::now();
     loop {
@@ -299,7 +300,7 @@ pub(crate) async fn wait_until_it_answers(program: &Program, endpoint: &str) -> 
 }
 
 async fn ask_for_leader(program: &Program, endpoint: &str) -> anyhow::Result<bool> {
-    // A read that needs a leader, so that none is missing when the load begins.
+    // A linearizable read needs a leader, so this ensures that one is elected before the load starts.
     let channel = crate::load::connect(endpoint, 1).await?.remove(0);
     crate::load::kv(&channel).range(pb::RangeRequest { key: "any".into(), ..Default::default() }).await?;
     if program.name == ECHO {
@@ -314,7 +315,7 @@ async fn ask_for_leader(program: &Program, endpoint: &str) -> anyhow::Result<boo
 pub(crate) fn usage_of(child: &Child) -> anyhow::Result<Usage> {
     let id = child.id().context("the server has ended")?;
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-    // Fields 14 and 15 (proc(5)), counted behind the command name, which may hold spaces.
+    // Read fields 14 and 15 of proc(5). Count from the end of the command name, which may contain spaces.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
     Ok(Usage {
@@ -326,7 +327,7 @@ pub(crate) fn usage_of(child: &Child) -> anyhow::Result<Usage> {
     })
 }
 
-/// The number behind `name` in a file of /proc.
+/// Reads the number that follows `name` in a /proc file.
 pub(crate) fn field(path: &str, name: &str) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(path)?;
     let line = text.lines().find(|line| line.starts_with(name)).with_context(|| format!("{path} has no {name}"))?;

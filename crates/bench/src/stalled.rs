@@ -1,9 +1,9 @@
 //! Measures how much a client that stops reading costs the others.
 //!
-//! Open-loop puts of 1 KiB over 1000 keys at a fixed rate, with a healthy watcher beside them. Pairs of phases: without
-//! and with one stalled watch client, either one that stops polling its stream (flow control) or a whole process that is
-//! stopped (SIGSTOP). Afterwards the stalled client reads on, and must get every event in order or be told that its
-//! position was compacted.
+//! The load is open-loop puts of 1 KiB over 1000 keys at a fixed rate, with one healthy watcher. Phases run in pairs,
+//! without and with one stalled watch client. That client either stops polling its stream (flow control) or is a
+//! stopped process (SIGSTOP). Afterwards it resumes reading, and must receive either every event in order or a
+//! compaction error.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -25,22 +25,22 @@ use crate::messages::Messages;
 use crate::server::{Program, Running};
 
 const KEYS: u64 = 1000;
-/// The server's window, and its bound for what watch streams hold: resident memory may grow by the latter.
+/// The server's window size, and its memory limit for watch streams. Resident memory may grow by that limit.
 const WINDOW_BYTES: u64 = 64 << 20;
 const WATCH_MEMORY_BYTES: u64 = 64 << 20;
-/// The server's metric of what watch streams hold, and how often it is read.
+/// The server's metric for the bytes held by watch streams, and its sampling interval.
 const STREAM_BYTES: &str = "tailwater_fanout_stream_bytes ";
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the greatest rate is looked for.
+/// Duration of the run that measures the maximum put rate.
 const CALIBRATION: Duration = Duration::from_secs(5);
 const SENDERS: u64 = 64;
 
 /// How the client stops reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Mode {
-    /// Its stream is not polled.
+    /// The client stops polling its stream.
     Flow,
-    /// Its process is stopped.
+    /// The client's process is stopped with SIGSTOP.
     Sigstop,
 }
 
@@ -53,16 +53,16 @@ pub(crate) struct Arguments {
     /// The etcd binary.
     #[arg(long, conflicts_with = "tailwater")]
     etcd: Option<PathBuf>,
-    /// Puts per second; 0: half of what as many senders reach when each sends as fast as it is answered.
+    /// Puts per second; 0 uses half of the maximum rate that the same senders reach in a closed loop.
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// Events that pass in each phase.
+    /// Number of events in each phase.
     #[arg(long, default_value_t = 200_000)]
     events: u64,
-    /// Pairs of phases.
+    /// Number of phase pairs, without and with a stalled client.
     #[arg(long, default_value_t = 5)]
     pairs: usize,
-    /// How the client stops.
+    /// How the client stalls.
     #[arg(long, default_value = "flow")]
     mode: Mode,
     /// Pin the server to CPU 0 and this process to CPU 1.
@@ -72,9 +72,9 @@ pub(crate) struct Arguments {
 
 /// The measurements of one phase of open-loop puts.
 pub(crate) struct Phase {
-    /// Microseconds from when a put should have left to its answer.
+    /// Microseconds from a put's scheduled time to its response.
     pub(crate) put: Histogram<u64>,
-    /// Microseconds from when a put should have left to its event at a healthy watcher.
+    /// Microseconds from a put's scheduled time until a healthy watcher receives its event.
     pub(crate) lag: Histogram<u64>,
     /// Resident memory at the end.
     pub(crate) memory_mib: u64,
@@ -97,7 +97,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         rate => rate,
     };
     println!("{rate} puts per second\n");
-    // Long enough that the window and every cache are full: what grows afterwards is the stalled client's.
+    // Warm up until the window and all caches are full, so that any later growth is due to the stalled client.
     phase(&server, rate, arguments.events).await?;
     println!("| pair | phase | put p50 ms | put p99 ms | lag p99 ms | RSS MiB |\n|---|---|---|---|---|---|");
     let held = Arc::new(AtomicU64::new(0));
@@ -131,7 +131,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     server.stop().await?;
     growths.sort_unstable();
     let growth = growths[growths.len() / 2];
-    // The median, because caches and memtables come and go beside it.
+    // Check the median, because caches and memtables also make resident memory fluctuate.
     anyhow::ensure!(
         arguments.tailwater.is_none() || growth <= WATCH_MEMORY_BYTES >> 20,
         "resident memory grew by {growth} MiB, more than watch streams may hold"
@@ -151,7 +151,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-/// For printing.
+/// Converts microseconds to milliseconds.
 pub(crate) fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
@@ -165,8 +165,8 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures[figures.len() / 2]
 }
 
-/// Looks at the server's own count of what its watch streams hold, until it is aborted, and keeps the most. A server that
-/// does not count leaves 0.
+/// Samples the server's metric for the bytes held by watch streams until aborted, and stores the maximum in `most`.
+/// `most` stays 0 if the server has no such metric.
 async fn sample_stream_bytes(endpoint: String, most: Arc<AtomicU64>) -> anyhow::Result<()> {
     let address = endpoint.trim_start_matches("http://");
     loop {
@@ -182,7 +182,7 @@ async fn sample_stream_bytes(endpoint: String, most: Arc<AtomicU64>) -> anyhow::
     }
 }
 
-/// Puts per second of [`SENDERS`] that wait only for their answers, a healthy watcher beside them.
+/// Measures the puts per second of [`SENDERS`] closed-loop writers, with one healthy watcher.
 async fn greatest_rate(endpoint: &str) -> anyhow::Result<u64> {
     let channels = connect(endpoint, 16).await?;
     let mut watch = open_watch(&connect(endpoint, 1).await?[0], 0).await?;
@@ -209,20 +209,20 @@ async fn greatest_rate(endpoint: &str) -> anyhow::Result<u64> {
     Ok(puts / CALIBRATION.as_secs())
 }
 
-/// The server's revision now.
+/// Returns the server's current revision.
 pub(crate) async fn current_revision(endpoint: &str) -> anyhow::Result<i64> {
     let mut kv = kv(&connect(endpoint, 1).await?[0]);
     let answer = kv.range(pb::RangeRequest { key: "none".into(), ..Default::default() }).await?.into_inner();
     Ok(answer.header.context("an answer has a header")?.revision)
 }
 
-/// One phase of open-loop puts: each put has a time at which it should leave, and is measured from then.
+/// Runs one phase of open-loop puts. Each put's latency is measured from its scheduled time.
 pub(crate) async fn phase(server: &Running, rate: u64, events: u64) -> anyhow::Result<Phase> {
     let channels = connect(&server.endpoint, 16).await?;
     let begin = Instant::now();
     let watch = open_watch(&connect(&server.endpoint, 1).await?[0], 0).await?;
     let observer = tokio::spawn(observe(watch, begin, events));
-    // One for all senders; see `drive`.
+    // All senders share one histogram; see `drive`.
     let put = Arc::new(Mutex::new(histogram()));
     let mut senders = JoinSet::new();
     for sender in 0..SENDERS {
@@ -296,7 +296,7 @@ impl Stalled {
         }
     }
 
-    /// Reads on up to `last`, and checks what comes.
+    /// Resumes reading up to revision `last`, and checks the events.
     async fn finish(self, last: i64) -> anyhow::Result<()> {
         match self {
             Self::Flow(stream, start) => follow(*stream, start, last).await,
@@ -319,7 +319,7 @@ fn signal(name: &str, id: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every revision from `start` to `last` in order, once; or the compacted cancel.
+/// Checks that every revision from `start` to `last` arrives once and in order, unless a compaction cancels the watch.
 pub(crate) async fn follow(mut stream: Messages, start: i64, last: i64) -> anyhow::Result<()> {
     let mut next = start;
     while next <= last {
@@ -338,7 +338,7 @@ pub(crate) async fn follow(mut stream: Messages, start: i64, last: i64) -> anyho
     Ok(())
 }
 
-/// The stopped process: reads nothing until it is told how far to read.
+/// Runs the client process that gets stopped. It reads no events until standard input gives it the last revision.
 pub(crate) async fn follow_process(endpoint: &str, start: i64) -> anyhow::Result<()> {
     let stream = open_watch(&connect(endpoint, 1).await?[0], start).await?;
     let mut line = String::new();

@@ -1,7 +1,7 @@
-//! The rows of the benchmark: each experiment on one server and on the other in turn, A B A B …, with targets.
+//! The benchmark suite. Runs each experiment on the two servers alternately (A B A B …) and checks the targets.
 //!
-//! An experiment is a command line of `tailwater bench`, so that anybody can run it by hand on a server of their own. What
-//! it is judged by are ratios to etcd in the same round; the median over the rounds counts.
+//! An experiment is a `tailwater bench` command line, so anyone can repeat it on their own server. Each result is
+//! divided by etcd's result in the same round, and the median of these ratios is compared with the target.
 
 mod long;
 mod output;
@@ -28,25 +28,25 @@ pub(crate) struct Arguments {
     /// The etcd binary.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Which rows: quick, full or long.
+    /// Which set of experiments to run: quick, full or long.
     #[arg(long, value_enum, default_value_t = rows::Size::Full)]
     size: rows::Size,
-    /// Only experiments whose name contains this.
+    /// Run only experiments whose name contains this text.
     #[arg(long)]
     only: Option<String>,
-    /// Rounds of each server [default: 5 with full, else 1]
+    /// Number of rounds per server [default: 5 with full, else 1]
     #[arg(long)]
     rounds: Option<usize>,
-    /// Directory for the servers' data; its disk is the one that is measured.
+    /// Directory for the servers' data, which selects the disk to measure.
     #[arg(long)]
     data: Option<PathBuf>,
-    /// Server on CPU 0, load on CPU 1 (needs taskset).
+    /// Pin the server to CPU 0 and the load to CPU 1 (needs taskset).
     #[arg(long)]
     pin: bool,
     /// Directory for the JSON, the tables and the plots.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// Name of the program that was measured, e.g. a commit; shown in the tables
+    /// Label for the measured build, e.g. a commit; shown in the tables
     #[arg(long, default_value = "")]
     commit: String,
 }
@@ -69,7 +69,7 @@ impl Sample {
             Figure::P50 => latency.map_or(0.0, |at| at.p50),
             Figure::P99 => latency.map_or(0.0, |at| at.p99),
             Figure::MemoryMax => self.used.memory_bytes_max as f64 / f64::from(1 << 20),
-            // What is not above the noise of an allocator is as little as that.
+            // Anything below 1 MiB is allocator noise, so round it up.
             Figure::MemoryAdded => (self.used.memory_bytes_added as f64 / f64::from(1 << 20)).max(1.0),
             Figure::Told(told) => self.report.figures.get(told.name).copied().unwrap_or_default(),
             Figure::WrittenPerByte => self.used.written_bytes as f64 / self.report.bytes.max(1) as f64,
@@ -77,14 +77,14 @@ impl Sample {
     }
 }
 
-/// A row: one figure of one experiment.
+/// A row of the result table: one measurement of one experiment.
 pub(crate) struct Row {
     experiment: &'static Experiment,
     figure: Figure,
     target: Option<Target>,
     ours: Series,
     theirs: Series,
-    /// Figures of a server that only answers; empty where none can take the load.
+    /// Results of the no-op server; empty if the experiment doesn't run on it.
     echo: Series,
 }
 
@@ -94,7 +94,7 @@ impl Row {
         is_known.then(|| self.ours.against(&self.theirs))
     }
 
-    /// Whether the target is met; `None` when it can't be said.
+    /// Whether the target is met; `None` if there is no target or a measurement is missing.
     fn is_met(&self) -> Option<bool> {
         let ours = Some(self.ours.median()).filter(|ours| *ours > 0.0);
         Some(match self.target? {
@@ -112,7 +112,7 @@ struct Line {
     load: Load,
 }
 
-/// Runs all experiments and writes what they found, after each of them: one that fails does not take the others with it.
+/// Runs all experiments. Results are written after each one, so that a failure doesn't lose the earlier results.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.pin {
@@ -131,7 +131,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         .filter(|experiment| arguments.size.has(experiment.size))
         .filter(|experiment| arguments.only.as_ref().is_none_or(|only| experiment.id.contains(only.as_str())))
         .collect();
-    anyhow::ensure!(!chosen.is_empty(), "no experiment is named so; there are: {}", rows::names());
+    anyhow::ensure!(!chosen.is_empty(), "no experiment matches that name; choose from: {}", rows::names());
     let about = output::About { rounds, syncs, commit: arguments.commit, pinned: arguments.pin };
     let (mut rows, mut told): (Vec<Row>, _) = (Vec::new(), String::new());
     for experiment in &chosen {
@@ -169,7 +169,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A fresh server, what it needs before, and the measured part.
+/// Starts a fresh server, runs the setup load, then runs the measured load.
 async fn measure(
     experiment: &Experiment,
     program: &Program,
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_a_command_that_is_understood() {
+    fn every_experiment_has_a_valid_command_line() {
         for experiment in rows::EXPERIMENTS {
             let measured = match &experiment.measured {
                 Run::Line(line) => Some(line),

@@ -1,9 +1,9 @@
-//! Experiments with members and fanouts as processes of their own.
+//! Experiments that run members and fanouts as separate processes.
 //!
-//! Pinned (`--pin`), all members share CPU 0, and fanouts, watch clients and this process share CPU 1. Fanouts and watch
-//! clients run at lower priorities there than this process: they stand for other machines, and the instrument must not
-//! wait for them. Puts go to the leader at a fixed rate and are measured from when they should have left; how late
-//! they really left is a column of its own. etcd has members only, so there the watchers are spread over the members.
+//! With `--pin`, all members share CPU 0, while fanouts, watch clients and this process share CPU 1. Fanouts and watch
+//! clients run at a lower priority than this process, because they represent other machines and must not delay the load
+//! generator. Puts go to the leader at a fixed rate and are measured from their scheduled time. A separate column shows
+//! how late they were actually sent. etcd has no fanouts, so its watchers are spread over the members.
 
 pub(crate) mod bound;
 pub(crate) mod clients;
@@ -22,7 +22,7 @@ use clap::Args;
 
 use crate::server::Program;
 
-/// Flags of all experiments.
+/// Flags shared by all experiments.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Common {
     /// The tailwater binary.
@@ -31,22 +31,22 @@ pub(crate) struct Common {
     /// The etcd binary.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Members of each group.
+    /// Number of members in each cluster.
     #[arg(long, default_value_t = 3)]
     members: usize,
-    /// Fanouts behind tailwater's members.
+    /// Number of fanouts that follow tailwater's members.
     #[arg(long, default_value_t = 2)]
     fanouts: usize,
-    /// Directory for the members' data; its disk is the one that is measured.
+    /// Directory for the members' data, which selects the disk to measure.
     #[arg(long)]
     data: Option<PathBuf>,
-    /// Members on CPU 0, everything else on CPU 1 (needs taskset and nice).
+    /// Pin the members to CPU 0 and everything else to CPU 1 (needs taskset and nice).
     #[arg(long)]
     pin: bool,
 }
 
 impl Common {
-    /// The servers that are to be compared, ours first.
+    /// Returns the servers to compare, Tailwater first.
     fn programs(&self) -> anyhow::Result<Vec<Program>> {
         let ours = self.tailwater.clone().map(Program::tailwater);
         let theirs = self.etcd.clone().map(Program::etcd);
@@ -59,7 +59,7 @@ impl Common {
         self.data.clone().unwrap_or_else(std::env::temp_dir)
     }
 
-    /// Keeps this process where it belongs.
+    /// Pins this process to its CPU if `--pin` is set.
     fn begin(&self) -> anyhow::Result<()> {
         if self.pin {
             crate::server::pin_self()?;

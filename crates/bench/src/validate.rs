@@ -1,9 +1,9 @@
-//! Whether what a server told was right, checked while it is measured: every event once, in order, atomic, with the
-//! right previous version; reads that are linearizable by revision.
+//! Checks a server's responses during a benchmark. Events must arrive once, in order, atomically and with the correct
+//! previous version. Reads must be linearizable, as judged by their revisions.
 //!
-//! Every write carries a number of its own in its value. The first watcher of a range that gets an event sets it down;
-//! all others are compared with that, and that with what writers were answered. What everybody has passed is forgotten,
-//! so that memory grows with how far watchers are apart, not with the length of the run.
+//! Every write carries a unique number in its value. The first watcher of a range to receive an event records it. That
+//! record is compared with what the other watchers receive, and with the responses to the writers. Events that all
+//! watchers have received are dropped, so memory grows with the gap between watchers, not with the length of the run.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
@@ -11,12 +11,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_api::{etcdserverpb as pb, mvccpb};
 
-/// Violations that are told in words; more are only counted.
+/// Maximum number of violations to describe. Further violations are only counted.
 const TOLD_MAX: usize = 20;
-/// Bytes at the begin of a value that tell which write it is of.
+/// Size of the mark at the start of a value, which identifies the write.
 pub(crate) const MARK_BYTES: usize = 16;
 
-/// Which write a value is of, and when it was sent, in microseconds since the run began.
+/// A write's unique number and its send time, in microseconds since the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) number: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
-    /// A value of this length, or of the mark's if that is longer.
+    /// Builds a value that starts with this mark and is padded to `length` bytes.
     pub(crate) fn value(self, length: usize) -> Bytes {
         let mut value = Vec::with_capacity(length.max(MARK_BYTES));
         value.extend(self.number.to_be_bytes());
@@ -33,7 +33,7 @@ impl Mark {
         value.into()
     }
 
-    /// Reads it back from a value.
+    /// Reads the mark from a value.
     pub(crate) fn of(value: &[u8]) -> Option<Self> {
         let number = u64::from_be_bytes(value.get(..8)?.try_into().ok()?);
         let sent = u64::from_be_bytes(value.get(8..16)?.try_into().ok()?);
@@ -41,24 +41,24 @@ impl Mark {
     }
 }
 
-/// The watchers of one range.
+/// Identifies the group of watchers on one range.
 pub(crate) type GroupId = usize;
 
-/// One watcher.
+/// Identifies one watcher.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WatcherId {
     group: GroupId,
     watcher: usize,
 }
 
-/// The state that was known when a read began.
+/// The latest acknowledged revisions when a read started.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadBegin {
     of_key: i64,
     revision: i64,
 }
 
-/// Shared by writers, readers and watchers.
+/// Checks responses and events. Shared by writers, readers and watchers.
 #[derive(Default)]
 pub(crate) struct Validator {
     state: Mutex<State>,
@@ -67,9 +67,9 @@ pub(crate) struct Validator {
 #[derive(Default)]
 struct State {
     groups: Vec<Group>,
-    /// Writes whose answer was an error: they may have happened.
+    /// Writes that returned an error, and so may or may not have been applied.
     unknown: HashSet<u64>,
-    /// The newest acknowledged revision, and of each key.
+    /// The latest acknowledged revision, overall and per key.
     revision: i64,
     of_key: HashMap<Bytes, i64>,
     violations: Violations,
@@ -90,37 +90,37 @@ impl Violations {
     }
 }
 
-/// An event as it is compared.
+/// The fields of an event that are compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     revision: i64,
     key: Bytes,
-    /// 0 for a delete.
+    /// The write's number, or 0 for a delete.
     number: u64,
     version: i64,
     previous: Option<(i64, u64)>,
 }
 
 struct Group {
-    /// Keys from the first up to the second.
+    /// The start key (inclusive) and end key (exclusive).
     range: (Bytes, Bytes),
     with_prev: bool,
-    /// Recorded by the first watcher; the first has this number.
+    /// Each event as first received by any watcher. `first` is the sequence number of the front event.
     events: VecDeque<Seen>,
     first: u64,
-    /// The newest version of each key, its number and its version; 0 when it was deleted.
+    /// The latest revision, write number and version of each key. The last two are 0 after a delete.
     newest: HashMap<Bytes, (i64, u64, i64)>,
-    /// Acknowledged and not seen yet.
+    /// Writes that were acknowledged but that no watcher has received yet.
     awaited: BTreeMap<(i64, Bytes), u64>,
-    /// Seen and not acknowledged yet.
+    /// Writes that a watcher has received but that weren't acknowledged yet.
     early: BTreeMap<(i64, Bytes), u64>,
     watchers: Vec<Watcher>,
 }
 
 struct Watcher {
-    /// The number of the event that comes next.
+    /// The sequence number of the next expected event.
     next: u64,
-    /// The revision of its last response.
+    /// The highest revision that the watcher has received.
     revision: i64,
 }
 
@@ -133,7 +133,7 @@ impl Group {
         self.first + self.events.len() as u64
     }
 
-    /// Sets down what nobody has seen before.
+    /// Checks and records an event that no watcher has received before.
     fn set_down(&mut self, seen: &Seen, violations: &mut Violations) {
         let last = self.events.back().map_or(0, |last| last.revision);
         if seen.revision < last {
@@ -162,7 +162,7 @@ impl Group {
             Some(_) => {}
             None => drop(self.early.insert(place, seen.number)),
         }
-        // Everything below is there, or never comes.
+        // Any write still awaited at a lower revision was skipped.
         while let Some(entry) = self.awaited.first_entry()
             && entry.key().0 < seen.revision
         {
@@ -174,7 +174,7 @@ impl Group {
 
     fn forget(&mut self) {
         let passed = self.watchers.iter().map(|watcher| watcher.next).min().unwrap_or(self.first);
-        // The last one stays: the next is compared with it.
+        // Keep the last event, because the next one is compared with it.
         while self.first < passed && self.events.len() > 1 {
             self.events.pop_front();
             self.first += 1;
@@ -183,7 +183,8 @@ impl Group {
 }
 
 impl Validator {
-    /// Watchers of the keys from `range.0` up to `range.1`, of which none was written yet or all are known to the first.
+    /// Adds a group of watchers for the keys from `range.0` up to `range.1`. Either none of the keys has been written
+    /// yet, or the first watcher must see all their writes.
     pub(crate) fn group(&self, range: (Bytes, Bytes), with_prev: bool) -> GroupId {
         let mut state = self.state.lock();
         state.groups.push(Group {
@@ -199,14 +200,14 @@ impl Validator {
         state.groups.len() - 1
     }
 
-    /// A watcher that begins where the group does.
+    /// Adds a watcher that starts at the group's first event.
     pub(crate) fn watcher(&self, group: GroupId) -> WatcherId {
         let watchers = &mut self.state.lock().groups[group].watchers;
         watchers.push(Watcher { next: 0, revision: 0 });
         WatcherId { group, watcher: watchers.len() - 1 }
     }
 
-    /// A write with this number was acknowledged; 0 for a delete.
+    /// Records an acknowledged write. `number` is 0 for a delete.
     pub(crate) fn acknowledged(&self, key: &Bytes, revision: i64, number: u64) {
         let mut state = self.state.lock();
         let State { groups, revision: newest, of_key, violations, .. } = &mut *state;
@@ -228,12 +229,12 @@ impl Validator {
         }
     }
 
-    /// A write with this number may have happened.
+    /// Records a write whose outcome is unknown.
     pub(crate) fn unknown(&self, number: u64) {
         self.state.lock().unknown.insert(number);
     }
 
-    /// A response of a watch.
+    /// Checks a watch response.
     pub(crate) fn received(&self, id: WatcherId, response: &pb::WatchResponse) {
         let mut state = self.state.lock();
         let State { groups, violations, .. } = &mut *state;
@@ -269,13 +270,13 @@ impl Validator {
         }
     }
 
-    /// To be asked before a linearizable read leaves.
+    /// Captures the acknowledged revisions. Call it before sending a linearizable read.
     pub(crate) fn begin_read(&self, key: &[u8]) -> ReadBegin {
         let state = self.state.lock();
         ReadBegin { of_key: state.of_key.get(key).copied().unwrap_or_default(), revision: state.revision }
     }
 
-    /// Checks the answer of a read.
+    /// Checks the response to a read.
     pub(crate) fn end_read(&self, begin: ReadBegin, key: &[u8], answer: &pb::RangeResponse) {
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         let of_key = answer.kvs.first().map_or(0, |kv| kv.mod_revision);
@@ -286,14 +287,14 @@ impl Validator {
                 .violations
                 .add(|| format!("linearizable: a read that began after revision {known} was of {revision}"));
         }
-        // A deleted key has none.
+        // A deleted key has no revision to compare.
         if of_key < begin.of_key && of_key != 0 {
             let (known, key) = (begin.of_key, key.escape_ascii());
             state.violations.add(|| format!("linearizable: {key} was read at {of_key} after {known} was acknowledged"));
         }
     }
 
-    /// Whether every watcher has everything that was acknowledged.
+    /// Whether every watcher has received every acknowledged write.
     pub(crate) fn is_settled(&self) -> bool {
         let state = self.state.lock();
         state
@@ -302,13 +303,14 @@ impl Validator {
             .all(|group| group.awaited.is_empty() && group.watchers.iter().all(|watcher| watcher.next == group.end()))
     }
 
-    /// How many events watchers have got, all together.
+    /// Returns the total number of events received by all watchers.
     pub(crate) fn events_seen(&self) -> u64 {
         let state = self.state.lock();
         state.groups.iter().flat_map(|group| &group.watchers).map(|watcher| watcher.next).sum()
     }
 
-    /// Returns the number of faults, and some of them in words. Call it after the last write was answered and watchers had their time.
+    /// Returns the number of violations and descriptions of the first few. Call it after the last write has completed
+    /// and the watchers have had time to catch up.
     pub(crate) fn finish(&self) -> (u64, Vec<String>) {
         let mut state = self.state.lock();
         let State { groups, unknown, violations, .. } = &mut *state;

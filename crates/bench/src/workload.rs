@@ -1,4 +1,4 @@
-//! `tailwater bench`: load on any etcd v3 endpoint.
+//! `tailwater bench`: generates load on any etcd v3 endpoint.
 
 mod kube;
 mod reads;
@@ -16,29 +16,29 @@ use crate::connection::{Access, Connection};
 use crate::drive::Pace;
 use crate::report::Report;
 
-/// How often the count is shown while a run is under way.
+/// Interval between progress updates during a run.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 
-/// Flags of all workloads.
+/// Flags shared by all workloads.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Common {
-    /// Client URLs, http or https; connections go to them in turn.
+    /// Client URLs, http or https; connections are assigned to them round-robin.
     #[arg(long, value_delimiter = ',', default_value = "http://127.0.0.1:2379", global = true)]
     endpoints: Vec<String>,
-    /// Connections of all clients together.
+    /// Total number of connections, shared by all clients.
     #[arg(long, default_value_t = 1, global = true)]
     conns: usize,
-    /// Clients, each with one request at a time.
+    /// Number of clients, each with one request in flight.
     #[arg(long, default_value_t = 1, global = true)]
     clients: usize,
-    /// Requests per second of all clients together, due whatever becomes of those before; 0: a client sends when it has
-    /// its answer.
+    /// Total requests per second, scheduled regardless of earlier responses. With 0, each client sends its next request
+    /// as soon as it gets a response.
     #[arg(long, default_value_t = 0, global = true)]
     rate: u64,
-    /// Seconds.
+    /// Duration of the run, in seconds.
     #[arg(long, default_value_t = 10, global = true)]
     seconds: u64,
-    /// End after so many requests, if that is sooner.
+    /// Stop early after this many requests.
     #[arg(long, global = true)]
     total: Option<u64>,
     /// Print JSON.
@@ -62,33 +62,33 @@ pub struct Arguments {
 
 #[derive(Subcommand, Clone, Debug)]
 enum Workload {
-    /// Puts.
+    /// Put keys.
     Put(writes::Put),
     /// Kubernetes' compare-and-put: a transaction that compares mod_revision, puts, and otherwise reads.
     TxnPut(writes::TxnPut),
-    /// One lease object per node, renewed by compare-and-put in turn.
+    /// Renew one lease object per node by compare-and-put, round-robin.
     LeaseFlood(writes::LeaseFlood),
-    /// Keep-alives of leases, each client on a stream of its own.
+    /// Send lease keep-alives, with one stream per client.
     Keepalive(writes::Keepalive),
-    /// Gets of single keys.
+    /// Get single keys.
     Range(reads::Range),
-    /// Lists of a prefix: whole, in pages, or as a stream.
+    /// List a prefix: in one response, in pages, or as a stream.
     List(reads::List),
-    /// Watchers and writers: how many events per second arrive, and how late.
+    /// Run watchers and writers, and measure event throughput and latency.
     Watch(watches::Watch),
-    /// How much watch streams that nobody reads cost writers.
+    /// Measure how unread watch streams affect writers.
     Stalled(watches::Stalled),
-    /// How much a watch that begins far back costs writers, and how fast it catches up.
+    /// Measure how a watch from an old revision affects writers, and how fast it catches up.
     Lagging(watches::Lagging),
-    /// The load of the API servers of a Kubernetes cluster.
+    /// Simulate the load from a Kubernetes cluster's API servers.
     Kube(kube::Kube),
 }
 
-/// Runs one workload and prints what it measured.
+/// Runs one workload and prints the report.
 ///
 /// # Errors
-/// The endpoint can't be reached, or answered something that can't be; and, after the report, when requests failed or
-/// answers were wrong.
+/// The endpoint is unreachable or returns an invalid response. Failed requests and validation failures also return an
+/// error, after the report is printed.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let json = arguments.common.json;
@@ -125,7 +125,7 @@ impl Common {
         Pace { rate: self.rate, total: self.total, time: Duration::from_secs(self.seconds) }
     }
 
-    /// The connections, spread over the endpoints.
+    /// Opens the connections, spread over the endpoints.
     async fn channels(&self) -> anyhow::Result<Vec<Connection>> {
         self.channels_of(self.conns).await
     }
@@ -134,7 +134,7 @@ impl Common {
         self.access.connect(&self.endpoints, count).await
     }
 
-    /// Shows the count on standard error until it is dropped; nothing when that is no terminal.
+    /// Shows progress on standard error, if it is a terminal, until the returned value is dropped.
     fn progress(&self, unit: &'static str) -> Progress {
         let done = Arc::new(AtomicU64::new(0));
         let shown = Arc::clone(&done);
@@ -156,7 +156,7 @@ impl Common {
     }
 }
 
-/// A count that is shown while it grows.
+/// An operation counter with a live display.
 struct Progress {
     done: Arc<AtomicU64>,
     task: Option<AbortHandle>,
@@ -171,7 +171,7 @@ impl Drop for Progress {
     }
 }
 
-/// The requests of all clients together, for a report.
+/// Runs the clients with a progress display, and returns their combined measurements.
 async fn measured<C: crate::drive::Client>(
     common: &Common,
     unit: &'static str,
@@ -181,7 +181,7 @@ async fn measured<C: crate::drive::Client>(
     crate::drive::drive(clients, common.pace(), &progress.done).await
 }
 
-/// Adds what a validator found, once its watchers have what was acknowledged, or nothing comes any more.
+/// Waits until the watchers catch up or events stop arriving, then adds the validator's results to the report.
 async fn conclude(report: &mut Report, validator: &crate::validate::Validator) {
     const QUIET: Duration = Duration::from_secs(3);
     let (mut seen, mut since) = (validator.events_seen(), Instant::now());

@@ -81,7 +81,9 @@ async fn log_in(node: &Node, user: &User) -> Result<Option<AsciiMetadataValue>, 
     match AuthClient::new(node.channel.clone()).authenticate(request).await {
         Ok(answer) => {
             let token = answer.into_inner().token.parse();
-            token.map(Some).map_err(|_| Error::call(&node.url, Status::internal("the token can't stand in a header")))
+            token
+                .map(Some)
+                .map_err(|_| Error::call(&node.url, Status::internal("the token is not a valid header value")))
         }
         Err(status) if status.message() == NOT_ENABLED => Ok(None),
         Err(status) => Err(Error::call(&node.url, status)),

@@ -73,10 +73,10 @@ impl Node {
     fn new(url: &str, config: &Builder, tls: Option<&ClientTls>) -> Result<Self, Error> {
         let url = with_scheme(url, tls.is_some());
         let unusable = |reason: String| Error::Endpoint { url: url.clone(), reason };
-        let no_target = || unusable("it names no host with http: or https:, and no unix: socket".to_owned());
+        let no_target = || unusable("expected an http: or https: URL with a host, or a unix: socket".to_owned());
         let target = Target::of(&url).ok_or_else(no_target)?;
         if target.is_secure() && tls.is_none() {
-            return Err(unusable("it wants TLS".to_owned()));
+            return Err(unusable("it requires TLS, which is not configured".to_owned()));
         }
         let bad_uri = |error: http::uri::InvalidUri| unusable(error.to_string());
         let origin: Uri = target.origin().parse().map_err(bad_uri)?;

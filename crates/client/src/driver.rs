@@ -77,7 +77,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
             self.shared.set_status(|status| status.endpoint.clone_from(&node.url));
             let Err(failure) = self.follow(&node).await;
             self.core.on_stream_end();
-            tracing::debug!(endpoint = node.url, %failure, revision = self.core.state().revision, "an informer goes on elsewhere");
+            tracing::debug!(endpoint = node.url, %failure, revision = self.core.state().revision, "an informer is reconnecting");
             self.shared.set_status(|status| {
                 status.phase = Phase::Connecting;
                 status.failure = Some(failure.to_string());
@@ -278,7 +278,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         let is_gap = matches!(cause, RelistCause::Gap { .. });
         match is_gap {
             true => tracing::error!(endpoint = node.url, ?cause, revision, "a server left out a change"),
-            false => tracing::warn!(endpoint = node.url, ?cause, revision, "an informer takes a new list"),
+            false => tracing::warn!(endpoint = node.url, ?cause, revision, "an informer is relisting"),
         }
         self.shared.set_status(|status| {
             status.relists += 1;

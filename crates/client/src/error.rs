@@ -58,7 +58,7 @@ pub enum Error {
         reason: String,
     },
     /// The cache did not reach a revision in time.
-    #[error("the cache is at revision {revision}, {wanted} is wanted{}", if *is_held_back { "; a subscriber does not take its changes" } else { "" })]
+    #[error("the cache is at revision {revision}, {wanted} is wanted{}", if *is_held_back { "; a subscriber is not reading its changes" } else { "" })]
     Behind {
         /// The revision that the caller waited for.
         wanted: i64,

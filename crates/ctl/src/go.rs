@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn durations_are_parsed_and_formatted_as_in_go() {
         for text in ["0s", "1ns", "1.5µs", "20.05ms", "1.234567891s", "2m0.5s", "1h0m3s"] {
             assert_eq!(parse_duration(text).map(duration).as_deref(), Ok(text));
         }
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_two_digits_at_least() {
+    fn sizes_are_formatted_as_in_etcdctl() {
         for (bytes, text) in [
             (9, "9 B"),
             (10, "10 B"),

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_obeys_becomes_text() {
+    fn terminal_control_characters_are_escaped() {
         let evil = "a\x1b[2J\x07\u{9b}31m\u{7f}\r\nb\u{202e}";
         assert_eq!(without_controls(evil, &['\n']), "a\\u001b[2J\\u0007\\u009b31m\\u007f\\u000d\nb\\u202e");
         assert!(matches!(without_controls("ключ ☃\n", &['\n']), Cow::Borrowed(_)));

@@ -44,7 +44,7 @@ fn question_bytes() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn servers_come_in_the_order_of_their_priority() {
+async fn servers_are_sorted_by_priority() {
     let records = [(20, 1, "b.example.com"), (10, 2, "a.example.com")];
     let server = serve(vec![answer(&question_bytes(), &records, RCODE::NoError)]).await;
     let found = resolver(&[server]).lookup("etcd-server", DOMAIN).await.expect("two");
@@ -63,7 +63,7 @@ async fn the_next_server_is_asked_when_one_fails_and_not_when_there_is_no_servic
 }
 
 #[tokio::test]
-async fn a_long_answer_comes_over_tcp() {
+async fn a_truncated_response_falls_back_to_tcp() {
     let mut cut = answer(&question_bytes(), &[], RCODE::NoError);
     cut.set_flags(PacketFlag::TRUNCATION);
     let server = serve(vec![cut]).await;

@@ -5,7 +5,7 @@ use tailwater_tls::fuzzing;
 
 const SIGN_METHODS: [&str; 7] = ["RS256", "PS512", "ES256", "ES384", "HS256", "EdDSA", "none"];
 
-/// The first byte says what the rest is: a certificate, a file, a private key of tokens, a public one.
+/// The first byte selects how to parse the rest: as a certificate, a TLS file, a JWT private key or a JWT public key.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     match kind % 4 {
@@ -27,7 +27,7 @@ fn token_key(kind: u8, private: Option<&[u8]>, public: Option<&[u8]>) -> bool {
     AuthConfig { token: TokenConfig::Jwt(jwt), ..AuthConfig::default() }.validate().is_ok()
 }
 
-/// Made anew each time, since keys are random.
+/// These seeds differ on every call, because the keys are random.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let ed25519 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");

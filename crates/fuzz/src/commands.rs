@@ -1,11 +1,11 @@
-//! Commands in the log: every member does the same with them, whatever they are.
+//! Checks that all members apply arbitrary log commands identically.
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, Caller, Command as Sent, CommandBatch, command::Command};
 use tailwater_consensus::fuzzing;
 
-/// The first byte says after how many commands a member is started again.
+/// The first byte is the number of commands between restarts of a member.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&restart_every, rest)) = data.split_first() else { return false };
     let Ok(batch) = CommandBatch::decode(rest) else { return false };
@@ -14,7 +14,7 @@ pub(crate) fn check(data: &[u8]) -> bool {
     fuzzing::same_everywhere(commands, usize::from(restart_every))
 }
 
-/// Commands on users, leases and keys.
+/// Returns a batch of user, lease and key commands.
 pub(crate) fn batch() -> CommandBatch {
     let sent = |command| Sent { command: Some(command), ..Default::default() };
     let put = |key: &'static str, lease: i64| {

@@ -1,4 +1,4 @@
-//! The input of a client on an HTTP/2 connection, after the preface.
+//! Fuzzes the bytes that a client sends on an HTTP/2 connection after the preface.
 
 use std::cell::RefCell;
 use std::io;
@@ -23,10 +23,10 @@ const CONFIG: Config = Config {
     keepalive_interval: Duration::ZERO,
     keepalive_timeout: Duration::ZERO,
 };
-/// Far more turns than any input needs.
+/// Maximum number of polls, far more than any input needs.
 const TURNS_MAX: usize = 1 << 16;
 
-/// A client that sends what it is given, in pieces of one size, and reads everything.
+/// A client that sends the input in fixed-size chunks and records all output.
 struct Client<'a> {
     left: &'a [u8],
     piece: usize,
@@ -57,7 +57,8 @@ impl AsyncWrite for Client<'_> {
     }
 }
 
-/// The requests that were called, those that were whole with their bodies, and whether the client was served to its end.
+/// Serves the input. Returns the dispatched requests, with a second entry for each complete body, and whether the
+/// connection ended without an error.
 fn serve(bytes: &[u8], piece: usize) -> (Vec<String>, bool) {
     let read = Rc::new(RefCell::new(Vec::new()));
     let called = Arc::new(Mutex::new(Vec::new()));
@@ -82,7 +83,7 @@ fn serve(bytes: &[u8], piece: usize) -> (Vec<String>, bool) {
         Poll::Pending => None,
     });
     let ended = ended.expect("it ends with its client");
-    // What is answered are frames from the first to the last byte.
+    // The output must consist entirely of complete frames.
     let answered = read.borrow();
     let mut rest = &answered[..];
     while !rest.is_empty() {
@@ -97,7 +98,7 @@ fn serve(bytes: &[u8], piece: usize) -> (Vec<String>, bool) {
 
 pub(crate) fn check(bytes: &[u8]) -> bool {
     thread_local! {
-        // Its clock is what a connection that fails waits by.
+        // A failing connection waits on a timer, which needs a runtime.
         static RUNTIME: tokio::runtime::Runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime without threads");
     }
@@ -105,8 +106,9 @@ pub(crate) fn check(bytes: &[u8]) -> bool {
         let _entered = runtime.enter();
         let (at_once, ended) = serve(bytes, usize::MAX);
         let (by_byte, also_ended) = serve(bytes, 1);
-        // However the bytes are cut, the same requests come out, with the same bodies; what is given up in the same
-        // breath is not called. Where the connection fails, it may do so later when everything comes at once.
+        // The requests and bodies must not depend on how the input is split, with two exceptions. A request that is
+        // reset within the same read is not dispatched. And a failing connection may fail later if all input arrives at
+        // once.
         let mut all = by_byte.iter();
         let is_of = at_once.iter().all(|request| all.any(|other| other == request));
         assert!(is_of || !also_ended, "{at_once:?}\nis not of\n{by_byte:?}");
@@ -123,7 +125,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let path = b"/etcdserverpb.KV/Range";
     let mut call = vec![0x83, 0x86, 0x44, 22];
     call.extend(path);
-    // An authority and a header that the table keeps, one that it does not, and one coded by Huffman.
+    // An indexed authority, an indexed header, a header without indexing, and a Huffman-coded header.
     call.extend(b"\x41\x06a:2379\x40\x05token\x02ab\x00\x0cgrpc-timeout\x025S\x5f\x86\xa8\xeb\x10\x64\x9c\xbf");
     let data: Vec<u8> = (0..5).flat_map(|nth| frame(0, u8::from(nth == 4), 1, &[nth; 3])).collect();
     let again = [0x83, 0x86, 0xc1, 0xc0, 0xbf];

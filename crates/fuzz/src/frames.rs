@@ -1,14 +1,14 @@
-//! gRPC's framing: messages are the same however their bytes are cut.
+//! Checks that gRPC framing yields the same messages however the bytes are split.
 
 use bytes::Bytes;
 use tailwater_api::grpc::{
     FrameDecoder, FrameError, PREFIX_BYTES, percent_decode, percent_encode, put_prefix, trailers,
 };
 
-/// Longer messages are refused.
+/// Longer messages are rejected.
 const MESSAGE_BYTES_MAX: usize = 64;
 
-/// The first byte says into how long pieces the rest is cut.
+/// The first byte is the chunk size for splitting the rest.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&piece, stream)) = data.split_first() else { return false };
     let whole = decode(stream, stream.len().max(1));
@@ -25,7 +25,7 @@ pub(crate) fn check(data: &[u8]) -> bool {
     !whole.0.is_empty()
 }
 
-/// The messages, and whether the stream may end then.
+/// Returns the decoded messages, and whether the stream ends at a message boundary.
 fn decode(stream: &[u8], piece: usize) -> (Vec<Bytes>, Result<bool, FrameError>) {
     let mut decoder = FrameDecoder::new(MESSAGE_BYTES_MAX);
     let mut messages = Vec::new();
@@ -42,7 +42,7 @@ fn decode(stream: &[u8], piece: usize) -> (Vec<Bytes>, Result<bool, FrameError>)
     (messages, Ok(decoder.is_at_boundary()))
 }
 
-/// Texts of a status.
+/// Checks that status messages survive percent-encoding.
 fn check_texts(data: &[u8]) {
     let decoded = percent_decode(data);
     assert_eq!(percent_decode(percent_encode(&decoded).as_bytes()), decoded);

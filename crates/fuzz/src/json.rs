@@ -1,4 +1,4 @@
-//! Messages as JSON: what is read is the same when it is written and read again, and streams are cut where values end.
+//! Checks that JSON messages survive a round trip, and that JSON streams are split at value boundaries.
 
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
@@ -6,10 +6,10 @@ use serde::de::IgnoredAny;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_gateway::fuzzing;
 
-/// A value of a stream is no longer here, so that the bound does not depend on how it is cut.
+/// Maximum stream input. It keeps values within the size limit, whose effect would depend on how the input is split.
 const STREAM_BYTES_MAX: usize = 1 << 10;
 
-/// The first byte names the method, the second what the rest is: a request, an answer, a stream.
+/// The first byte selects the method. The second selects whether the rest is a request, a response or a stream.
 pub(crate) fn check(data: &[u8]) -> bool {
     let [method, kind, rest @ ..] = data else { return false };
     let path = path(usize::from(*method));

@@ -1,4 +1,4 @@
-//! Protobuf messages: the generated decoder and the one that reads descriptors agree, and what was read stays the same.
+//! Checks that the generated and descriptor-based protobuf decoders agree, and that messages survive a round trip.
 
 use std::fmt::Debug;
 use std::sync::LazyLock;
@@ -7,7 +7,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use tailwater_api::{authpb, etcdserverpb, health, leasepb, mvccpb, peer, tail, v3electionpb, v3lockpb, write};
 
-/// The number of values of a byte.
+/// The number of distinct byte values.
 const PER_BYTE: usize = 256;
 
 macro_rules! messages {
@@ -228,7 +228,7 @@ static DESCRIPTORS: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
     found.collect()
 });
 
-/// The first byte says which message the rest is.
+/// The first byte selects the message type of the rest.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     let at = usize::from(kind) % MESSAGES.len();

@@ -1,4 +1,4 @@
-//! Messages between nodes, besides the log's commands.
+//! Fuzzes the messages between nodes, other than log commands.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tailwater_eventlog::MemberId;
 use tailwater_transport::{Directory, Greeter, RefusalReason, fuzzing};
 use tonic::Status;
 
-/// Messages of a tail.
+/// Checks the messages of a tail stream.
 pub(crate) fn tail(data: &[u8]) -> bool {
     fuzzing::frames(data)
 }
@@ -21,7 +21,7 @@ pub(crate) fn tail_seeds() -> Vec<Vec<u8>> {
     fuzzing::frame_seeds()
 }
 
-/// The first byte says what the rest is.
+/// The first byte selects the message type of the rest.
 pub(crate) fn others(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     match kind % 7 {
@@ -36,9 +36,9 @@ pub(crate) fn others(data: &[u8]) -> bool {
     }
 }
 
-/// Appends are told from the rest without decoding them.
+/// Checks that raft appends are recognized correctly without being decoded.
 fn raft_message(data: &[u8]) -> bool {
-    // For its errors: it may be given anything.
+    // Only check that arbitrary input doesn't cause a panic.
     let _lane = fuzzing::is_append(data);
     let mut message = eraftpb::Message::default();
     if message.merge_from_bytes(data).is_err() {
@@ -53,7 +53,7 @@ fn raft_message(data: &[u8]) -> bool {
     true
 }
 
-/// A refusal says why, in words that the other side understands.
+/// Checks that a rejected hello gets a reason that the sender can decode.
 fn hello(data: &[u8]) -> bool {
     let Ok(hello) = Hello::decode(data) else { return false };
     let greeter = Greeter::new(MemberId(2), Arc::new(Directory::new(9)));
@@ -110,7 +110,7 @@ pub(crate) fn other_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Watch responses that are handed on; the first byte is their new id, of any sign.
+/// Checks forwarded watch responses. The first byte gives the new watch ID, which may be negative.
 pub(crate) fn watch_heads(data: &[u8]) -> bool {
     let Some((&id, rest)) = data.split_first() else { return false };
     tailwater_gateway::fuzzing::watch_head(rest, i64::from(id) - 128)

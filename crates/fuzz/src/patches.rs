@@ -1,9 +1,9 @@
-//! Files as inputs: a real file that the input changes here and there, so that short inputs reach deep places.
+//! Treats the input as patches to a valid file, so that short inputs reach deep into a decoder.
 
-/// Bytes of one change: where (two bytes), how, and by what.
+/// Size of one patch: a two-byte offset, an operation and an operand.
 pub(crate) const PATCH_BYTES: usize = 4;
 
-/// A copy of `base` with the changes of `patches`.
+/// Returns a copy of `base` with `patches` applied.
 pub(crate) fn patched(base: &[u8], patches: &[u8]) -> Vec<u8> {
     let mut bytes = base.to_vec();
     for patch in patches.chunks_exact(PATCH_BYTES) {

@@ -1,4 +1,5 @@
-//! Segments of a raft log: what is damaged is told or cut, and what was opened can be read, written and opened again.
+//! Fuzzes raft log segments. Damage must be reported or truncated, and a log that opens must support reading, appending
+//! and reopening.
 
 use std::sync::{Arc, LazyLock};
 
@@ -7,14 +8,14 @@ use tailwater_consensus::raft_log::{Disk, RaftLog, RaftLogConfig, SimDisk, SyncM
 
 use crate::patches::{PATCH_BYTES, patched};
 
-/// See the prose in `raft_log`.
+/// See the format description in `raft_log`.
 const HEADER_BYTES: usize = 108;
 const RECORD_HEADER_BYTES: usize = 12;
 const SALT: std::ops::Range<usize> = 12..20;
-/// Size of an entry here.
+/// Payload size of each test entry.
 const ENTRY_BYTES: usize = 20;
 
-/// Three segments, with a reset between.
+/// The three segments of a log that was trimmed partway through.
 static FILES: LazyLock<Vec<(String, Vec<u8>)>> = LazyLock::new(|| {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = RaftLog::open(Arc::new(disk.clone()), config()).expect("an empty directory");
@@ -44,7 +45,7 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry { term, index, data, context: vec![7], ..Default::default() }
 }
 
-/// The first byte says which file is changed by the rest, and whether its checksums are made to fit then.
+/// The first byte selects the file to patch and whether to recompute its checksums. The rest are the patches.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&how, patches)) = data.split_first() else { return false };
     let disk = SimDisk::new(SyncMode::Honest);
@@ -52,7 +53,7 @@ pub(crate) fn check(data: &[u8]) -> bool {
     for (at, (name, bytes)) in FILES.iter().enumerate() {
         let bytes = if at == changed { patched(bytes, patches) } else { bytes.clone() };
         let bytes = if at == changed && how & 0x80 != 0 { resealed(bytes) } else { bytes };
-        // Cut away by the change: not there.
+        // If bit 6 is set, omit a file that the patches truncated to nothing.
         if !bytes.is_empty() || how & 0x40 == 0 {
             disk.put(name, &bytes);
         }
@@ -74,7 +75,7 @@ pub(crate) fn check(data: &[u8]) -> bool {
     true
 }
 
-/// Reads every entry; the term of the last.
+/// Reads every entry, and returns the term of the last one.
 fn read(log: &RaftLog, first: u64, last: u64) -> u64 {
     let view = log.view();
     if first > last {
@@ -89,7 +90,7 @@ fn read(log: &RaftLog, first: u64, last: u64) -> u64 {
     entries.last().map_or(0, |entry| entry.term)
 }
 
-/// With the checksums that belong to header and records, as far as their lengths lead.
+/// Recomputes the checksums of the header and the records, until a record extends past the end of the file.
 fn resealed(mut bytes: Vec<u8>) -> Vec<u8> {
     if bytes.len() < HEADER_BYTES {
         return bytes;
@@ -112,7 +113,7 @@ fn resealed(mut bytes: Vec<u8>) -> Vec<u8> {
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let last = u8::try_from(FILES.len() - 1).expect("a few files");
-    // As it is; the last byte of the last file cut off, which was never synced; a changed entry.
+    // The seeds: an intact log, a log missing its last byte (which was never synced), and a modified entry.
     let cut = u16::try_from(FILES[usize::from(last)].1.len() - 1).expect("short files").to_le_bytes();
     let place = u16::try_from(HEADER_BYTES + RECORD_HEADER_BYTES + 60).expect("small").to_le_bytes();
     let seeds = vec![vec![0], vec![last, cut[0], cut[1], 4, 0], vec![last | 0x80, place[0], place[1], 0, 9]];

@@ -1,4 +1,4 @@
-//! Rows of the event log and of the machine's state.
+//! Fuzzes the stored rows of the event log and the state machine.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -8,8 +8,8 @@ use tailwater_eventlog::{Envelope, Event, EventKind, LeaseId, Revision};
 
 const CHECKSUM_BYTES: usize = 4;
 
-/// The first byte says what the rest is: a row, a row whose checksum is made to fit, an event's bytes, one of the small
-/// values.
+/// The first byte selects how to parse the rest: as a row, a row with a valid checksum appended, an encoded event, or a
+/// small state value.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     match kind % 4 {
@@ -25,7 +25,7 @@ fn row(row: Bytes) -> bool {
     let again = Event::from_row(event.to_row().into()).expect("just written");
     assert_eq!(again, event);
     assert_eq!(event.clone().detached(), event);
-    // All but the place of a version that there is none of.
+    // Without a previous version, the bytes for its location are ignored and may differ.
     if event.prev().is_some() {
         assert_eq!(event.to_row(), row, "a row has one encoding");
     }
@@ -33,7 +33,7 @@ fn row(row: Bytes) -> bool {
     true
 }
 
-/// Event bytes are taken exactly when they are the one encoding that protobuf's encoders make.
+/// Checks that an event is accepted if and only if it has the canonical protobuf encoding.
 fn event(bytes: &[u8]) -> bool {
     let found = Event::from_encoded(Bytes::copy_from_slice(bytes), 0, None);
     let message = mvccpb::Event::decode(bytes).ok().filter(|message| message.encode_to_vec() == bytes);
@@ -95,7 +95,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Rows of the machine's state: the length of a key, the key, the length of a value (two bytes), the value, and so on.
+/// Checks state machine rows. Each row in the input is a key length, the key, a two-byte value length and the value.
 pub(crate) fn state(data: &[u8]) -> bool {
     let mut rest = data;
     let mut rows = Vec::new();

@@ -1,5 +1,4 @@
-//! Snapshot files: whatever they hold, they are read to the end or refused, and what was read can be written and is then
-//! the same.
+//! Checks that any snapshot file is either read completely or rejected, and that its contents survive a round trip.
 
 use std::sync::LazyLock;
 
@@ -15,10 +14,10 @@ use tailwater_snapshot::{
 use crate::patches::patched;
 
 const LIMITS: Limits = Limits { value_bytes_max: 1 << 14, page_buffer_bytes_max: 1 << 13 };
-/// A meta: where it lies in its page, and how much of it is under its checksum, which follows.
+/// The offset of a bbolt meta record in its page, and the number of bytes covered by the checksum that follows it.
 const META_START: usize = 16;
 const META_SUMMED_BYTES: usize = 56;
-/// Pages as they are written.
+/// The page size that the snapshot writer uses.
 const PAGE_BYTES: usize = 4096;
 
 /// The contents of a snapshot.
@@ -101,8 +100,8 @@ fn write(content: &Content) -> Result<Vec<u8>, WriteError> {
     writer.finish()
 }
 
-/// The first byte says what the rest is: with bit 7 a file, else changes of one of the files here. Bit 6: the checksums of
-/// the metas are made to fit, bit 5: the trailer.
+/// The first byte holds flags. With bit 7 the rest is a whole file; otherwise it patches one of `FILES`. Bit 6
+/// recomputes the meta checksums, and bit 5 recomputes the trailer.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&how, rest)) = data.split_first() else { return false };
     let mut file = match how {
@@ -149,7 +148,8 @@ fn read(reader: &SnapshotReader<Vec<u8>>) -> Result<Content, SnapshotError> {
     Ok(content)
 }
 
-/// Writes the contents and reads them again, which must not change them; a row that only raises the revision is made where it is needed.
+/// Checks that the contents survive a round trip. Rows that only raise the revision are ignored, because the writer
+/// adds them as needed.
 fn check_rewritten(content: &Content) {
     let Ok(file) = write(content) else { return };
     let reader = SnapshotReader::open(file, LIMITS).expect("just written");
@@ -168,7 +168,7 @@ fn check_rewritten(content: &Content) {
     assert_eq!((&again.leases, &again.facts), (&content.leases, &content.facts));
 }
 
-/// bbolt's: FNV-1a with 64 bits.
+/// Recomputes a bbolt meta checksum, which is 64-bit FNV-1a.
 fn reseal_meta(file: &mut [u8], at: usize) {
     let Some(meta) = file.get_mut(at..at + META_SUMMED_BYTES + 8) else { return };
     let sum = meta[..META_SUMMED_BYTES]
@@ -186,7 +186,7 @@ fn reseal(file: &mut [u8]) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    // Each file as it is, and one with a byte of a value changed.
+    // Each file unmodified, and one with a patch to a byte of a value.
     let place = u16::try_from(3 * PAGE_BYTES).expect("small").to_le_bytes();
     vec![vec![0], vec![1], vec![2], vec![0x21, place[0], place[1], 1, 0]]
 }

@@ -1,9 +1,9 @@
-//! Texts: headers and tokens of clients, flags and files of operators.
+//! Fuzzes text input: headers and tokens from clients, and flags and configuration files from operators.
 
 use tailwater_gateway::fuzzing as gateway;
 use tailwater_server::fuzzing as server;
 
-/// Values of headers.
+/// Checks the parsers of header values.
 pub(crate) fn headers(data: &[u8]) -> bool {
     gateway::header(data)
 }
@@ -21,7 +21,7 @@ pub(crate) fn header_seeds() -> Vec<Vec<u8>> {
     texts.map(|text| text.as_bytes().to_vec()).into()
 }
 
-/// The first byte says whether the rest is a token or the claims of one that is signed.
+/// The first byte selects whether the rest is a token or the claims of a signed token.
 pub(crate) fn tokens(data: &[u8]) -> bool {
     match data.split_first() {
         Some((kind, rest)) if kind & 1 == 0 => gateway::token(rest),
@@ -38,7 +38,7 @@ pub(crate) fn token_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The first byte says what the rest is: a flag's value, a configuration file, a command line.
+/// The first byte selects whether the rest is a flag value, a configuration file or a command line.
 pub(crate) fn config(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     let Ok(text) = std::str::from_utf8(rest) else { return false };

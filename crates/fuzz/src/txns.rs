@@ -1,4 +1,4 @@
-//! Transactions: what a gateway refuses by looking at one, and what it knows of what one reads.
+//! Fuzzes a gateway's validation of transactions and its analysis of what they read.
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
@@ -7,7 +7,7 @@ use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_gateway::fuzzing;
 
 pub(crate) fn check(data: &[u8]) -> bool {
-    // For its errors: both may be given anything.
+    // Only check that arbitrary input doesn't cause a panic.
     let _is_read = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"].map(|path| fuzzing::reads(path, data));
     pb::TxnRequest::decode(data).is_ok_and(|request| fuzzing::txn(&request))
 }
@@ -20,7 +20,7 @@ pub(crate) fn put(key: &'static str, value: &'static str) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 
-/// A txn with one of everything, and another within it.
+/// Returns a transaction with every kind of operation, including a nested transaction.
 pub(crate) fn nested() -> pb::TxnRequest {
     let compare = |union: TargetUnion, target: i32| pb::Compare {
         result: 3,

@@ -1,4 +1,4 @@
-//! Seeds and regressions of all targets, without a fuzzer.
+//! Replays the seeds and regressions of all targets, without a fuzzer.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,14 +9,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_fuzz::{TARGETS, Target};
 
-/// The number of all committed seeds.
+/// Maximum total size of the committed seeds.
 const SEED_BYTES_MAX: u64 = 64 << 10;
 
 fn fuzz() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz")
 }
 
-/// The files in a folder, sorted; none when there is no folder.
+/// Returns the sorted files in a folder, or an empty list if the folder doesn't exist.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(dir) else { return Vec::new() };
     let mut found: Vec<_> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
@@ -31,9 +31,9 @@ fn run(target: &Target, path: &Path) -> bool {
     (target.check)(&fs::read(path).expect("a readable input"))
 }
 
-/// With `WRITE_SEEDS=1` the committed files are made anew.
+/// Set `WRITE_SEEDS=1` to regenerate the committed files.
 #[test]
-fn seeds_reach_what_their_decoders_are_for() {
+fn seeds_are_accepted_by_their_decoders() {
     for target in TARGETS {
         let dir = fuzz().join("seeds").join(target.name);
         let made = (target.seeds)();
@@ -59,7 +59,7 @@ fn seeds_reach_what_their_decoders_are_for() {
 }
 
 #[test]
-fn what_was_once_found_stays_fixed() {
+fn past_findings_stay_fixed() {
     for target in TARGETS {
         for path in files(&fuzz().join("regressions").join(target.name)) {
             run(target, &path);
@@ -68,13 +68,13 @@ fn what_was_once_found_stays_fixed() {
 }
 
 #[test]
-fn inputs_without_sense_are_refused_by_all() {
+fn garbage_input_causes_no_panic() {
     let noise: Vec<u8> = (0..=u8::MAX).rev().cycle().take(600).collect();
     for target in TARGETS {
         for input in [&[][..], &[0], &[0xff; 40], &noise] {
             let _known = (target.check)(input);
         }
-        // Each seed cut off everywhere, and with each of its first bytes changed.
+        // Truncate each seed at each of its first 64 bytes, and corrupt each of those bytes.
         for seed in (target.seeds)() {
             for at in 0..seed.len().min(64) {
                 let _known = (target.check)(&seed[..at]);
@@ -86,10 +86,10 @@ fn inputs_without_sense_are_refused_by_all() {
     }
 }
 
-/// Blind, where a fuzzer looks at what it reaches; but it needs nothing else. `FUZZ_SECONDS=n` for longer, all targets
-/// together, `SEED=n` to replay.
+/// Mutates seeds at random. Unlike a fuzzer it has no coverage guidance, but it needs no extra tools. `FUZZ_SECONDS=n`
+/// sets the total time for all targets, and `SEED=n` replays a run.
 #[test]
-fn changed_seeds_harm_nobody() {
+fn mutated_seeds_cause_no_panic() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = number("SEED").unwrap_or_else(rand::random);
     let each = Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(3)) / u32::try_from(TARGETS.len()).expect("few");
@@ -109,7 +109,7 @@ fn changed_seeds_harm_nobody() {
     }
 }
 
-/// One of them with a few changes, or two grown together.
+/// Returns a random seed with a few mutations, which may splice in part of another seed.
 fn changed(random: &mut StdRng, seeds: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = seeds[random.random_range(0..seeds.len())].clone();
     for _ in 0..random.random_range(1..6) {

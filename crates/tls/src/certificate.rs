@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_no_certificate() {
+    fn malformed_certificates_are_rejected() {
         assert_eq!(PeerCertificate::read(b""), None);
         assert_eq!(PeerCertificate::read(&[0x30, 0x80, 1, 2]), None);
     }

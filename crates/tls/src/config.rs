@@ -103,7 +103,7 @@ impl CipherSuites {
             }
         }
         if suites.is_empty() {
-            return Err(format!("none of the cipher suites is served here: {}", unserved.join(", ")));
+            return Err(format!("none of the cipher suites is supported: {}", unserved.join(", ")));
         }
         Ok((Self(Some(suites)), unserved))
     }
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_have_gos_names() {
+    fn cipher_suites_use_go_names() {
         let (one, unserved) = suites(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]).expect("known");
         assert!(unserved.is_empty());
         assert!(one.allows(CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_that_are_not_served_are_named_and_refused_when_nothing_else_is_left() {
+    fn unsupported_suites_are_reported_and_one_supported_suite_is_required() {
         let old = "TLS_RSA_WITH_AES_128_CBC_SHA";
         let (_, unserved) = suites(&[old, "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]).expect("one is served");
         assert_eq!(unserved, [old]);

@@ -77,14 +77,14 @@ mod tests {
     }
 
     #[test]
-    fn families_come_by_turns() {
+    fn address_families_are_interleaved() {
         let found = alternate(addresses(&["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1", "2.2.2.2:1"]));
         assert_eq!(found, addresses(&["[::1]:1", "1.1.1.1:1", "[::2]:1", "2.2.2.2:1", "[::3]:1"]));
         assert_eq!(alternate(Vec::new()), []);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_address_costs_a_quarter_of_a_second_and_a_refusal_nothing() {
+    async fn the_next_address_is_tried_after_250_ms_or_immediately_on_refusal() {
         // The port decides whether an address hangs, refuses the connection or accepts it.
         let connect = |address: SocketAddr| async move {
             match address.port() {

@@ -172,7 +172,7 @@ pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>,
     // Anything that isn't PEM is treated as DER, the format that etcd uses.
     let der = pem.as_ref().map_or(bytes, |der| der.as_ref());
     let (_, list) = CertificateRevocationList::from_der(der)
-        .map_err(|_| content(path, "is no revocation list, neither in DER nor in PEM form"))?;
+        .map_err(|_| content(path, "is not a revocation list in DER or PEM form"))?;
     let serials = list.iter_revoked_certificates().map(|revoked| trimmed(revoked.raw_serial()));
     Ok(serials.collect())
 }

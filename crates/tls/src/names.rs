@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_is_used_from_where_it_says() {
+    async fn the_source_address_must_match_the_certificate() {
         let here: IpAddr = "127.0.0.1".parse().expect("an address");
         let check = |dns: &'static [&str], ips: &'static [&str]| async move {
             check_address(&certificate(dns, ips), here).await
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_stands_for_one_label() {
+    fn a_wildcard_matches_one_label() {
         assert!(is_directly_below("a.example.com", "example.com"));
         assert!(is_directly_below("A.Example.com.", "example.com"));
         for other in ["example.com", "a.b.example.com", "aexample.com", ""] {

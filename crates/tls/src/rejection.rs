@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_are_gos() {
+    fn rejection_messages_match_go() {
         let of = |error: Error| text(Cause::Io(io::Error::new(io::ErrorKind::InvalidData, error)));
         assert_eq!(of(Error::NoCertificatesPresented), "tls: client didn't provide a certificate");
         assert_eq!(

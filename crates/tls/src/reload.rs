@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_file_is_read_again_and_an_unusable_one_is_not_taken_over() {
+    fn a_changed_file_is_reloaded_unless_it_is_invalid() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("value");
         fs::write(&file, "1").expect("written");

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_come_with_certificates_as_people_make_them() {
+    fn common_client_certificates_are_verified_as_in_go() {
         let dir = tempfile::tempdir().expect("a directory");
         let (trusted, issuer) = authority("ca", |_| {});
         let (_, stranger) = authority("ca", |_| {});
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_are_followed_as_far_as_authorities_may_sign() {
+    fn chains_respect_ca_constraints() {
         let kinds: [(&str, Change, bool); 5] = [
             ("an authority", |_| {}, true),
             ("none", |params| params.is_ca = IsCa::ExplicitNoCa, false),

@@ -1,4 +1,4 @@
-//! Rows that take minutes and are more than one load.
+//! Experiments that take minutes and have several steps.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::report::Report;
 use crate::server::{Program, Running, Usage};
 use crate::tier::puts::Target;
 
-/// The beginning of all keys; eight digits follow.
+/// The key prefix, which is followed by eight digits.
 const PREFIX: &str = "/registry/pods/default/pod-";
 const PREFIX_END: &str = "/registry/pods/default/pod.";
 
@@ -38,7 +38,7 @@ async fn count(kv: &mut Kv) -> anyhow::Result<u64> {
     Ok(u64::try_from(kv.range(request).await?.into_inner().count)?)
 }
 
-/// 1,000,000 keys of 512 B, put twice and compacted: what they take on the disk, and how long a member that was killed needs.
+/// Measures disk usage and restart time after a kill, with 1,000,000 keys of 512 B that were put twice and compacted.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 pub(super) async fn restart(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
     const KEYS: u64 = 1_000_000;
@@ -53,7 +53,7 @@ pub(super) async fn restart(program: &Program, data: &Path, pin: bool) -> anyhow
     let live = KEYS as f64 * (PREFIX.len() + 8 + VALUE_BYTES) as f64;
     let disk = running.disk_bytes()? as f64 / live;
     let ready = running.restart().await?.as_secs_f64();
-    // The connection is made anew.
+    // Reconnect after the restart.
     let mut kv = crate::load::kv(&connect(&running.endpoint, 1).await?[0]);
     anyhow::ensure!(count(&mut kv).await? == KEYS, "keys are missing after the restart");
     let used = running.usage()?;
@@ -61,7 +61,7 @@ pub(super) async fn restart(program: &Program, data: &Path, pin: bool) -> anyhow
     Ok(told(&[(&rows::READY, ready), (&rows::DISK, disk)], &histogram(), begin.elapsed(), used))
 }
 
-/// The figures of a store of one size; milliseconds, and seconds until it is ready.
+/// The results for one store size. Latencies are in milliseconds, and `ready` is in seconds.
 struct Sized {
     p99: f64,
     p99_compaction: f64,
@@ -70,7 +70,7 @@ struct Sized {
     used: Usage,
 }
 
-/// 12 GiB beside 1 GiB.
+/// Compares a 12 GiB store with a 1 GiB store.
 pub(super) async fn large(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
     let begin = Instant::now();
     let small = sized(program, data, pin, 1).await?;
@@ -109,7 +109,7 @@ async fn sized(program: &Program, data: &Path, pin: bool, gib: u64) -> anyhow::R
     });
     let p99_compaction = p99(target.open_loop(RATE, PHASE).await?)?;
     compaction.await??;
-    // What the first compaction of everything leaves to do takes minutes, and is nothing that comes again.
+    // Wait out the background work of the first full compaction. It takes minutes, but happens only once.
     running.settle().await?;
     let (mut pages, mut key) = (histogram(), bytes::Bytes::from_static(PREFIX.as_bytes()));
     for _ in 0..PAGES {
@@ -132,11 +132,11 @@ async fn sized(program: &Program, data: &Path, pin: bool, gib: u64) -> anyhow::R
     Ok(Sized { p99: quiet, p99_compaction, page, ready, used })
 }
 
-/// The most nodes of the model of Kubernetes for which writes are answered and watched within a second (99 of 100) and
-/// nothing fails.
+/// Finds the largest node count in the Kubernetes model at which p99 write latency and p99 watch lag stay below one
+/// second and nothing fails.
 pub(super) async fn most_nodes(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
     const FIRST: f64 = 5000.0;
-    /// So near is the answer.
+    /// The search stops when its bounds are within this factor.
     const STEP: f64 = 1.1;
     let begin = Instant::now();
     let (mut most, mut too_many, mut used) = (None, None, None);
@@ -158,7 +158,7 @@ pub(super) async fn most_nodes(program: &Program, data: &Path, pin: bool) -> any
     Ok(told(&[(&rows::NODES, most)], &histogram(), begin.elapsed(), used))
 }
 
-/// Returns the server's usage, if it kept up.
+/// Runs the Kubernetes model with this many nodes. Returns the server's usage if it kept up.
 async fn with_nodes(program: &Program, data: &Path, pin: bool, nodes: u64) -> anyhow::Result<Option<Usage>> {
     const SECONDS: u64 = 15;
     const LIMIT_MS: f64 = 1000.0;

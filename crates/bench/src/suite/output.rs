@@ -1,4 +1,4 @@
-//! The output of the suite: JSON for programs, tables and plots for people.
+//! Writes the suite's results as JSON, tables and plots.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::Row;
 use super::rows::{Run, Size};
 
-/// How the rows came about.
+/// The conditions of a run.
 pub(crate) struct About {
     pub(crate) rounds: usize,
     pub(crate) syncs: f64,
@@ -21,7 +21,7 @@ pub(crate) struct About {
     pub(crate) pinned: bool,
 }
 
-/// A row as programs read it.
+/// A row of the JSON output.
 #[derive(Serialize)]
 struct Entry {
     id: String,
@@ -56,7 +56,7 @@ fn entry(row: &Row) -> Entry {
     }
 }
 
-/// Four bytes, synced, over and over: what the disk of `dir` can do at most.
+/// Measures the maximum sync rate of the disk that holds `dir`, by repeatedly writing and syncing four bytes.
 pub(crate) fn syncs_per_second(dir: &Path) -> anyhow::Result<f64> {
     const TIME: Duration = Duration::from_secs(1);
     let mut file = tempfile::tempfile_in(dir).with_context(|| format!("{} can't be written", dir.display()))?;
@@ -78,7 +78,7 @@ fn cell(figure: Option<f64>) -> String {
     }
 }
 
-/// A row in a line.
+/// Formats a row as one line.
 pub(crate) fn line(row: &Row) -> String {
     let entry = entry(row);
     let met = match entry.met {
@@ -91,7 +91,7 @@ pub(crate) fn line(row: &Row) -> String {
     format!("{}: tailwater {ours}, etcd {etcd}, ratio {ratio} {target} {met}", entry.id)
 }
 
-/// Writes `quick`, `full` or `long` as `.json`, `.md` and `.svg`; the text of the second, and where they are.
+/// Writes `.json`, `.md` and `.svg` files named `quick`, `full` or `long`. Returns the Markdown and the file paths.
 pub(crate) fn write(dir: &Path, size: Size, about: &About, rows: &[Row]) -> anyhow::Result<String> {
     fs::create_dir_all(dir).with_context(|| format!("{} can't be made", dir.display()))?;
     let entries: Vec<Entry> = rows.iter().map(entry).collect();
@@ -104,7 +104,7 @@ pub(crate) fn write(dir: &Path, size: Size, about: &About, rows: &[Row]) -> anyh
     Ok(format!("{markdown}\nWritten: {0}.json, {0}.md and {0}.svg", json.with_extension("").display()))
 }
 
-/// The machine as /proc tells it.
+/// Describes the machine's CPUs and memory, from /proc.
 fn machine() -> String {
     let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model =
@@ -171,7 +171,7 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Each row as a bar: its ratio to etcd on a logarithmic scale; green where its target is met, red where not.
+/// Plots each row's ratio to etcd as a bar on a logarithmic scale: green if the target is met, red if it is missed.
 fn plot(path: &Path, entries: &[Entry]) -> Result<(), Box<dyn std::error::Error>> {
     let bars: Vec<(&Entry, f64)> = entries.iter().filter_map(|entry| Some((entry, entry.ratio?))).collect();
     if bars.is_empty() {

@@ -4,14 +4,14 @@ use clap::ValueEnum;
 
 use crate::server::ECHO;
 
-/// Which rows are run.
+/// The set of experiments to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Size {
-    /// A few of them, once each.
+    /// A few short experiments, once each.
     Quick,
-    /// Those that take seconds, in rounds.
+    /// All experiments that take seconds, in several rounds.
     Full,
-    /// Those that take minutes, once each.
+    /// The experiments that take minutes, once each.
     Long,
 }
 
@@ -24,36 +24,36 @@ impl Size {
         }
     }
 
-    /// Whether a run of this size has the rows of that.
+    /// Whether a run of this size includes the experiments of size `rows`.
     pub(crate) fn has(self, rows: Self) -> bool {
         self == rows || (self, rows) == (Self::Full, Self::Quick)
     }
 }
 
-/// A figure that a workload tells itself.
+/// A measurement that the workload itself reports.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Told {
     pub(crate) id: &'static str,
     pub(crate) what: &'static str,
-    /// Its name among [`crate::report::Report::figures`].
+    /// The measurement's key in [`crate::report::Report::figures`].
     pub(crate) name: &'static str,
 }
 
-/// A figure to compare.
+/// A measurement to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Figure {
     /// Operations per second.
     PerSecond,
-    /// Microseconds of the servers' CPU time.
+    /// Server CPU time per operation, in microseconds.
     CpuPerOperation,
     /// Megabytes of keys and values per second of the servers' CPU time.
     BytesPerCpuSecond,
-    /// Milliseconds.
+    /// Median latency, in milliseconds.
     P50,
     P99,
-    /// High-water mark of resident memory, MiB.
+    /// Peak resident memory, in MiB.
     MemoryMax,
-    /// Memory that the load added to the greatest use before, MiB.
+    /// Increase in peak resident memory during the load, in MiB.
     MemoryAdded,
     /// Bytes written to disk per byte of keys and values.
     WrittenPerByte,
@@ -90,14 +90,14 @@ impl Figure {
     }
 }
 
-/// The target of a figure.
+/// The target for a measurement.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Target {
-    /// The ratio to etcd.
+    /// An upper bound on the ratio to etcd.
     AtMost(f64),
-    /// The ratio to etcd.
+    /// A lower bound on the ratio to etcd.
     AtLeast(f64),
-    /// The figure itself.
+    /// An upper bound on the measured value itself.
     Itself(f64),
 }
 
@@ -115,7 +115,7 @@ impl std::fmt::Display for Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Who {
     Both,
-    /// And a server that only answers: what the RPC layer costs.
+    /// Both servers and the no-op server, which shows the cost of the RPC layer.
     BothAndEcho,
     Ours,
 }
@@ -133,7 +133,7 @@ impl Who {
 /// The load to measure.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Run {
-    /// A line of `tailwater bench`.
+    /// A `tailwater bench` command line.
     Line(&'static str),
     /// See [`super::long`].
     Restart,
@@ -141,15 +141,15 @@ pub(crate) enum Run {
     MostNodes,
 }
 
-/// One load on one kind of group.
+/// One workload on one cluster configuration.
 #[derive(Debug)]
 pub(crate) struct Experiment {
     pub(crate) id: &'static str,
     pub(crate) what: &'static str,
-    /// From which size on it is run.
+    /// The smallest suite size that includes this experiment.
     pub(crate) size: Size,
     pub(crate) members: usize,
-    /// Lines of `tailwater bench`.
+    /// A `tailwater bench` command line that loads data before the measurement.
     pub(crate) before: Option<&'static str>,
     pub(crate) measured: Run,
     pub(crate) who: Who,
@@ -203,7 +203,7 @@ pub(super) const LARGE_READY: Told =
     Told { id: "ready-12-1", what: "ready after kill -9, 12 GiB ÷ 1 GiB", name: "ready 12/1" };
 pub(super) const NODES: Told = Told { id: "nodes", what: "most nodes", name: "nodes" };
 
-/// All of them.
+/// All experiments.
 pub(crate) const EXPERIMENTS: &[Experiment] = &[
     Experiment {
         id: "put",
@@ -485,7 +485,7 @@ pub(crate) const EXPERIMENTS: &[Experiment] = &[
     },
 ];
 
-/// For who asks for one that is not there.
+/// Lists the experiment names, for the error about an unknown name.
 pub(crate) fn names() -> String {
     EXPERIMENTS.iter().map(|experiment| experiment.id).collect::<Vec<_>>().join(", ")
 }

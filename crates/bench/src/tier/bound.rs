@@ -1,9 +1,9 @@
-//! Measures how much memory stalled watches and lists hold while many events pass them.
+//! Measures how much memory stalled watches and lists hold while many events are written.
 //!
-//! The same run twice, each on fresh processes: once with nobody watching, once with stalled watch streams (half of them
-//! don't read, the process of the other half is stopped) and stalled RangeStream calls. What the fanout's process and
-//! the kernel's buffers of its sockets hold is sampled throughout; the difference of the two greatest figures is what the
-//! stalled clients cost. Afterwards all of them read on, and each must get everything in order.
+//! The same load runs twice on fresh processes: once without watchers, and once with stalled watch streams and stalled
+//! RangeStream calls. Half of the streams aren't read, and the other half belong to a stopped process. The fanout's
+//! memory, including its kernel socket buffers, is sampled throughout. The difference between the two peaks is the cost
+//! of the stalled clients. Afterwards all clients resume reading, and each must receive everything in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,25 +31,25 @@ pub(crate) struct Arguments {
     /// The bound of what watch streams hold, in bytes.
     #[arg(long, default_value_t = 256 << 20)]
     watch_memory_bytes: u64,
-    /// Stalled watch streams.
+    /// Number of stalled watch streams.
     #[arg(long, default_value_t = 5000)]
     streams: u64,
-    /// Stalled RangeStream calls.
+    /// Number of stalled RangeStream calls.
     #[arg(long, default_value_t = 1000)]
     lists: u64,
-    /// Keys that are listed.
+    /// Number of keys in each list.
     #[arg(long, default_value_t = 20_000)]
     listed: u64,
-    /// Connections of each kind of client.
+    /// Number of connections for each kind of client.
     #[arg(long, default_value_t = 50)]
     connections: usize,
-    /// Bytes of events that pass.
+    /// Total size of the events to write, in bytes.
     #[arg(long, default_value_t = 2 << 30)]
     bytes: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 8 << 10)]
     value_bytes: usize,
-    /// Disjoint ranges that the streams watch by turns.
+    /// Number of disjoint ranges, assigned to the streams round-robin.
     #[arg(long, default_value_t = 1000)]
     ranges: u64,
 }
@@ -65,7 +65,7 @@ struct Held {
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     arguments.common.begin()?;
     let program = arguments.common.programs()?.into_iter().find(|program| program.name == "tailwater");
-    let program = program.context("--tailwater names the server: etcd has no such bound")?;
+    let program = program.context("--tailwater is required: etcd has no such bound")?;
     let common = Common { fanouts: 1, ..arguments.common.clone() };
     let flags = [format!("--watch-memory-bytes={}", arguments.watch_memory_bytes)];
     let mut held = Vec::new();
@@ -92,7 +92,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One run: fill what is listed, open the stalled clients, let the events pass, and let the clients read on.
+/// Performs one run: writes the keys to list, opens the stalled clients, writes the events, then resumes the clients.
 async fn pass(arguments: &Arguments, group: Group, stalled: bool) -> anyhow::Result<Held> {
     let group = Arc::new(group);
     let endpoint = group.members.endpoint.clone();
@@ -146,7 +146,7 @@ async fn open(arguments: &Arguments, group: &Group, keys: u64) -> anyhow::Result
     Ok(clients)
 }
 
-/// The last put of each range, which tells its watchers that nothing comes any more.
+/// Writes a final marker to each range, so that its watchers know when to stop.
 async fn finish_ranges(target: &Target, ranges: u64) -> anyhow::Result<()> {
     let mut client = kv(&connect(&target.endpoint, 1).await?[0]);
     for range in 0..ranges {

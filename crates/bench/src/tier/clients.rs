@@ -1,7 +1,8 @@
-//! Watch and list clients in a process of their own, so that their memory and CPU time are not the instrument's.
+//! Runs watch and list clients in a separate process, to keep their memory and CPU time out of the load generator.
 //!
-//! The process prints `ready` when everything is open, and obeys lines on its input: `count` prints the events received
-//! so far; `read` lets stalled clients read on to the end and prints `ok` or what is wrong; the end of the input ends it.
+//! The process prints `ready` once all streams are open, then reads commands from standard input until EOF. `count`
+//! prints the number of events received so far. `read` lets stalled clients read to the end, and prints `ok` or an
+//! error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,58 +27,58 @@ use crate::load::{connect, kv};
 
 /// The value of each range's last put: a stalled watcher reads up to it.
 pub(crate) const LAST: &str = "last";
-/// How long a stalled client that reads on may get nothing.
+/// Timeout for each response after a stalled client resumes reading.
 const SILENCE: Duration = Duration::from_secs(120);
 
-/// Niceness of this process: it runs after the fanouts that it reads from.
+/// Niceness of this process, which gives it a lower priority than the fanouts that it reads from.
 const CLIENTS_NICE: u32 = 19;
 
-/// The clients' treatment of their input.
+/// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Mode {
-    /// Watches that read at once.
+    /// Watches that read events immediately.
     Live,
-    /// Watches that read nothing before they are told.
+    /// Watches that read nothing until the `read` command.
     Stalled,
-    /// RangeStream calls that read nothing before they are told.
+    /// RangeStream calls that read nothing until the `read` command.
     Lists,
-    /// One unary list of everything after the other; finished lists are counted.
+    /// Repeated unary lists of all keys; completed lists are counted.
     Unary,
-    /// The same by RangeStream.
+    /// Repeated RangeStream lists of all keys; completed lists are counted.
     Streamed,
 }
 
-/// How many clients of what.
+/// The number and kind of clients.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Arguments {
-    /// URLs that connections go to by turns, separated by commas.
+    /// Comma-separated URLs; connections are assigned to them round-robin.
     #[arg(long, value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
     /// Number of connections.
     #[arg(long, default_value_t = 1)]
     pub(crate) connections: usize,
-    /// Number of streams, by turns on the connections.
+    /// Number of streams, assigned to the connections round-robin.
     #[arg(long, default_value_t = 1)]
     pub(crate) streams: u64,
     /// Watches on each stream.
     #[arg(long, default_value_t = 1)]
     pub(crate) watches: u64,
-    /// Their work.
+    /// What the clients do.
     #[arg(long, default_value = "live")]
     pub(crate) mode: Mode,
-    /// Where the keys are: `{prefix}{number:08}`.
+    /// Key prefix; keys have the form `{prefix}{number:08}`.
     #[arg(long)]
     pub(crate) prefix: String,
     /// Number of keys.
     #[arg(long, default_value_t = 10_000)]
     pub(crate) keys: u64,
-    /// Ranges of equal length into which the keys are divided; watch n watches range n modulo that.
+    /// Number of equal ranges to split the keys into. Watches are assigned to them round-robin.
     #[arg(long, default_value_t = 1)]
     pub(crate) ranges: u64,
     /// First revision; 0: from now on.
     #[arg(long, default_value_t = 0)]
     pub(crate) start: i64,
-    /// Prints `live MILLISECONDS` once a watch has got this revision or a later one.
+    /// Print `live MILLISECONDS` once a watch has received this revision or a later one.
     #[arg(long, default_value_t = 0)]
     pub(crate) live_at: i64,
 }
@@ -96,9 +97,9 @@ impl Arguments {
     }
 }
 
-/// A stream with its watches, all created.
+/// A stream whose watches have all been created.
 struct Stream {
-    /// The server ends the stream with its last request.
+    /// Kept open, because the server ends the stream when the requests end.
     _requests: mpsc::Sender<pb::WatchRequest>,
     answers: Streaming<pb::WatchResponse>,
 }
@@ -128,7 +129,7 @@ async fn open(channel: Connection, arguments: Arguments, number: u64) -> anyhow:
 /// Runs the process.
 #[expect(clippy::print_stdout, reason = "the answers of the process")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    anyhow::ensure!(!arguments.endpoints.is_empty(), "--endpoints names a server");
+    anyhow::ensure!(!arguments.endpoints.is_empty(), "--endpoints is required");
     let mut channels = Vec::new();
     for connection in 0..arguments.connections {
         channels.extend(connect(&arguments.endpoints[connection % arguments.endpoints.len()], 1).await?);
@@ -187,7 +188,7 @@ impl Client {
         let go = Arc::clone(&self.go);
         let told = go.notified();
         tokio::pin!(told);
-        // It must hear what is said from now on, though it does not listen yet.
+        // Register now, so that a notification sent before the await is not missed.
         told.as_mut().enable();
         match self.arguments.mode {
             Mode::Live => {
@@ -204,7 +205,7 @@ impl Client {
             Mode::Unary | Mode::Streamed => {
                 opened.send(()).await?;
                 if let Err(error) = self.list_again_and_again(channel).await {
-                    // Anyone who counts the lists sees that this process is gone.
+                    // Exit, so that the experiment notices the failure when it asks for the count.
                     eprintln!("{error:#}");
                     std::process::exit(1);
                 }
@@ -242,7 +243,8 @@ impl Client {
             } else {
                 match client.range(range.clone()).await {
                     Ok(answer) => keys = answer.into_inner().kvs.len() as u64,
-                    // Admission says so when big lists hold all the memory that they may: a client comes again.
+                    // Admission control rejects a list while large lists use up their memory budget. Retry, as a real
+                    // client would.
                     Err(status) if status.code() == tonic::Code::ResourceExhausted => {
                         tokio::time::sleep(Duration::from_millis(100)).await;
                         continue;
@@ -270,8 +272,8 @@ impl Client {
         }
     }
 
-    /// Every event of the range from each key's first version on, in order and once, up to the last put; or the word
-    /// that the position was compacted.
+    /// Reads up to the final marker, and checks that every version of each key arrives once and in order. A compaction
+    /// error is also accepted.
     async fn read_to_the_last(&self, mut stream: Stream) -> anyhow::Result<()> {
         let mut versions: BTreeMap<Bytes, i64> = BTreeMap::new();
         let mut newest = 0;
@@ -298,7 +300,7 @@ impl Client {
     }
 }
 
-/// The process, seen from the experiment.
+/// The experiment's handle to the client process.
 pub(crate) struct Clients {
     child: Child,
     input: ChildStdin,
@@ -306,7 +308,7 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Starts the process and waits until everything is open.
+    /// Starts the process and waits until all its streams are open.
     pub(crate) async fn start(arguments: &Arguments, pin: bool) -> anyhow::Result<Self> {
         let mode = arguments.mode.to_possible_value().context("every mode has a name")?;
         let mut command = nice(&std::env::current_exe()?, pin, CLIENTS_NICE);
@@ -332,17 +334,17 @@ impl Clients {
         Ok(clients)
     }
 
-    /// The process.
+    /// Returns the process ID.
     pub(crate) fn id(&self) -> anyhow::Result<u32> {
         self.child.id().context("the clients have ended")
     }
 
-    /// Its next line.
+    /// Reads the next line of the process's output.
     pub(crate) async fn line(&mut self) -> anyhow::Result<String> {
         self.output.next_line().await?.context("the clients have ended")
     }
 
-    /// Events received so far.
+    /// Returns the number of events received so far.
     pub(crate) async fn count(&mut self) -> anyhow::Result<u64> {
         self.say("count").await?;
         Ok(self.line().await?.parse()?)
@@ -356,7 +358,7 @@ impl Clients {
         Ok(())
     }
 
-    /// SIGSTOP or SIGCONT.
+    /// Sends SIGSTOP or SIGCONT to the process.
     pub(crate) fn signal(&self, name: &str) -> anyhow::Result<()> {
         let done = std::process::Command::new("kill").args([name, &self.id()?.to_string()]).status()?;
         anyhow::ensure!(done.success(), "kill {name} failed");

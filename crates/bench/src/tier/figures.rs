@@ -1,8 +1,8 @@
-//! Medians of rounds, and ratios to the same round's base.
+//! Computes medians across rounds, and ratios to the baseline of the same round.
 
 use std::collections::BTreeMap;
 
-/// The figures of one scenario, one per round.
+/// The measurements of one scenario, one per round.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Series(Vec<f64>);
 
@@ -12,12 +12,12 @@ impl Series {
         self.0.push(figure);
     }
 
-    /// The median; 0 without rounds.
+    /// Returns the median, or 0 if the series is empty.
     pub(crate) fn median(&self) -> f64 {
         sorted(&self.0).get(self.0.len() / 2).copied().unwrap_or_default()
     }
 
-    /// By round, this ÷ `base`: median, least and greatest.
+    /// Divides each round by the same round of `base`. Returns the median, minimum and maximum ratio.
     pub(crate) fn against(&self, base: &Self) -> Ratio {
         let ratios: Vec<f64> = self.0.iter().zip(&base.0).map(|(with, without)| with / without).collect();
         let ratios = sorted(&ratios);
@@ -35,7 +35,7 @@ fn sorted(figures: &[f64]) -> Vec<f64> {
     figures
 }
 
-/// A ratio over rounds.
+/// The median, minimum and maximum of a ratio across rounds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ratio {
     pub(crate) median: f64,
@@ -66,7 +66,7 @@ impl Figures {
         self.series.entry((server, scenario.to_owned(), figure)).or_default().push(value);
     }
 
-    /// One series; empty when nothing was added.
+    /// Returns one series, which is empty if nothing was added to it.
     pub(crate) fn get(&self, server: &'static str, scenario: &str, figure: &'static str) -> Series {
         self.series.get(&(server, scenario.to_owned(), figure)).cloned().unwrap_or_default()
     }
@@ -87,7 +87,7 @@ impl Figures {
         }
     }
 
-    /// Prints, for each scenario but `base`, the ratio of `figures` to the base of the same round.
+    /// For each scenario except `base`, prints the ratio of `figures` to the baseline of the same round.
     #[expect(clippy::print_stdout, reason = "the result of the command")]
     pub(crate) fn print_ratios(&self, base: &str, figures: &[&'static str]) {
         println!(
@@ -105,7 +105,7 @@ impl Figures {
     }
 }
 
-/// Three significant digits, or all that are in front of the point.
+/// Formats a number with three significant digits, or more if its integer part needs them.
 fn short(figure: f64) -> String {
     match figure.abs() {
         100.0.. => format!("{figure:.0}"),
@@ -116,8 +116,8 @@ fn short(figure: f64) -> String {
 }
 
 impl Figures {
-    /// Says of each scenario of `server` whether it keeps the limits: put p99 at most 1.1 times `base`'s or 1 ms more, and
-    /// consensus CPU per put at most 1.1 times. `again` is the second base.
+    /// Prints whether each scenario of `server` stays within the limits. Put p99 may exceed that of `base` by 10% or by
+    /// 1 ms, and consensus CPU per put by 10%. `again` names the repeated baseline, which is skipped.
     #[expect(clippy::print_stdout, reason = "the result of the command")]
     pub(crate) fn print_verdicts(&self, server: &'static str, base: &str, again: &str) {
         let p99 = |scenario: &str| self.get(server, scenario, "p99 ms");

@@ -1,4 +1,4 @@
-//! Members, and fanouts behind them.
+//! Starts and measures a cluster's members and the fanouts that follow them.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,21 +9,21 @@ use tokio::process::{Child, Command};
 use super::Common;
 use crate::server::{Program, Running, Usage, field, free_port, usage_of, wait_until_it_answers};
 
-/// Niceness of fanouts that share a CPU with the generator: so many of their threads may be busy that at priorities nearer to
-/// its own the generator would be late.
+/// Niceness of fanouts that share a CPU with the load generator. They may have many busy threads, which would delay the
+/// generator at a higher priority.
 const FANOUT_NICE: u32 = 15;
 
 /// A fanout process.
 pub(crate) struct Fanout {
-    /// Where clients reach it.
+    /// The fanout's client URL.
     pub(crate) endpoint: String,
-    /// Where fanouts below it reach it.
+    /// The peer URL that downstream fanouts connect to.
     pub(crate) peer: String,
     child: Child,
 }
 
 impl Fanout {
-    /// Starts a fanout behind `upstream` and waits until it answers.
+    /// Starts a fanout that follows `upstream`, and waits until it responds.
     pub(crate) async fn start(
         program: &Program,
         upstream: &[String],
@@ -47,23 +47,23 @@ impl Fanout {
         Ok(Self { endpoint, peer, child })
     }
 
-    /// Returns the resources that it has used.
+    /// Returns the fanout's resource usage.
     pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
         usage_of(&self.child)
     }
 
-    /// Resident memory now, bytes.
+    /// Returns the current resident memory, in bytes.
     pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
         resident_bytes(self.child.id().context("the fanout has ended")?)
     }
 }
 
-/// Resident memory of a process now, bytes.
+/// Returns a process's current resident memory, in bytes.
 pub(crate) fn resident_bytes(process: u32) -> anyhow::Result<u64> {
     Ok(field(&format!("/proc/{process}/status"), "VmRSS:")? * 1024)
 }
 
-/// `program` on CPU 1 and nicer than this process, when pinned.
+/// Builds a command for `program`. With `pin`, it runs on CPU 1 at a lower priority than this process.
 pub(crate) fn nice(program: &Path, pin: bool, by: u32) -> Command {
     if !pin {
         return Command::new(program);
@@ -73,20 +73,21 @@ pub(crate) fn nice(program: &Path, pin: bool, by: u32) -> Command {
     command
 }
 
-/// Members and fanouts of one server.
+/// The members and fanouts of one cluster.
 pub(crate) struct Group {
     pub(crate) members: Running,
     pub(crate) fanouts: Vec<Fanout>,
 }
 
 impl Group {
-    /// Starts what `common` asks for; `arguments` go to tailwater's processes, members and fanouts.
+    /// Starts the cluster described by `common`. `arguments` are passed to Tailwater's members and fanouts, not to
+    /// etcd.
     pub(crate) async fn start(common: &Common, program: &Program, arguments: &[String]) -> anyhow::Result<Self> {
         let is_ours = program.name == "tailwater";
         let own: &[String] = if is_ours { arguments } else { &[] };
         let members = Running::start_group(program, common.members, &common.data(), common.pin, own).await?;
         let mut fanouts = Vec::new();
-        // A follower first: the leader has enough to do.
+        // List a follower first, to keep load off the leader.
         let mut upstream = members.peers.clone();
         upstream.rotate_left(1);
         for _ in 0..if is_ours { common.fanouts } else { 0 } {
@@ -95,7 +96,7 @@ impl Group {
         Ok(Self { members, fanouts })
     }
 
-    /// Where readers connect: fanouts where there are some, else members.
+    /// Returns the endpoints for readers: the fanouts if there are any, otherwise the members.
     pub(crate) fn readers(&self) -> Vec<String> {
         if self.fanouts.is_empty() {
             return self.members.endpoints.clone();
@@ -108,7 +109,7 @@ impl Group {
         self.members.settle().await
     }
 
-    /// CPU seconds of all members, and of all fanouts.
+    /// Returns the total CPU seconds of the members and of the fanouts.
     pub(crate) fn cpu_seconds(&self) -> anyhow::Result<(f64, f64)> {
         let mut fanouts = 0.0;
         for fanout in &self.fanouts {
@@ -117,8 +118,8 @@ impl Group {
         Ok((self.members.usage()?.cpu_seconds, fanouts))
     }
 
-    /// Resident memory of the fanout at this endpoint, or of the leader where it is no fanout's; and of what its sockets
-    /// hold to send.
+    /// Returns the resident memory of the fanout at `endpoint` (or of the leader, if it isn't a fanout), plus the
+    /// endpoint's socket buffers.
     pub(crate) fn bytes_of(&self, endpoint: &str) -> anyhow::Result<u64> {
         let bytes = match self.fanouts.iter().find(|fanout| fanout.endpoint == endpoint) {
             Some(fanout) => fanout.resident_bytes()?,
@@ -127,7 +128,7 @@ impl Group {
         Ok(bytes + socket_bytes(&[endpoint.to_owned()])?)
     }
 
-    /// Resident memory of all fanouts, or of the leader where there are none; and of what their sockets hold to send.
+    /// Returns the resident memory of all fanouts (or of the leader, if there are none), plus the socket buffers.
     pub(crate) fn reader_bytes(&self) -> anyhow::Result<u64> {
         let mut bytes = 0;
         for fanout in &self.fanouts {
@@ -139,7 +140,7 @@ impl Group {
         Ok(bytes + socket_bytes(&self.readers())?)
     }
 
-    /// Ends all; their data goes with them.
+    /// Kills all processes and deletes their data.
     pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
         for fanout in &mut self.fanouts {
             fanout.child.kill().await?;
@@ -148,8 +149,8 @@ impl Group {
     }
 }
 
-/// Memory that the kernel holds for the server's ends of the connections to `endpoints`: allocated buffers, overhead included,
-/// as `ss` tells it; the plain bytes in the queues of /proc where there is no `ss`.
+/// Returns the kernel memory used by the server side of the connections to `endpoints`. This is the allocated buffer
+/// size including overhead, as reported by `ss`. Without `ss`, it falls back to the queued bytes in /proc.
 fn socket_bytes(endpoints: &[String]) -> anyhow::Result<u64> {
     let mut bytes = 0;
     for endpoint in endpoints {
@@ -163,7 +164,8 @@ fn socket_bytes(endpoints: &[String]) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
-/// Reads `skmem:(r0,rb…,t0,tb…,f0,w0,o0,bl0,d0)`: memory allocated for receiving (r), sending (t, w: the greater) and ahead (f).
+/// Sums the memory in `skmem:(r0,rb…,t0,tb…,f0,w0,o0,bl0,d0)`: receive (r), send (the larger of t and w) and
+/// preallocated (f).
 fn memory_of(listing: &str) -> u64 {
     let figure = |fields: &str, name: &str| -> u64 {
         let of = |field: &str| field.strip_prefix(name)?.parse().ok();
@@ -191,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_are_counted_from_what_ss_prints() {
+    fn socket_memory_is_parsed_from_ss_output() {
         let listing = "ESTAB 0 0 127.0.0.1:1 127.0.0.1:2\n\t skmem:(r100,rb131072,t20,tb2626560,f3000,w50,o0,bl0,d0)\nESTAB 0 0 127.0.0.1:1 127.0.0.1:3\n\t skmem:(r0,rb1,t7,tb1,f0,w5,o0,bl0,d4)\n";
         assert_eq!(memory_of(listing), 100 + 50 + 3000 + 7);
     }

@@ -1,5 +1,5 @@
-//! How cost grows: CPU per put and memory against keys, history, watchers and fanouts, and the p99 of puts over time
-//! under the model of Kubernetes, with its compactions.
+//! Measures how CPU per put and memory grow with keys, history, watchers and fanouts. Also tracks put p99 over time
+//! under the Kubernetes model, including its compactions.
 
 mod plot;
 
@@ -27,19 +27,19 @@ use plot::{Line, Panel, draw};
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// Puts per second while the cost is measured, alike for both servers.
+    /// Puts per second during each measurement, the same for both servers.
     #[arg(long, default_value_t = 1000)]
     rate: u64,
-    /// Seconds of each measurement.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Only what is plotted against this: keys, history, watchers, fanouts or time.
+    /// Measure only this axis: keys, history, watchers, fanouts or time.
     #[arg(long)]
     only: Option<String>,
-    /// Minutes under the model of Kubernetes; 0 leaves it out.
+    /// Duration of the Kubernetes model run, in minutes; 0 skips it.
     #[arg(long, default_value_t = 30)]
     minutes: u64,
-    /// Nodes of that model.
+    /// Number of nodes in the Kubernetes model.
     #[arg(long, default_value_t = 5000)]
     nodes: u64,
     /// Directory for the plots and the tables.
@@ -62,7 +62,7 @@ const AXES: [(Axis, &str, &str, &[u64]); 4] = [
     (Axis::Watchers, "watchers", "live watch streams on ranges where nothing happens", &[0, 100, 1000, 10_000]),
     (Axis::Fanouts, "fanouts", "fanouts below the leader", &[0, 1, 2, 4]),
 ];
-/// Keys where something else grows.
+/// Number of keys when another quantity is varied.
 const KEYS: u64 = 10_000;
 const WATCH_CONNECTIONS: usize = 100;
 
@@ -80,7 +80,7 @@ struct Load {
     load: workload::Arguments,
 }
 
-/// Measures, prints the tables, and draws.
+/// Runs the measurements, prints the tables and draws the plots.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     arguments.common.begin()?;
@@ -111,7 +111,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A fresh group, brought to this size, under a steady load.
+/// Starts a fresh cluster, grows it to `step` on the given axis, and measures it under a steady load.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 async fn cost(arguments: &Arguments, program: &Program, axis: Axis, step: u64) -> anyhow::Result<Cost> {
     let common = Common { fanouts: 0, ..arguments.common.clone() };
@@ -140,7 +140,7 @@ async fn cost(arguments: &Arguments, program: &Program, axis: Axis, step: u64) -
     Ok(cost)
 }
 
-/// So many streams, each with a watch of a range of its own.
+/// Opens `count` streams, each watching a different idle range.
 async fn idle_watches(endpoint: &str, count: u64) -> anyhow::Result<Vec<Messages>> {
     let connections = connect(endpoint, WATCH_CONNECTIONS).await?;
     let mut streams = Vec::new();
@@ -196,7 +196,7 @@ fn draw_costs(
     draw(path, what, &labels, &panels)
 }
 
-/// The p99 of all writes, minute by minute.
+/// Measures and plots the p99 latency of all writes for each minute.
 async fn over_time(arguments: &Arguments, programs: &[Program], text: &mut String) -> anyhow::Result<()> {
     let (minutes, nodes) = (arguments.minutes, arguments.nodes);
     let mut lines = Vec::new();

@@ -1,8 +1,10 @@
-//! Measures how much watchers cost writes.
+//! Measures how watchers affect writes.
 //!
-//! In each round both servers start afresh, and puts at half of the greatest rate go on under one scenario after the
-//! other: nobody watches (twice: how much two alike phases differ is the noise), live watchers on disjoint ranges, each put
-//! matched by one of them, stalled watchers of everything, and a watch that starts far back.
+//! Each round starts both servers fresh and sends puts at half of the maximum rate through these scenarios:
+//! - no watchers (run twice; the difference between the two runs is the noise),
+//! - live watchers on disjoint ranges, so that each put matches one watcher,
+//! - stalled watchers on all keys,
+//! - a watch that starts at an old revision.
 
 use std::time::Duration;
 
@@ -19,12 +21,12 @@ use crate::stalled::{current_revision, millis};
 const PREFIX: &str = "/iso/";
 const BASE: &str = "nobody";
 const AGAIN: &str = "nobody, again";
-/// How long stalled clients get events before their phase begins: then nothing more goes to them.
+/// How long to write before the stalled phase starts, so that the stalled clients' buffers are full.
 const STALLING: Duration = Duration::from_secs(4);
 
-/// Puts at the rate before the first phase.
+/// Duration of the warm-up puts before the first phase.
 const WARM_UP: Duration = Duration::from_secs(5);
-/// A watch that is not live by then is not waited for; the table shows this time.
+/// Timeout for the lagging watch to catch up. If it expires, the table shows this value.
 const LIVE_WITHIN: Duration = Duration::from_secs(45);
 
 /// The experiment's arguments.
@@ -32,31 +34,31 @@ const LIVE_WITHIN: Duration = Duration::from_secs(45);
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// Rounds, each of which starts the servers afresh.
+    /// Number of rounds, each with fresh servers.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Seconds of each phase.
+    /// Duration of each phase, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Numbers of live watchers.
+    /// Comma-separated numbers of live watchers, one phase each.
     #[arg(long, value_delimiter = ',', default_value = "1000,10000")]
     live: Vec<u64>,
     /// Number of stalled watchers; 0: none.
     #[arg(long, default_value_t = 1000)]
     stalled: u64,
-    /// Revisions that one watch starts back; 0: none.
+    /// Number of revisions that the lagging watch must catch up on; 0 skips that phase.
     #[arg(long, default_value_t = 500_000)]
     behind: u64,
-    /// Connections of watchers.
+    /// Number of connections for the watchers.
     #[arg(long, default_value_t = 100)]
     connections: usize,
-    /// Keys that are put.
+    /// Number of distinct keys to write.
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
-    /// Puts per second; 0: half of the greatest rate, found in the first round.
+    /// Puts per second; 0 uses half of the maximum rate measured in the first round.
     #[arg(long, default_value_t = 0)]
     rate: u64,
 }
@@ -86,7 +88,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 impl Experiment {
-    /// One round of one server; the rate.
+    /// Runs one round on one server. Returns the put rate that it used.
     async fn round(&mut self, program: &Program, rate: u64) -> anyhow::Result<u64> {
         let group = Group::start(&self.arguments.common, program, &[]).await?;
         let target = Target {
@@ -98,7 +100,7 @@ impl Experiment {
         let first = current_revision(&target.endpoint).await? + 1;
         target.fill(self.arguments.behind.max(self.arguments.keys)).await?;
         let rate = if rate > 0 { rate } else { target.greatest_rate(Duration::from_secs(5)).await? / 2 };
-        // What was left to do by the fill and is done with the first writes after it, is no matter of watchers.
+        // The first writes finish work left over from the fill, which has nothing to do with watchers.
         target.open_loop(rate, WARM_UP).await?;
         self.phase(program, &group, &target, rate, BASE, None).await?;
         for live in self.arguments.live.clone() {

@@ -1,8 +1,8 @@
-//! Measures how much long lists cost writes, and how much memory they take.
+//! Measures how large lists affect writes, and how much memory they use.
 //!
-//! A store of many keys, puts at half of the greatest rate beside it, and in turn: no list (twice), closed-loop unary lists
-//! of everything, and RangeStream lists. Lists go to a fanout (etcd: to a follower); an etcd without RangeStream has only
-//! the unary ones.
+//! Puts run at half of the maximum rate against a store with many keys. The scenarios are no lists (run twice),
+//! closed-loop unary lists of all keys, and RangeStream lists. Lists go to a fanout, or to a follower for etcd. etcd
+//! runs only the unary lists, because it may lack RangeStream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,7 @@ const UNARY: &str = "unary";
 const STREAMED: &str = "RangeStream";
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Puts at the rate before the first phase: until what a fanout keeps of them is full.
+/// Duration of the warm-up puts before the first phase, long enough to fill a fanout's window.
 const WARM_UP: Duration = Duration::from_secs(20);
 
 /// The experiment's arguments.
@@ -33,19 +33,19 @@ const WARM_UP: Duration = Duration::from_secs(20);
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// Rounds, each of which starts the servers afresh.
+    /// Number of rounds, each with fresh servers.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Seconds of each phase: long enough that each sees the store flush.
+    /// Duration of each phase, in seconds. It should be long enough to include a store flush.
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Keys that are listed.
+    /// Number of keys in each list.
     #[arg(long, default_value_t = 500_000)]
     keys: u64,
-    /// Bytes of each value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     value_bytes: usize,
-    /// Lists at a time.
+    /// Number of concurrent lists.
     #[arg(long, default_value_t = 8)]
     lists: usize,
 }
@@ -100,7 +100,7 @@ async fn one_round(
         Target { endpoint: endpoint.clone(), prefix: LISTED, keys: arguments.keys, value_bytes: arguments.value_bytes };
     store.fill(arguments.keys).await?;
     let target = Target { endpoint, prefix: "/put/", keys: 10_000, value_bytes: 256 };
-    // Long enough that whatever grows with puts has grown.
+    // This also runs long enough to fill the caches and buffers that grow with puts.
     let greatest = target.greatest_rate(Duration::from_secs(5)).await?;
     let rate = rate.unwrap_or(greatest / 2);
     group.settle().await?;
@@ -127,7 +127,7 @@ async fn phase(
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let most = Arc::new(AtomicU64::new(0));
-    // Of etcd's members the last is a follower.
+    // For etcd, the last member is a follower.
     let reader = group.readers().pop().expect("a group has a reader");
     let before = group.bytes_of(&reader)?;
     let mode = match scenario {
@@ -143,7 +143,7 @@ async fn phase(
         let (group, most) = (Arc::clone(group), Arc::clone(&most));
         tokio::spawn(async move {
             loop {
-                // Elsewhere, since it waits for another program: on the one thread that sends puts it would hold them up.
+                // Use a blocking thread, because waiting for `ss` on the runtime's only thread would delay the puts.
                 let (group, reader) = (Arc::clone(&group), reader.clone());
                 let bytes = tokio::task::spawn_blocking(move || group.bytes_of(&reader)).await??;
                 most.fetch_max(bytes, Ordering::Relaxed);

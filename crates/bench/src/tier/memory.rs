@@ -1,8 +1,9 @@
-//! Memory per stream, per watch and per key.
+//! Measures memory per stream, per watch and per key.
 //!
-//! Each figure is of fresh processes. Streams and watches: resident memory of the one that serves them, before and after
-//! they are opened (idle), and after events for each of them that nobody reads (lagging). Keys: resident memory of one
-//! process with all roles, beside etcd's, and of a fanout behind it.
+//! Each measurement uses fresh processes. For streams and watches, it reads the serving process's resident memory
+//! before they are opened, after they are opened (idle), and after each has unread events (lagging). For keys, it
+//! compares the resident memory of one process with all roles against etcd's, and also measures a fanout that follows
+//! it.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::load::{connect, kv};
 use crate::server::Program;
 
 const PREFIX: &str = "/memory/";
-/// How long a server gets to put away what it does not need.
+/// Time allowed for a server to release unused memory.
 const SETTLING: Duration = Duration::from_secs(3);
 
 /// The experiment's arguments.
@@ -27,19 +28,19 @@ const SETTLING: Duration = Duration::from_secs(3);
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// Connections of watchers.
+    /// Number of connections for the watchers.
     #[arg(long, default_value_t = 100)]
     connections: usize,
-    /// Streams with one watch each.
+    /// Number of streams with one watch each.
     #[arg(long, default_value_t = 10_000)]
     streams: u64,
-    /// Streams with as many watches each.
+    /// Number of streams with many watches; also the number of watches on each.
     #[arg(long, default_value_t = 1000)]
     wide: u64,
-    /// Puts of 1 KiB for each stream while nobody reads.
+    /// Number of 1 KiB puts per stream while the clients aren't reading.
     #[arg(long, default_value_t = 96)]
     lag: u64,
-    /// Keys of 512 B in a store; 0: leave the stores out.
+    /// Number of keys with 512 B values to store; 0 skips the per-key measurement.
     #[arg(long, default_value_t = 1_000_000)]
     stored: u64,
 }
@@ -112,7 +113,7 @@ async fn watchers(
     };
     let keys = streams * watches;
     let target = Target { endpoint: group.members.endpoint.clone(), prefix: PREFIX, keys, value_bytes: 1024 };
-    // Whatever grows with puts has grown before, and so has what grows with the first connections.
+    // Warm up first, so that the baseline includes the memory that puts and the first connections allocate.
     let lag = streams * arguments.lag;
     target.fill(lag).await?;
     tokio::time::sleep(SETTLING).await;
@@ -177,7 +178,7 @@ async fn stored(arguments: &Arguments, program: &Program, figures: &mut Figures)
         figures.add(program.name, scenario, "B/key above values", above);
     };
     add("store", group.members.memory_bytes()?);
-    // A store that keeps its data in mapped files has them in memory once they were read.
+    // Data in memory-mapped files becomes resident only after it is read.
     read_once(&group.members.endpoint, arguments.stored).await?;
     add("store, read once", group.members.memory_bytes()?);
     if program.name == "tailwater" {

@@ -1,4 +1,4 @@
-//! Puts at a fixed rate, and as many as a server takes.
+//! Sends puts at a fixed rate or at the server's maximum rate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,13 +7,13 @@ use crate::drive::{Measured, Pace, drive};
 use crate::load::connect;
 use crate::workload::writes::{Put, Writer};
 
-/// Writers, each of which waits for its answer before its next put; and their connections.
+/// The number of writers, each with one put in flight, and the number of connections that they share.
 const SENDERS: usize = 256;
 const CONNECTIONS: usize = 32;
-/// A store is filled within this time, or something is wrong.
+/// Time limit for filling a store. Reaching it means that something is wrong.
 const FILL_MAX: Duration = Duration::from_secs(3600);
 
-/// Where puts go.
+/// The endpoint and keys to write to.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
     pub(crate) endpoint: String,
@@ -33,19 +33,19 @@ impl Target {
         drive(writers, pace, &Arc::default()).await
     }
 
-    /// Puts per second of as many senders as [`Target::open_loop`] has, for `time`.
+    /// Measures the maximum puts per second over `time`, with as many senders as [`Target::open_loop`] uses.
     pub(crate) async fn greatest_rate(&self, time: Duration) -> anyhow::Result<u64> {
         let measured = self.run(Pace { rate: 0, total: None, time }).await?;
         let count = none_failed(measured)?.latency.len();
         Ok(count * 1000 / u64::try_from(time.as_millis())?.max(1))
     }
 
-    /// Writes `count` puts as fast as they are taken.
+    /// Sends `count` puts as fast as the server accepts them.
     pub(crate) async fn fill(&self, count: u64) -> anyhow::Result<()> {
         none_failed(self.run(Pace { rate: 0, total: Some(count), time: FILL_MAX }).await?).map(drop)
     }
 
-    /// `rate` puts per second for `time`, whatever becomes of those before.
+    /// Sends `rate` puts per second for `time`, regardless of earlier responses.
     pub(crate) async fn open_loop(&self, rate: u64, time: Duration) -> anyhow::Result<Measured> {
         self.run(Pace { rate: rate.max(1), total: None, time }).await
     }

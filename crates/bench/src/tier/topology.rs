@@ -1,7 +1,8 @@
-//! Measures how much the leader spends on the fanouts below it.
+//! Measures the leader's cost of feeding fanouts.
 //!
-//! Fanouts follow the leader itself through a forwarder that counts bytes: none, one, two, four of them, and four behind one
-//! relay. Puts go on at a fixed rate; the leader's CPU time per put and the bytes that it sent to fanouts stand in the table.
+//! Fanouts follow the leader through a proxy that counts bytes. The scenarios have zero, one, two or four direct
+//! fanouts, or four that follow one relay. Puts run at a fixed rate. The table shows the leader's CPU time per put and
+//! the bytes that it sent to fanouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,23 +25,23 @@ use crate::stalled::millis;
 pub(crate) struct Arguments {
     #[command(flatten)]
     common: Common,
-    /// Rounds, each of which starts the members afresh.
+    /// Number of rounds, each with fresh members.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Seconds of each phase.
+    /// Duration of each phase, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Puts per second; 0: half of the greatest rate, found in the first round.
+    /// Puts per second; 0 uses half of the maximum rate measured in the first round.
     #[arg(long, default_value_t = 0)]
     rate: u64,
 }
 
 const ONE: &str = "1 fanout";
 const RELAY: &str = "1 relay, 4 fanouts behind it";
-/// How much more or less the leader may spend on the relay than on one fanout, beyond the noise of a machine.
+/// The accepted ratio of the leader's cost for a relay to its cost for one fanout, allowing for noise.
 const ALIKE: std::ops::RangeInclusive<f64> = 0.9..=1.1;
 
-/// Fanouts directly below the leader, and fanouts behind the first of them.
+/// Each scenario's name, the fanouts that follow the leader, and the fanouts that follow the first of those.
 const SHAPES: [(&str, usize, usize); 6] = [
     ("no fanout", 0, 0),
     (ONE, 1, 0),
@@ -55,7 +56,7 @@ const SHAPES: [(&str, usize, usize); 6] = [
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     arguments.common.begin()?;
     let program = arguments.common.programs()?.into_iter().find(|program| program.name == "tailwater");
-    let program = program.context("--tailwater names the server: etcd has no fanouts")?;
+    let program = program.context("--tailwater is required: etcd has no fanouts")?;
     let mut figures = Figures::default();
     let mut rate = arguments.rate;
     for round in 0..arguments.rounds {
@@ -65,7 +66,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         let target =
             Target { endpoint: group.members.endpoint.clone(), prefix: "/put/", keys: 10_000, value_bytes: 1024 };
         if arguments.rate == 0 {
-            // In every round, so that whatever grows with puts has grown.
+            // Run this in every round, to fill the caches and buffers that grow with puts.
             let greatest = target.greatest_rate(Duration::from_secs(5)).await?;
             rate = if rate == 0 { greatest / 2 } else { rate };
         }
@@ -104,7 +105,7 @@ async fn phase(
         let relay = fanouts[0].peer.clone();
         fanouts.push(Fanout::start(program, &[relay], arguments.common.pin, &[]).await?);
     }
-    // The transfer of the state is not what is measured.
+    // Keep the initial state transfer out of the measurement.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let before = (group.members.leader_usage()?.cpu_seconds, group.cpu_seconds()?.0, counter.sent());
     let measured = target.open_loop(rate, Duration::from_secs(arguments.seconds)).await?;
@@ -123,7 +124,7 @@ async fn phase(
     Ok(())
 }
 
-/// A forwarder that counts what comes back.
+/// A TCP proxy that counts the bytes sent by the server.
 struct Counter {
     url: String,
     sent: Arc<AtomicU64>,
@@ -145,7 +146,7 @@ impl Counter {
         Ok(Self { url, sent, task: task.abort_handle() })
     }
 
-    /// Bytes that came back so far.
+    /// Returns the bytes that the server has sent so far.
     fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A key's writes 1, 2, 3 … at revisions 2, 3, 4 …, as two watchers of a correct server see them.
+/// Simulates writes 1, 2, 3 … at revisions 2, 3, 4 …, as two watchers of a correct server see them.
 struct World {
     validator: Validator,
     watchers: [WatcherId; 2],
@@ -43,7 +43,7 @@ impl World {
         self.validator.received(self.watchers[watcher], &response);
     }
 
-    /// Each event in a response of its own, changed on the way to one of them.
+    /// Delivers one event per response. `change` alters what the second watcher receives.
     fn run(&self, change: impl Fn(u64) -> Vec<mvccpb::Event>) -> (u64, Vec<String>) {
         for number in 1..=20 {
             self.receive(0, vec![event(number)]);
@@ -57,7 +57,7 @@ impl World {
 }
 
 #[test]
-fn a_correct_server_is_found_correct() {
+fn a_correct_server_has_no_violations() {
     let world = World::new();
     assert_eq!(world.run(|number| vec![event(number)]), (0, vec![]));
     assert!(world.validator.is_settled());
@@ -71,7 +71,7 @@ fn a_correct_server_is_found_correct() {
 }
 
 #[test]
-fn a_dropped_a_doubled_and_a_reordered_event_are_found() {
+fn dropped_duplicated_and_reordered_events_are_detected() {
     let dropped = |number| if number == 7 { vec![] } else { vec![event(number)] };
     assert!(World::new().run(dropped).0 > 0);
     let doubled = |number| if number == 7 { vec![event(7), event(7)] } else { vec![event(number)] };
@@ -87,7 +87,7 @@ fn a_dropped_a_doubled_and_a_reordered_event_are_found() {
 }
 
 #[test]
-fn what_all_watchers_are_told_wrong_is_found() {
+fn errors_that_affect_all_watchers_are_detected() {
     let all = |change: fn(u64) -> Vec<mvccpb::Event>| {
         let world = World::new();
         for number in 1..=20 {
@@ -115,7 +115,7 @@ fn what_all_watchers_are_told_wrong_is_found() {
 }
 
 #[test]
-fn a_revision_in_two_responses_is_found() {
+fn a_revision_split_across_responses_is_detected() {
     let world = World::new();
     let other = |number| mvccpb::KeyValue { key: "/w/other".into(), version: 1, ..kv(number) };
     world.receive(0, vec![event(1)]);

@@ -1,9 +1,9 @@
-//! Sends the load of the API servers of a cluster of N nodes, in an open loop.
+//! Simulates the API servers of a Kubernetes cluster with N nodes, in an open loop.
 //!
-//! Rates and sizes follow Kubernetes' own: each node renews a lease every 10 s and tells its status every 5 minutes; pods
-//! are created, bound, updated and deleted; each pod brings events, which hang on a lease of etcd that is shared by up to
-//! 1000 of them or for a minute. Each API server watches some 60 prefixes with previous versions and progress, lists in
-//! pages at a time of its own, and one of them compacts every 5 minutes what is older than 5 minutes.
+//! Rates and sizes follow those of Kubernetes. Each node renews a lease every 10 s and reports its status every 5
+//! minutes. Pods are created, bound, updated and deleted. Each pod generates events, and up to 1000 events share an
+//! etcd lease. Each API server watches about 60 prefixes with previous versions and progress notifications, and runs
+//! paged lists on its own schedule. Every 5 minutes, one API server compacts the history that is older than 5 minutes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,52 +26,52 @@ use crate::messages::Messages;
 use crate::report::Report;
 use crate::validate::{Mark, Validator, WatcherId};
 
-/// A node renews its lease so often.
+/// Interval between a node's lease renewals.
 const RENEWAL_SECONDS: u64 = 10;
-/// It tells its status so often.
+/// Interval between a node's status updates.
 const STATUS_SECONDS: u64 = 300;
-/// Writes of a pod's life: created, bound, told to run, three changes of its status, told to end, deleted.
+/// Writes in a pod's lifecycle: create, bind, start, three status updates, terminate, delete.
 const POD_STEPS: u64 = 8;
-/// Events that a pod's life brings.
+/// Number of Kubernetes events in a pod's lifecycle.
 const EVENTS_PER_POD: u64 = 5;
 const EVENT_TTL_SECONDS: i64 = 3600;
-/// Events share a lease of etcd until there are this many.
+/// Maximum number of events that share an etcd lease.
 const EVENTS_PER_LEASE: u64 = 1000;
 const COMPACTION_PERIOD: Duration = Duration::from_secs(300);
 const LIST_PERIOD: Duration = Duration::from_secs(10);
 const PAGE: i64 = 500;
-/// Bytes of objects.
+/// Object sizes.
 const LEASE_BYTES: usize = 510;
 const STATUS_BYTES: usize = 12 << 10;
 const POD_BYTES: usize = 6 << 10;
 const EVENT_BYTES: usize = 900;
-/// Requests at a time of each API server.
+/// Number of concurrent requests per API server.
 const CLIENTS_PER_SERVER: usize = 128;
 
-/// The written prefixes; an API server watches these, and as many more where nothing happens.
+/// The prefixes that receive writes. Each API server watches these, plus idle prefixes up to `--prefixes`.
 const WRITTEN: [&str; 4] = ["leases", "minions", "pods", "events"];
 
 /// A model of Kubernetes.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Kube {
-    /// Nodes.
+    /// Number of Kubernetes nodes.
     #[arg(long, default_value_t = 1000)]
     nodes: u64,
-    /// API servers.
+    /// Number of API servers.
     #[arg(long, default_value_t = 3)]
     api_servers: usize,
-    /// Prefixes that each of them watches.
+    /// Number of prefixes that each API server watches.
     #[arg(long, default_value_t = 60)]
     prefixes: usize,
-    /// Pods that are created per second, and as many deleted.
+    /// Pods created per second; they are deleted at the same rate.
     #[arg(long, default_value_t = 10)]
     pods_per_second: u64,
-    /// Pods that are there at a time.
+    /// Number of pods that exist at a time.
     #[arg(long, default_value_t = 1000)]
     pods: u64,
 }
 
-/// One kind of writes.
+/// The kind of object that is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Lease,
@@ -101,7 +101,7 @@ impl Kind {
         }
     }
 
-    /// The object that the write with this number of its kind is about.
+    /// Returns the key for write `number` of this kind.
     fn key(self, number: u64, kube: &Kube) -> String {
         match self {
             Self::Lease => format!("/registry/leases/kube-node-lease/node-{:07}", number % kube.nodes.max(1)),
@@ -112,8 +112,8 @@ impl Kind {
     }
 }
 
-/// Which pod a write is about, and which step of its life it is: `pods` of them live at a time, each a step further in
-/// turn; when all have ended, others begin.
+/// Maps a write's number to a pod and its lifecycle step. `pods` pods exist at a time and advance one step each,
+/// round-robin. Once all are deleted, a new set starts.
 fn pod_of(number: u64, kube: &Kube) -> (u64, u64) {
     let pods = kube.pods.max(1);
     let (round, place) = (number / pods, number % pods);
@@ -125,26 +125,26 @@ struct Shared {
     kube: Kube,
     begin: Instant,
     validator: Option<Arc<Validator>>,
-    /// Marks are unique over all kinds.
+    /// The counter that keeps marks unique across all kinds.
     marks: AtomicU64,
-    /// The lease that events hang on, and how many do.
+    /// The current lease for events, and the number of events attached to it.
     event_lease: Mutex<(i64, u64)>,
     /// The newest revision that was acknowledged.
     revision: Mutex<i64>,
 }
 
-/// Writes of one kind.
+/// Writes objects of one kind.
 struct Writer {
     kind: Kind,
     kv: Kv,
     leases: pb::lease_client::LeaseClient<Connection>,
     shared: Arc<Shared>,
-    /// The revisions of this kind's objects, as watch caches know them.
+    /// The last known revision of each object of this kind, like an API server's watch cache.
     known: Arc<Mutex<std::collections::HashMap<Bytes, i64>>>,
 }
 
 impl Writer {
-    /// The lease of an event, granted anew when it is used up.
+    /// Returns the lease for an event. Grants a new lease when the current one is full.
     async fn event_lease(&mut self) -> anyhow::Result<i64> {
         {
             let mut lease = self.shared.event_lease.lock();
@@ -170,7 +170,7 @@ impl Client for Writer {
             Mark { number: self.shared.marks.fetch_add(1, Ordering::Relaxed) + 1, sent: micros(self.shared.begin) };
         let value = mark.value(self.kind.bytes());
         let bytes = if is_delete { 0 } else { (key.len() + value.len()) as u64 };
-        // An object is known when its last write was answered; one that is on its way counts as unknown.
+        // Use the revision of the object's last completed write. Writes in flight are not reflected.
         let known = self.known.lock().get(&key).copied().unwrap_or_default();
         let mut request = compare_and_put(key.clone(), known, value);
         if let Some(pb::request_op::Request::RequestPut(put)) =
@@ -192,7 +192,7 @@ impl Client for Writer {
         };
         let revision = answer.header.as_ref().context("an answer has a header")?.revision;
         if !answer.succeeded {
-            // A conflict, as Kubernetes has them too: its next write of the object is of what it has read now.
+            // A conflict, which also happens in Kubernetes. The object's next write uses the revision just read.
             if let Some(pb::response_op::Response::ResponseRange(range)) =
                 answer.responses.into_iter().next().and_then(|response| response.response)
             {
@@ -205,7 +205,7 @@ impl Client for Writer {
             validator.acknowledged(&key, revision, if is_delete { 0 } else { mark.number });
         }
         match self.kind {
-            // Nobody writes it again.
+            // Events are never updated.
             Kind::Event => {}
             _ if is_delete => drop(self.known.lock().remove(&key)),
             _ => drop(self.known.lock().insert(key, revision)),
@@ -216,7 +216,7 @@ impl Client for Writer {
     }
 }
 
-/// The prefix with that number: the written ones, then quiet ones.
+/// Returns the key range of prefix `number`. The written prefixes come first, then the idle ones.
 fn prefix(number: usize) -> (Bytes, Bytes) {
     let name = WRITTEN.get(number).map_or_else(|| format!("quiet-{number:03}"), |name| (*name).to_owned());
     (format!("/registry/{name}/").into(), format!("/registry/{name}0").into())
@@ -247,7 +247,7 @@ async fn watch(
             let prev = event.prev_kv.as_ref().map_or(0, |prev| prev.key.len() + prev.value.len());
             watched.bytes.fetch_add((kv.key.len() + kv.value.len() + prev) as u64, Ordering::Relaxed);
             watched.events.fetch_add(1, Ordering::Relaxed);
-            // A delete brings no value.
+            // A delete has no value, and so no mark.
             if let Some(mark) = Mark::of(&kv.value) {
                 watched.lag.lock().record(now.saturating_sub(mark.sent).max(1))?;
             }
@@ -261,7 +261,7 @@ async fn open(channel: &Connection, number: usize) -> anyhow::Result<Messages> {
     crate::load::watch(channel, vec![create]).await
 }
 
-/// Pages through all pods again and again.
+/// Periodically lists all pods in pages.
 async fn list_pods(mut kv: Kv) -> anyhow::Result<()> {
     let mut ticks = tokio::time::interval(LIST_PERIOD);
     loop {
@@ -303,7 +303,7 @@ impl Kube {
     pub(super) async fn run(self, common: &Common) -> anyhow::Result<Report> {
         anyhow::ensure!(self.api_servers > 0 && self.nodes > 0, "--nodes and --api-servers must be at least 1");
         let validator = common.validate.then(|| Arc::new(Validator::default()));
-        // Each API server has few connections, as its client has; watches apart from requests.
+        // Like a real API server, each uses few connections: one for requests and one for watches.
         let channels = common.channels_of(self.api_servers * 2).await?;
         let begin = Instant::now();
         let shared = Arc::new(Shared {
@@ -355,7 +355,7 @@ impl Kube {
             let (writers, pace, done) = (writers.collect(), Pace { rate, ..common.pace() }, Arc::clone(&progress.done));
             kinds.push((kind, tokio::spawn(async move { drive(writers, pace, &done).await })));
         }
-        anyhow::ensure!(!kinds.is_empty(), "so few nodes write less than once in a second: use more");
+        anyhow::ensure!(!kinds.is_empty(), "too few nodes for one write per second; increase --nodes");
         let mut all = Measured::new();
         let mut figures = Vec::new();
         for (kind, writing) in kinds {
@@ -371,7 +371,7 @@ impl Kube {
         } else {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        // A watch or a list that has ended has failed.
+        // The background watches and lists only end if they fail.
         while let Some(ended) = beside.try_join_next() {
             report.failed += 1;
             let error = ended.map_or_else(

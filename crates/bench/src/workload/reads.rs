@@ -15,10 +15,10 @@ use crate::load::{Kv, kv};
 use crate::report::Report;
 use crate::validate::Validator;
 
-/// Clients that load what is read.
+/// Number of clients that write the initial data.
 const LOADERS: usize = 64;
 
-/// Puts every key of the space once.
+/// Writes every key in the key space once.
 async fn load(channels: &[Connection], put: &Put) -> anyhow::Result<()> {
     let put = Put { sequential: true, ..put.clone() };
     let pace = Pace { rate: 0, total: Some(put.key_space), time: std::time::Duration::from_secs(3600) };
@@ -29,22 +29,22 @@ async fn load(channels: &[Connection], put: &Put) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gets of single keys.
+/// Get single keys.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Range {
-    /// From what the endpoint has, without asking the leader.
+    /// Read the endpoint's local state, without contacting the leader.
     #[arg(long)]
     serializable: bool,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     val_size: usize,
-    /// Different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 1)]
     key_space: u64,
-    /// Keys are there already.
+    /// Skip writing the keys, because they already exist.
     #[arg(long)]
     no_load: bool,
-    /// Puts per second beside the gets, which the validator compares them with.
+    /// Background puts per second; --validate checks the gets against them.
     #[arg(long, default_value_t = 0)]
     puts: u64,
 }
@@ -113,35 +113,35 @@ fn bytes_of(kvs: &[tailwater_api::mvccpb::KeyValue]) -> u64 {
 enum How {
     /// One response.
     Unary,
-    /// Pages at the revision of the first.
+    /// Pages, all at the first page's revision.
     Paged,
-    /// RangeStream of etcd 3.7.
+    /// A RangeStream call, as in etcd 3.7.
     Stream,
     /// Keys without values.
     KeysOnly,
-    /// Only how many.
+    /// Only the number of keys.
     CountOnly,
 }
 
-/// Lists of a prefix.
+/// List a prefix.
 #[derive(Args, Clone, Debug)]
 pub(super) struct List {
-    /// How.
+    /// How to list the prefix.
     #[arg(long, value_enum, default_value_t = How::Unary)]
     how: How,
-    /// Keys of the prefix.
+    /// Number of keys under the prefix.
     #[arg(long, default_value_t = 10_000)]
     key_space: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 1024)]
     val_size: usize,
-    /// Keys of a page.
+    /// Number of keys per page.
     #[arg(long, default_value_t = 500)]
     page: i64,
-    /// From what the endpoint has, without asking the leader.
+    /// Read the endpoint's local state, without contacting the leader.
     #[arg(long)]
     serializable: bool,
-    /// Keys are there already.
+    /// Skip writing the keys, because they already exist.
     #[arg(long)]
     no_load: bool,
 }
@@ -185,7 +185,7 @@ impl Lister {
         }
     }
 
-    /// Keys and bytes of one list.
+    /// Lists the prefix once. Returns the number of keys and bytes.
     async fn list(&mut self) -> anyhow::Result<(u64, u64)> {
         let mut request = self.asked();
         match self.list.how {
@@ -224,7 +224,7 @@ impl Lister {
 impl Client for Lister {
     async fn request(&mut self, _: u64) -> anyhow::Result<u64> {
         let (keys, bytes) = self.list().await?;
-        anyhow::ensure!(keys >= self.list.key_space, "a list must be whole: {keys} of {}", self.list.key_space);
+        anyhow::ensure!(keys >= self.list.key_space, "a list is missing keys: {keys} of {}", self.list.key_space);
         Ok(bytes)
     }
 }

@@ -1,4 +1,4 @@
-//! Workloads of watchers beside writers.
+//! Workloads that run watchers alongside writers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,25 +20,25 @@ use crate::messages::Messages;
 use crate::report::Report;
 use crate::validate::{Mark, Validator, WatcherId};
 
-/// Clients that write as fast as they are answered, or at half of that.
+/// Number of writers, both for measuring the maximum rate and for running at half of it.
 const SENDERS: usize = 256;
-/// How long they try how fast that is.
+/// Duration of the run that measures the maximum put rate.
 const TRIAL: Duration = Duration::from_secs(5);
-/// Watchers get so long for what was written.
+/// Timeout for watchers to receive all written events.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The same where a validator says what is missing.
+/// The shorter timeout with `--validate`, where the validator reports the missing events.
 const PATIENCE_VALIDATED: Duration = Duration::from_secs(3);
 
-/// Where watched keys are.
+/// The layout of the watched keys.
 #[derive(Args, Clone, Debug)]
 struct Keys {
-    /// Ranges of keys, written in turn.
+    /// Number of key ranges, written round-robin.
     #[arg(long, default_value_t = 1)]
     ranges: u64,
-    /// Different keys of each.
+    /// Number of distinct keys per range.
     #[arg(long, default_value_t = 100)]
     keys_per_range: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 1024)]
     val_size: usize,
 }
@@ -53,22 +53,22 @@ impl Keys {
         number % self.ranges
     }
 
-    /// The keys of a range.
+    /// Returns the start and end key of a range.
     fn range(range: u64) -> (Bytes, Bytes) {
         (format!("/bench/watch/{range:06}/").into(), format!("/bench/watch/{range:06}0").into())
     }
 }
 
-/// Writes ranges in turn.
+/// Writes to the ranges round-robin.
 #[derive(Clone)]
 struct Writer {
     kv: Kv,
     keys: Keys,
     begin: Instant,
-    /// Acknowledged writes of each range.
+    /// Number of acknowledged writes per range.
     written: Arc<Vec<AtomicU64>>,
     validator: Option<Arc<Validator>>,
-    /// Numbers go on from here, so that marks stay unique.
+    /// Offset added to request numbers, so that marks stay unique across phases.
     base: u64,
 }
 
@@ -112,7 +112,7 @@ impl Client for Writer {
     }
 }
 
-/// A stream with a watch on each of these ranges; all of them are created.
+/// Opens a stream with one watch per range, and waits until all are created.
 async fn open(channel: &Connection, ranges: &[u64], start: i64, prev_kv: bool) -> anyhow::Result<Messages> {
     let creates = ranges.iter().map(|&range| {
         let (key, range_end) = Keys::range(range);
@@ -124,13 +124,13 @@ async fn open(channel: &Connection, ranges: &[u64], start: i64, prev_kv: bool) -
 /// Watchers and writers.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Watch {
-    /// Streams of watchers.
+    /// Number of watch streams.
     #[arg(long, default_value_t = 1000)]
     streams: usize,
-    /// Their connections.
+    /// Number of connections for the watch streams.
     #[arg(long, default_value_t = 100)]
     watch_conns: usize,
-    /// Watches on each stream, each on another range.
+    /// Number of watches per stream, assigned to the ranges round-robin.
     #[arg(long, default_value_t = 1)]
     watches_per_stream: u64,
     /// Ask for previous versions.
@@ -156,7 +156,7 @@ impl Watch {
         let writer = Writer::new(&channels[0], self.keys.clone(), begin, validator.clone());
         let is_over = Arc::new(AtomicBool::new(false));
         let progress = common.progress("deliveries");
-        // One for all readers; see `drive`.
+        // All readers share one histogram; see `drive`.
         let lag = Arc::new(Mutex::new(histogram()));
         let mut readers = JoinSet::new();
         for stream in 0..self.streams {
@@ -213,22 +213,22 @@ struct Reader {
     is_over: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
     watcher: Option<(Arc<Validator>, WatcherId)>,
-    /// From sending to receiving.
+    /// Time from sending a put to receiving its event.
     lag: Arc<Mutex<Histogram<u64>>>,
 }
 
 impl Reader {
-    /// Until everything that was written to its ranges has come; returns its bytes.
+    /// Reads until every write to the stream's ranges has arrived. Returns the bytes received.
     async fn run(mut self) -> anyhow::Result<u64> {
         let (mut received, mut bytes) = (0, 0);
         let mut over_since = None;
-        // So that the end is noticed also where nothing comes.
+        // Wake up periodically, to notice the end of the run even if no events arrive.
         let mut looking = tokio::time::interval(Duration::from_millis(500));
         loop {
             if self.is_over.load(Ordering::Acquire) {
                 let written =
                     |range: &u64| usize::try_from(*range).map_or(0, |at| self.written[at].load(Ordering::Relaxed));
-                // More may come: writes whose answer was lost.
+                // There may be extra events, from writes whose response was lost.
                 if received >= self.ranges.iter().map(written).sum() {
                     return Ok(bytes);
                 }
@@ -262,7 +262,7 @@ impl Reader {
     }
 }
 
-/// Puts at `--rate`, or at half of what as many clients reach.
+/// Returns `--rate` if it is set. Otherwise measures the writers' maximum put rate and returns half of it.
 async fn half_of_greatest(common: &Common, writer: &Writer, channels: &[Connection]) -> anyhow::Result<u64> {
     if common.rate > 0 {
         return Ok(common.rate);
@@ -273,7 +273,7 @@ async fn half_of_greatest(common: &Common, writer: &Writer, channels: &[Connecti
     Ok((trial.latency.len() / TRIAL.as_secs() / 2).max(1))
 }
 
-/// One phase at a fixed rate.
+/// Runs one phase of puts at a fixed rate.
 async fn phase(common: &Common, writer: &Writer, channels: &[Connection], rate: u64) -> anyhow::Result<Measured> {
     let common = Common { rate, ..common.clone() };
     measured(&common, "puts", writer.all(channels, SENDERS)).await
@@ -287,10 +287,10 @@ fn p99(measured: &Measured) -> f64 {
 /// Watch streams whose client does not read.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Stalled {
-    /// Streams that nobody reads.
+    /// Number of watch streams that are never read.
     #[arg(long, default_value_t = 1000)]
     streams: usize,
-    /// Their connections.
+    /// Number of connections for the watch streams.
     #[arg(long, default_value_t = 100)]
     watch_conns: usize,
     #[command(flatten)]
@@ -312,7 +312,7 @@ impl Stalled {
             let range = stream as u64 % self.keys.ranges;
             streams.push(open(&watch_channels[stream % watch_channels.len()], &[range], 0, false).await?);
         }
-        // What fits into the windows and buffers on their way is still delivered.
+        // The server keeps sending events until the flow control windows and buffers are full.
         let filling = phase(common, &writer, &channels, rate).await?;
         let with = phase(common, &writer, &channels, rate).await?;
         let figures = [
@@ -329,10 +329,10 @@ impl Stalled {
     }
 }
 
-/// A watch that begins far back.
+/// A watch that starts at an old revision.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Lagging {
-    /// How far.
+    /// Number of revisions that the watch must catch up on.
     #[arg(long, default_value_t = 200_000)]
     revisions: u64,
     #[command(flatten)]
@@ -354,7 +354,7 @@ impl Lagging {
         let without = phase(common, &writer.after(2 << 40), &channels, rate).await?;
         let watch_channels = common.channels_of(1).await?;
         let begin = Instant::now();
-        // Every range, from the first of these revisions on.
+        // Watch all ranges, starting at the first revision of the backlog.
         let goal = self.revisions * 95 / 100;
         let reading = tokio::spawn(async move {
             let create = pb::WatchCreateRequest {
@@ -371,7 +371,7 @@ impl Lagging {
                 events += response.events.len() as u64;
                 let reached = response.header.as_ref().map_or(0, |header| header.revision);
                 let last = response.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
-                // At the server's newest revision, after most of what lay behind it.
+                // The watch has caught up once it has read most of the backlog and is near the latest revision.
                 if events >= goal && last + 100 >= reached {
                     live = Some(begin.elapsed());
                 }

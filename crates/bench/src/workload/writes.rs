@@ -16,27 +16,27 @@ use crate::messages::Messages;
 use crate::report::Report;
 use crate::validate::{Mark, Validator};
 
-/// Puts.
+/// Put keys.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Put {
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     pub(crate) val_size: usize,
-    /// Different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     pub(crate) key_space: u64,
-    /// The beginning of all keys.
+    /// Prefix of all keys.
     #[arg(long, default_value = "/bench/put/")]
     pub(crate) prefix: String,
-    /// Keys in order instead of scattered.
+    /// Write keys in order instead of scattering them.
     #[arg(long)]
     pub(crate) sequential: bool,
 }
 
 impl Put {
-    /// The key of the request with that number.
+    /// Returns the key for request `number`.
     pub(crate) fn key(&self, number: u64) -> Bytes {
-        // A prime that does not divide the number of keys visits each once before any twice.
+        // Stepping by a prime that doesn't divide the key count visits every key once before repeating.
         let place = if self.sequential { number } else { number.wrapping_mul(7_919) };
         format!("{}{:08}", self.prefix, place % self.key_space.max(1)).into()
     }
@@ -54,7 +54,7 @@ impl Put {
     }
 }
 
-/// Puts, one after the other.
+/// A client that sends one put at a time.
 #[derive(Clone)]
 pub(crate) struct Writer {
     kv: Kv,
@@ -76,7 +76,7 @@ impl Writer {
 impl Client for Writer {
     async fn request(&mut self, number: u64) -> anyhow::Result<u64> {
         let key = self.put.key(number);
-        // 0 stands for a delete.
+        // Number 0 is reserved for deletes.
         let mark = Mark { number: number + 1, sent: micros(self.begin) };
         let value = mark.value(self.put.val_size);
         let bytes = (key.len() + value.len()) as u64;
@@ -95,16 +95,16 @@ impl Client for Writer {
     }
 }
 
-/// Compare-and-put, each client on keys of its own.
+/// Compare-and-put, with separate keys for each client.
 #[derive(Args, Clone, Debug)]
 pub(super) struct TxnPut {
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 1024)]
     val_size: usize,
-    /// The beginning of all keys.
+    /// Prefix of all keys.
     #[arg(long, default_value = "/bench/txn/")]
     prefix: String,
-    /// Different keys of each client.
+    /// Number of distinct keys per client.
     #[arg(long, default_value_t = 10)]
     keys_per_client: u64,
 }
@@ -121,13 +121,13 @@ impl TxnPut {
     }
 }
 
-/// Objects like Kubernetes' node leases, each renewed in turn.
+/// Renew objects that resemble Kubernetes node leases, round-robin.
 #[derive(Args, Clone, Debug)]
 pub(super) struct LeaseFlood {
-    /// Nodes, each with one lease object. With a rate, each is renewed every (nodes ÷ rate) seconds.
+    /// Number of nodes, each with one lease object. With --rate, each is renewed every (nodes ÷ rate) seconds.
     #[arg(long, default_value_t = 10_000)]
     nodes: u64,
-    /// Bytes of an object.
+    /// Object size in bytes.
     #[arg(long, default_value_t = 510)]
     val_size: usize,
 }
@@ -147,7 +147,7 @@ impl LeaseFlood {
     }
 }
 
-/// Updates keys that nobody else writes, each at the revision that it knows.
+/// Updates keys that no other client writes, comparing each with its last known revision.
 pub(super) struct Updater {
     kv: Kv,
     keys: Vec<(Bytes, i64)>,
@@ -174,7 +174,7 @@ impl Client for Updater {
             *revision = answer.header.context("an answer has a header")?.revision;
             return Ok(bytes);
         }
-        // Of a run before, or of an attempt whose answer was lost.
+        // The key was written by an earlier run, or by an attempt whose response was lost.
         let found = match answer.responses.into_iter().next().and_then(|response| response.response) {
             Some(pb::response_op::Response::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => anyhow::bail!("a transaction that failed must bring what it was compared with"),
@@ -184,7 +184,7 @@ impl Client for Updater {
     }
 }
 
-/// Updates an object like Kubernetes' storage layer.
+/// Builds the transaction that Kubernetes' storage layer uses to update an object.
 pub(super) fn compare_and_put(key: Bytes, mod_revision: i64, value: Bytes) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal.into(),
@@ -202,13 +202,13 @@ pub(super) fn compare_and_put(key: Bytes, mod_revision: i64, value: Bytes) -> pb
     }
 }
 
-/// Keep-alives.
+/// Send lease keep-alives.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Keepalive {
-    /// Leases of each client, kept alive in turn.
+    /// Number of leases per client, renewed round-robin.
     #[arg(long, default_value_t = 10)]
     leases_per_client: usize,
-    /// Seconds that a lease lives without.
+    /// Lease TTL in seconds.
     #[arg(long, default_value_t = 60)]
     ttl: i64,
 }
@@ -240,7 +240,7 @@ impl Keeper {
             let grant = pb::LeaseGrantRequest { ttl: arguments.ttl, id: 0 };
             leases.push(client.lease_grant(grant).await?.into_inner().id);
         }
-        // etcd answers the stream only with the first request.
+        // etcd sends the response headers only after it receives the first request.
         let mut stream = channel.stream(KEEP_ALIVE, &[pb::LeaseKeepAliveRequest { id: leases[0] }]).await?;
         stream.message::<pb::LeaseKeepAliveResponse>().await?;
         Ok(Self { stream, leases, next: 0 })

@@ -20,7 +20,7 @@ pub enum BadList {
     #[error("the list is not in the order of keys")]
     Order,
     /// The response has `more` set but contains no keys.
-    #[error("the list says that there is more, and has nothing")]
+    #[error("the list has an empty page but reports more keys")]
     Empty,
     /// The list is older than the cache. History was lost, so the cached objects must not be reused.
     #[error("the list is of an older revision than the cache")]

@@ -370,7 +370,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn every_change_comes_once_whatever_breaks(actions in actions()) {
+    fn every_change_is_delivered_once_despite_failures(actions in actions()) {
         let mut world = World::new();
         for action in actions {
             world.act(action);

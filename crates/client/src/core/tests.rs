@@ -98,7 +98,7 @@ fn a_watch_follows_a_list_from_the_next_revision() {
 }
 
 #[test]
-fn a_streamed_list_without_a_revision_is_not_taken() {
+fn a_streamed_list_without_a_revision_is_rejected() {
     let mut core = core();
     core.on_piece(RangeResponse { kvs: vec![kv("k1", "1", 3, 3, 1)], ..Default::default() }).expect("a piece");
     assert_eq!(core.on_list_end().expect_err("no header came"), BadList::NoRevision);
@@ -120,7 +120,7 @@ fn pages_are_pinned_to_the_revision_of_the_first() {
 }
 
 #[test]
-fn a_list_begins_anew_when_its_revision_is_gone() {
+fn a_list_restarts_when_its_revision_is_compacted() {
     let mut core = core();
     let first = RangeResponse { more: true, ..list(9, vec![kv("k1", "1", 3, 3, 1)]) };
     core.on_page(first).expect("a page");
@@ -132,7 +132,7 @@ fn a_list_begins_anew_when_its_revision_is_gone() {
 }
 
 #[test]
-fn lists_that_cannot_be_right_are_not_taken() {
+fn invalid_lists_are_rejected() {
     let twice = vec![kv("k1", "1", 3, 3, 1), kv("k1", "1", 3, 3, 1)];
     assert_eq!(core().on_piece(list(9, twice)).expect_err("twice"), BadList::Order);
     let endless = RangeResponse { more: true, ..list(9, vec![]) };
@@ -142,7 +142,7 @@ fn lists_that_cannot_be_right_are_not_taken() {
 }
 
 #[test]
-fn a_watch_on_a_server_that_is_behind_is_told_so() {
+fn creating_a_watch_detects_a_lagging_server() {
     let mut core = watching();
     core.on_stream_begin();
     assert!(matches!(core.on_answer(created(9)), Step::Created { is_behind: true }));
@@ -153,7 +153,7 @@ fn a_watch_on_a_server_that_is_behind_is_told_so() {
 }
 
 #[test]
-fn changes_are_told_with_what_was_before() {
+fn changes_include_the_previous_object() {
     let mut core = watching();
     let events = vec![put(kv("k1", "11", 3, 11, 2)), put(kv("k3", "3", 12, 12, 1)), delete("k2", 12)];
     let told = told(core.on_answer(answer(15, events)));
@@ -167,7 +167,7 @@ fn changes_are_told_with_what_was_before() {
 }
 
 #[test]
-fn a_snapshot_stays_what_it_was() {
+fn a_snapshot_is_unaffected_by_later_changes() {
     let mut core = watching();
     let before = core.state().clone();
     core.on_answer(answer(11, vec![delete("k1", 11)]));
@@ -177,7 +177,7 @@ fn a_snapshot_stays_what_it_was() {
 }
 
 #[test]
-fn nothing_is_taken_of_other_watches_or_before_the_watch_is_there() {
+fn responses_for_other_watches_or_before_creation_are_ignored() {
     let mut core = watching();
     let other = WatchResponse { watch_id: 8, ..answer(20, vec![put(kv("k9", "9", 11, 11, 1))]) };
     assert!(matches!(core.on_answer(other), Step::Nothing));
@@ -191,7 +191,7 @@ fn nothing_is_taken_of_other_watches_or_before_the_watch_is_there() {
 }
 
 #[test]
-fn progress_moves_the_revision_and_never_back() {
+fn progress_only_moves_the_revision_forward() {
     let mut core = watching();
     let Step::Changed(batch) = core.on_answer(answer(20, vec![])) else { panic!("progress") };
     assert!(batch.changes.is_empty() && batch.state.revision() == 20);
@@ -202,7 +202,7 @@ fn progress_moves_the_revision_and_never_back() {
 }
 
 #[test]
-fn of_a_revision_in_fragments_nothing_is_taken_before_it_is_whole() {
+fn a_fragmented_revision_is_applied_only_when_complete() {
     let mut core = watching();
     let first = vec![put(kv("k1", "11", 3, 11, 2)), put(kv("k1", "12", 3, 12, 3))];
     assert_eq!(told(core.on_answer(fragment(first))), ["Applied(k1 at 11, before Some(3))"]);
@@ -216,7 +216,7 @@ fn of_a_revision_in_fragments_nothing_is_taken_before_it_is_whole() {
 }
 
 #[test]
-fn a_revision_that_breaks_off_comes_again_whole() {
+fn an_interrupted_revision_is_received_again_in_full() {
     let mut core = watching();
     core.on_answer(fragment(vec![put(kv("k1", "11", 3, 11, 2))]));
     core.on_stream_end();
@@ -229,7 +229,7 @@ fn a_revision_that_breaks_off_comes_again_whole() {
 }
 
 #[test]
-fn what_comes_again_on_a_new_stream_is_left_out() {
+fn duplicate_events_on_a_new_stream_are_dropped() {
     let mut core = watching();
     core.on_answer(answer(11, vec![put(kv("k1", "11", 3, 11, 2))]));
     core.on_answer(answer(12, vec![delete("k1", 12)]));
@@ -255,7 +255,7 @@ fn a_change_that_comes_late_is_a_gap() {
 }
 
 #[test]
-fn a_change_that_does_not_follow_the_held_version_is_a_gap() {
+fn a_change_that_does_not_follow_the_cached_version_is_a_gap() {
     let skipped = put(kv("k1", "13", 3, 13, 3));
     let recreated = put(kv("k1", "13", 13, 13, 1));
     let uncreated = put(kv("k9", "13", 12, 13, 2));
@@ -269,7 +269,7 @@ fn a_change_that_does_not_follow_the_held_version_is_a_gap() {
 }
 
 #[test]
-fn a_version_before_that_is_not_the_held_one_is_a_gap() {
+fn a_prev_kv_that_differs_from_the_cache_is_a_gap() {
     let event = |before| Event { prev_kv: Some(before), ..put(kv("k1", "11", 3, 11, 2)) };
     let mut core = watching();
     assert!(is_gap(core.on_answer(answer(11, vec![event(kv("k1", "0", 3, 5, 1))]))));
@@ -278,7 +278,7 @@ fn a_version_before_that_is_not_the_held_one_is_a_gap() {
 }
 
 #[test]
-fn a_compaction_leads_to_a_list_and_its_difference_is_told() {
+fn a_compaction_triggers_a_relist_that_reports_the_difference() {
     let mut core = watching();
     core.on_answer(answer(11, vec![put(kv("k3", "3", 11, 11, 1))]));
     let held = core.state().get(b"k3").expect("there").clone();
@@ -305,7 +305,7 @@ fn a_compaction_leads_to_a_list_and_its_difference_is_told() {
 }
 
 #[test]
-fn a_watch_that_ends_otherwise_goes_on_at_its_revision() {
+fn a_watch_canceled_without_compaction_resumes_at_the_next_revision() {
     let ended = WatchResponse { canceled: true, cancel_reason: "why".into(), ..answer(50, vec![]) };
     let mut core = watching();
     assert!(matches!(core.on_answer(ended), Step::Ended(reason) if reason == "why"));
@@ -317,7 +317,7 @@ fn a_watch_that_ends_otherwise_goes_on_at_its_revision() {
 }
 
 #[test]
-fn what_cannot_be_decoded_is_told_and_kept_out() {
+fn undecodable_values_are_reported_and_not_cached() {
     let mut core = watching();
     let bad = |key, version, revision| put(kv(key, "?", 3, revision, version));
     let step = core.on_answer(answer(11, vec![bad("k1", 2, 11)]));
@@ -342,7 +342,7 @@ fn what_cannot_be_decoded_is_told_and_kept_out() {
 }
 
 #[test]
-fn a_restored_backup_is_told_whole() {
+fn all_objects_are_reported_again_after_a_restore() {
     let mut core = watching();
     assert!(!core.on_current(10), "a server that is there");
     assert!(core.on_current(9));
@@ -361,7 +361,7 @@ fn a_restored_backup_is_told_whole() {
 }
 
 #[test]
-fn a_list_that_is_older_than_the_cache_is_taken_again_as_another_history() {
+fn a_list_older_than_the_cache_is_retried_as_lost_history() {
     let mut core = watching();
     core.on_answer(compacted(20));
     let kvs = || vec![kv("k1", "5", 3, 3, 1)];

@@ -71,7 +71,7 @@ pub(crate) const COMMAND: Command = Command {
     ..Command::EMPTY
 };
 
-/// A new password: typed twice, or with `--interactive=false` the first word of the standard input.
+/// Prompts twice for a new password. With `--interactive=false`, reads the first word of standard input instead.
 fn new_password(call: &Call, user: &str) -> Result<String, Failure> {
     if call.flags.bool("interactive") {
         return terminal::ask_new_password(user);

@@ -1,16 +1,16 @@
-//! Lines over steps, one panel per figure.
+//! Draws line charts, with one panel per measurement.
 
 use std::path::Path;
 
 use plotters::prelude::*;
 
-/// A server's figures, one per step.
+/// A server's measurements, one per step.
 pub(super) struct Line {
     pub(super) name: &'static str,
     pub(super) points: Vec<f64>,
 }
 
-/// One figure of all servers.
+/// A chart of one measurement for all servers.
 pub(super) struct Panel {
     pub(super) caption: &'static str,
     pub(super) lines: Vec<Line>,
@@ -20,7 +20,7 @@ const WIDTH: u32 = 720;
 const PANEL_HEIGHT: u32 = 260;
 const COLORS: [RGBColor; 2] = [RGBColor(40, 120, 160), RGBColor(190, 110, 40)];
 
-/// Writes an SVG. `labels` name the steps, which lie at equal distances.
+/// Writes an SVG. `labels` name the steps, which are evenly spaced.
 pub(super) fn draw(path: &Path, what: &str, labels: &[String], panels: &[Panel]) -> anyhow::Result<()> {
     try_draw(path, what, labels, panels).map_err(|error| anyhow::anyhow!("{} can't be drawn: {error}", path.display()))
 }
