@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_corrects_the_list_and_is_for_members_that_answer() {
+    fn suggested_command_updates_the_url_through_other_members() {
         let member = |id, name: &str| Member {
             id: MemberId(id),
             peer_urls: vec![format!("http://{name}:2380")],

@@ -45,7 +45,7 @@ pub(crate) async fn watch(
         }
         told.send_replace(stands_aside);
         if !stands_aside {
-            tracing::info!("nobody with other data leads any more: this member serves again");
+            tracing::info!("no member with different data is leading any more: this member is serving again");
         }
     }
 }

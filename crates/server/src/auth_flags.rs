@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kinds_are_etcds() {
+    fn token_kinds_match_etcd() {
         let ttl = Duration::from_secs(5);
         assert_eq!(token("simple", ttl), Ok(TokenConfig::Simple(ttl)));
         assert_eq!(token("", ttl), Ok(TokenConfig::None));

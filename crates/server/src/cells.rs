@@ -72,7 +72,9 @@ fn place(resource: &str) -> Result<String, String> {
         None if is_name(resource) => Err(format!(
             "{resource} is not in Kubernetes' core group; name its group too, as in leases.coordination.k8s.io"
         )),
-        _ => Err(format!("{resource:?} is no resource; write it as kubectl does: events, leases.coordination.k8s.io")),
+        _ => {
+            Err(format!("{resource:?} is not a resource; write it as kubectl does: events, leases.coordination.k8s.io"))
+        }
     }
 }
 
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_go_to_their_cells_in_the_form_of_kube_apiserver() {
+    fn cells_are_rendered_as_kube_apiserver_flags() {
         let text = cells(&["events=http://e0:2379,http://e1:2379", "leases.coordination.k8s.io,pods=http://l:2379"]);
         let expected = "--etcd-servers=https://a:2379,https://b:2379\n--etcd-servers-overrides=\
             /events#http://e0:2379;http://e1:2379,coordination.k8s.io/leases#http://l:2379,/pods#http://l:2379\n";
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_is_refused_with_what_to_change() {
+    fn invalid_cells_are_rejected_with_a_fix() {
         for (cell, part) in [
             ("events", "--cell wants"),
             ("leases=http://l:2379", "name its group too"),

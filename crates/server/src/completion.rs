@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_has_etcdctl_s_commands_and_our_own() {
+    fn script_completes_etcdctl_and_server_commands() {
         let script = tailwater_ctl::completion(b"bash", known("", &flags::commands())).expect("a script for bash");
         let line = |start: &str| {
             script.lines().find(|line| line.trim_start().starts_with(start)).unwrap_or_else(|| panic!("no {start}"))

@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn protocols_are_told_apart_by_their_beginning() {
+    async fn protocol_is_detected_from_the_first_bytes() {
         for (sent, is_http2) in [
             (&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nmore"[..], Some(true)),
             (b"PRINT / HTTP/1.1\r\n\r\n", Some(false)),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn every_connection_has_its_own_part() {
+    fn jitter_stays_within_the_period() {
         let whole = Duration::from_secs(10);
         assert_eq!(part_of(whole, 0), Duration::ZERO);
         assert_eq!(part_of(whole, 1999), Duration::from_millis(9990));

@@ -120,7 +120,7 @@ impl CorruptionCheck {
             match fetched {
                 Ok(hash) => return Some(hash),
                 Err(HashFailed::Compacted(_) | HashFailed::NotReached(_)) => return None,
-                Err(error) => tracing::warn!(url, %error, "no hash of a member"),
+                Err(error) => tracing::warn!(url, %error, "could not fetch a member's hash"),
             }
         }
         None
@@ -178,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn the_smaller_side_is_named() {
+    fn minority_is_reported_as_corrupt() {
         assert!(findings(&[hash(7, 3), hash(7, 3)]).corrupt(OWN).is_empty());
         assert_eq!(findings(&[hash(7, 3), hash(8, 3)]).corrupt(OWN), [MemberId(3)]);
         assert_eq!(findings(&[hash(8, 3), hash(8, 3)]).corrupt(OWN), [OWN]);
     }
 
     #[test]
-    fn members_that_are_compacted_elsewhere_are_not_compared() {
+    fn members_with_different_compaction_are_not_compared() {
         assert_eq!(findings(&[hash(8, 4)]), Findings::default());
     }
 }

@@ -69,7 +69,7 @@ pub(crate) enum DataDirError {
     Format { path: String, found: u32 },
     #[error("{path}: {reason}; restore the file from a backup")]
     Corrupt { path: String, reason: String },
-    #[error("{path}: {reason}; no group has begun here yet, so move this file away and start again")]
+    #[error("{path}: {reason}; the directory is not initialized yet, so move this file away and start again")]
     CorruptLock { path: String, reason: String },
 }
 

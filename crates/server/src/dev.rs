@@ -29,7 +29,7 @@ const STOP_MAX: Duration = Duration::from_secs(30);
 /// Flags of `tailwater dev`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DevFlags {
-    /// Directory for data and logs, which are kept [default: a temporary one, which is removed]
+    /// Directory in which to keep data and logs [default: a temporary one, which is removed]
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_those_that_serve_clients_by_their_own_word_or_their_sources() {
+    fn replicas_are_found_directly_or_through_their_source() {
         let all = ["consensus", "fanout", "gateway"];
         let fanout = ["fanout", "gateway"];
         let mut seen = Seen::default();

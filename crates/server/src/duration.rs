@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gos_syntax_is_read() {
+    fn parses_go_duration_syntax() {
         assert_eq!(parse("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(parse("1h30m"), Ok(Duration::from_secs(5400)));
         assert_eq!(parse("1.5s"), Ok(Duration::from_millis(1500)));

@@ -122,9 +122,9 @@ impl FanoutNode {
         self.front.open(started.gateway.clone());
         let is_followed = || started.is_ready.load(Ordering::Relaxed);
         tokio::select! {
-            () = routes.run() => bail!("the route of writes is kept without an end"),
-            () = self.forward_rest(started, &upstream, &found) => bail!("replicas are looked for without an end"),
-            () = self.tell_progress(started, &found) => bail!("progress is told without an end"),
+            () = routes.run() => bail!("write routing stopped unexpectedly"),
+            () = self.forward_rest(started, &upstream, &found) => bail!("replica discovery stopped unexpectedly"),
+            () = self.tell_progress(started, &found) => bail!("progress logging stopped unexpectedly"),
             ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
             moved = upstream.moved(&found, is_followed) => {
                 moved?;
@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_absence_sends_nobody_elsewhere() {
+    fn brief_outage_keeps_the_fanout_ready() {
         let after = |silence, core_age, is_leaderless| {
             let seconds = Duration::from_secs;
             is_cut_off(seconds(silence), seconds(core_age), is_leaderless, seconds(3))

@@ -1,5 +1,5 @@
-//! The command line: etcd's names where etcd has one. A flag wins over `TAILWATER_*`, which wins over `ETCD_*`; under
-//! etcd's own name its rules come before (see `etcd_name`).
+//! The command line. Flags use etcd's names where possible. A flag overrides `TAILWATER_*`, which overrides `ETCD_*`.
+//! When the program runs as `etcd`, etcd's rules apply first (see `etcd_name`).
 
 mod discovery;
 mod help;
@@ -25,7 +25,7 @@ use crate::etcd_name::{self, Asked, Note};
 use crate::telemetry::{self, LogConfig};
 use crate::version;
 
-/// The end of the program's help: the commands that `tailwater_ctl` has.
+/// The last section of the program's help, which lists the commands of `tailwater_ctl`.
 const CLIENTS: &str = "\
 Clients, with etcdctl's arguments and ETCDCTL_* variables:
   get, put, del, txn, watch, compaction    Read, write and watch keys
@@ -48,10 +48,10 @@ enum Command {
     /// Serve the etcd v3 API, with all roles in this process or some.
     #[command(args_override_self = true)]
     Serve(Box<Flags>),
-    /// Show members, fanouts as a tree, their lag, and the slowest watch streams.
+    /// Show the members, the tree of fanouts, their lag, and the slowest watch streams.
     #[command(args_override_self = true)]
     Status(StatusFlags),
-    /// Save, look at and restore snapshots, in the format of etcd's.
+    /// Save, inspect and restore snapshots in etcd's format.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Run three members and two fanouts on this machine, for trying things out.
@@ -59,20 +59,20 @@ enum Command {
     Dev(DevFlags),
     /// Print the flags with which kube-apiserver keeps some resources in groups of their own.
     Cells(CellsFlags),
-    /// Load on any etcd v3 endpoint: what it takes, how fast, and whether its answers are right.
+    /// Load-test any etcd v3 endpoint: measure throughput and latency, and verify the responses.
     Bench(Box<BenchFlags>),
 }
 
 /// Flags of `tailwater status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusFlags {
-    /// Client URLs to ask first, separated by commas; the others are found from there
+    /// Client URLs to query first, separated by commas; the other nodes are discovered from them
     #[arg(long, default_value = "http://127.0.0.1:2379")]
     pub(crate) endpoints: String,
-    /// CA certificates that sign those of the servers [default: the system's]
+    /// CA certificates for verifying the servers [default: the system's]
     #[arg(long, default_value = "")]
     pub(crate) cacert: String,
-    /// Certificate to show
+    /// Client certificate for TLS
     #[arg(long, default_value = "")]
     pub(crate) cert: String,
     /// Key of --cert
@@ -86,15 +86,15 @@ pub(crate) struct StatusFlags {
 /// Flags of `tailwater cells`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CellsFlags {
-    /// Client URLs of the group that holds everything else, separated by commas
+    /// Client URLs of the cluster that stores all other resources, separated by commas
     #[arg(long)]
     pub(crate) servers: String,
-    /// Resources, named as kubectl does, and the client URLs of the group that holds them: events,leases.coordination.k8s.io=URL,URL
+    /// Resources, named as in kubectl, and the client URLs of the cluster that stores them: events,leases.coordination.k8s.io=URL,URL
     #[arg(long, required = true, value_name = "RESOURCE,…=URL,…")]
     pub(crate) cell: Vec<String>,
 }
 
-/// The request of a command line.
+/// The action that a command line asks for.
 pub(crate) enum Parsed {
     /// `tailwater serve`, or this program under etcd's name.
     Serve(Box<Flags>, Option<Vec<Note>>),
@@ -102,7 +102,7 @@ pub(crate) enum Parsed {
     Status(StatusFlags),
     /// `tailwater dev`.
     Dev(DevFlags),
-    /// Print flags of kube-apiserver.
+    /// `tailwater cells`.
     Cells(CellsFlags),
     /// `tailwater snapshot`.
     Snapshot(SnapshotCommand),
@@ -112,7 +112,7 @@ pub(crate) enum Parsed {
     Exit(ExitCode),
 }
 
-/// Reads the arguments, the program's name first, and the environment.
+/// Parses the command line and the environment.
 pub(crate) fn parse(program: &str, arguments: Vec<String>) -> Parsed {
     if etcd_name::is_meant_by(program) {
         return parse_as_etcd(&arguments);
@@ -128,10 +128,10 @@ pub(crate) fn parse(program: &str, arguments: Vec<String>) -> Parsed {
     }
 }
 
-/// The flags of `tailwater serve` that these arguments give, without the environment.
+/// Parses these arguments as flags of `tailwater serve`, ignoring the environment.
 ///
 /// # Errors
-/// The fault in them.
+/// The arguments are invalid.
 pub(crate) fn serve_flags(arguments: &[String]) -> Result<Flags, String> {
     let command = Flags::augment_args(clap::Command::new("serve"));
     let line = std::iter::once("serve".to_owned()).chain(arguments.iter().cloned());
@@ -158,11 +158,11 @@ fn parse_as_etcd(arguments: &[String]) -> Parsed {
         }
         Asked::Serve(line, notes) => {
             let line = std::iter::once("serve".to_owned()).chain(line).collect();
-            // etcd's variables are among the flags already.
+            // The `ETCD_*` variables have already been merged into the flags.
             let own = |name: &str| std::env::var(name).ok().filter(|_| name.starts_with("TAILWATER_"));
             match read(line, own) {
                 Ok(Command::Serve(mut flags)) => {
-                    // What reads etcd's log reads JSON, on a terminal too.
+                    // Tools that read etcd's log expect JSON, even on a terminal.
                     flags.log_format.get_or_insert_with(|| "json".to_owned());
                     Parsed::Serve(flags, Some(notes))
                 }
@@ -177,7 +177,7 @@ fn parse_as_etcd(arguments: &[String]) -> Parsed {
     }
 }
 
-/// Every command with its flags, as the parser knows them.
+/// Returns the parser's definition of all commands and flags.
 pub(crate) fn commands() -> clap::Command {
     let mut root = Cli::command();
     root.build();
@@ -189,7 +189,7 @@ pub(crate) fn names() -> Vec<String> {
     described().into_iter().map(|(name, _)| name).collect()
 }
 
-/// All flags of `tailwater serve`, and what each is for.
+/// Returns the name and help text of each flag of `tailwater serve`.
 pub(crate) fn described() -> Vec<(String, String)> {
     let command = Flags::augment_args(clap::Command::new("serve"));
     let described = command.get_arguments().filter_map(|argument| {
@@ -214,7 +214,7 @@ fn read(arguments: Vec<String>, environment: impl Fn(&str) -> Option<String>) ->
         let is_serve = command == "serve";
         line.push(command);
         if is_serve {
-            // In front of the flags, since the last one wins.
+            // Insert these before the explicit flags, because the last occurrence wins.
             line.extend(from_environment(environment));
         }
     }
@@ -243,12 +243,12 @@ fn from_environment(environment: impl Fn(&str) -> Option<String>) -> Vec<String>
     set.collect()
 }
 
-/// Prints help, version or what is wrong. A bad value is one sentence and exit code 1, a flag that doesn't exist 2.
+/// Prints help, the version or a usage error. An invalid value gives one line and exit code 1; an unknown flag gives 2.
 #[expect(clippy::print_stderr, reason = "no log exists yet")]
 fn report(error: &clap::Error) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // Nothing is left to do when the terminal is gone.
+            // Ignore write errors, since there is nowhere to report them.
             error.print().ok();
             ExitCode::SUCCESS
         }
@@ -264,7 +264,7 @@ fn report(error: &clap::Error) -> ExitCode {
     }
 }
 
-/// Prints why the flags don't fit together, or why a command failed.
+/// Prints why the flags are invalid or a command failed, and returns exit code 1.
 pub(crate) fn refuse(reason: &str) -> ExitCode {
     tailwater_ctl::complain(&format!("error: {reason}"));
     ExitCode::FAILURE

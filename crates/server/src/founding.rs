@@ -111,7 +111,7 @@ mod tests {
     const THREE: &str = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3";
 
     #[test]
-    fn every_founder_finds_the_same_group() {
+    fn all_founders_compute_the_same_cluster() {
         let found = ["a", "b", "c"].iter().zip(1..).map(|(name, port)| {
             founding(&[&format!("--name={name}"), THREE], &format!("http://127.0.0.1:{port}")).expect("valid")
         });
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_several_urls_is_named_once_for_each() {
+    fn member_with_several_urls_is_listed_once_per_url() {
         let both = "--initial-cluster=default=http://h:2,default=http://h:1,b=http://h:3";
         let line = Line::try_parse_from(["serve", both]).expect("known flags");
         let urls = ["http://h:1".to_owned(), "http://h:2".to_owned()];
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_dns_names_is_found_by_its_address() {
+    fn member_from_dns_is_matched_by_address() {
         let arguments =
             ["--name=a", "--discovery-srv=example.com", "--initial-cluster=l:1=http://localhost:1,h:2=http://h:2"];
         let found = founding(&arguments, "http://127.0.0.1:1").expect("valid");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_group_is_named_with_its_remedy() {
+    fn invalid_initial_cluster_is_rejected_with_a_fix() {
         let cases: &[(&[&str], &str)] = &[
             (&["--initial-cluster=b=http://h:1"], "must contain \"default\""),
             (&["--initial-cluster=default=http://127.0.0.1:9"], "make them equal"),

@@ -118,7 +118,7 @@ impl Host {
         }
         let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
         if let Err(error) = notify(&socket) {
-            tracing::warn!(%error, "the service manager was not told");
+            tracing::warn!(%error, "could not notify the service manager");
         }
     }
 

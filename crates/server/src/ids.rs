@@ -29,7 +29,7 @@ mod tests {
 
     /// Values that etcd 3.6.16 printed for this URL and token.
     #[test]
-    fn ids_are_those_of_etcd() {
+    fn ids_match_etcd() {
         let member = member_id(&["http://127.0.0.1:12380".into()], "tok");
         assert_eq!(member, 15_429_915_573_580_438_332);
         assert_eq!(cluster_id(&[member]), 7_374_361_507_836_364_162);

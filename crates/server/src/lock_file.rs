@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_outlives_the_process() {
+    fn promises_survive_a_restart() {
         let directory = tempfile::tempdir().expect("a directory");
         let mut file = open(directory.path());
         assert_eq!(file.told(), Ok(&Told::default()));

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_as_proc_writes_them() {
+    fn parses_proc_files() {
         let stat = "7 (a b) c) S 1 7 7 0 -1 4194304 1 2 3 4 150 50 0 0 20 0 9 0 1200 4096 10";
         assert_eq!(cpu_seconds(stat), Some(2.0));
         assert_eq!(start_seconds(stat, "cpu 1 2\nbtime 1000\n"), Some(1012.0));

@@ -138,7 +138,7 @@ async fn patiently<A, F: Future<Output = Result<A, Error>>>(step: &str, call: im
     loop {
         match call().await {
             Ok(answer) => return answer,
-            Err(error) => tracing::warn!(step, %error, "--discovery-endpoints do not answer as they should"),
+            Err(error) => tracing::warn!(step, %error, "a request to --discovery-endpoints failed; retrying"),
         }
         tokio::time::sleep(pause).await;
         pause = (2 * pause).min(PAUSES.1);
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_to_register_count() {
+    fn first_members_to_register_form_the_cluster() {
         let kv = |key: &str, value: &str, create_revision| mvccpb::KeyValue {
             key: key.to_owned().into(),
             value: value.to_owned().into(),

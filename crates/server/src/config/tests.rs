@@ -23,7 +23,7 @@ fn data_dir(config: &Config) -> DataDir {
 }
 
 #[test]
-fn defaults_are_etcds() {
+fn defaults_match_etcd() {
     let config = config(&[]).expect("valid");
     assert_eq!(config.data_dir, PathBuf::from("default.tailwater"));
     assert_eq!(config.client_listens[0].place, Place::Port("127.0.0.1:2379".parse().expect("an address")));
@@ -39,7 +39,7 @@ fn defaults_are_etcds() {
 }
 
 #[test]
-fn a_member_that_has_begun_needs_no_flags_of_its_group() {
+fn initialized_member_ignores_initial_cluster_flags() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().to_str().expect("a name in UTF-8");
     let begun = config(&["--data-dir", path]).expect("valid");
@@ -51,7 +51,7 @@ fn a_member_that_has_begun_needs_no_flags_of_its_group() {
 }
 
 #[test]
-fn a_wrong_combination_is_named_with_its_remedy() {
+fn invalid_flags_are_rejected_with_a_fix() {
     let cases: &[(&[&str], &str)] = &[
         (&["--listen-client-urls=http://127.0.0.1:1"], "--advertise-client-urls is required"),
         (&["--initial-cluster=other=http://localhost:2380"], "must contain \"default\""),
@@ -123,7 +123,7 @@ fn sizes_and_times_take_units() {
 }
 
 #[test]
-fn a_larger_request_limit_than_members_can_replicate_is_lowered() {
+fn request_limit_is_capped_at_the_replication_limit() {
     let limit = |flag: &str| config(&[flag]).expect("valid").request_bytes_max;
     assert_eq!(limit("--max-request-bytes=104857600"), 100 << 20);
     assert_eq!(limit("--max-request-bytes=4294967295"), 240 << 20);
@@ -141,7 +141,7 @@ fn retention_is_hours_a_duration_or_revisions() {
 }
 
 #[test]
-fn what_a_node_serves_follows_from_its_roles() {
+fn roles_determine_the_listeners() {
     let fanout = config(&["--roles=fanout,gateway", "--upstream=http://b:2,http://a:1"]).expect("valid");
     assert_eq!(fanout.upstream, ["http://b:2", "http://a:1"]);
     assert!(fanout.founding.is_none() && fanout.peer_listens.is_empty() && fanout.peer_urls.is_empty());
@@ -154,7 +154,7 @@ fn what_a_node_serves_follows_from_its_roles() {
 }
 
 #[test]
-fn our_own_tools_ask_no_more_often_than_a_node_lets_them() {
+fn own_tools_respect_the_minimum_ping_interval() {
     let config = config(&[]).expect("valid");
     let link = LinkConfig::for_client_urls(config.tls.client_dialer.clone());
     assert!(link.keepalive_interval > config.keepalive.pings_apart);

@@ -117,15 +117,12 @@ impl TlsSides {
     /// The certificates can't be written, or the TLS files for connecting to peers are unusable.
     pub(crate) fn prepare(&self) -> anyhow::Result<()> {
         if !self.unserved_suites.is_empty() {
-            tracing::warn!(
-                cipher_suites = self.unserved_suites.join(","),
-                "cipher suites that are not served here are left out"
-            );
+            tracing::warn!(cipher_suites = self.unserved_suites.join(","), "ignoring unsupported cipher suites");
         }
         self.warn_of_plain_urls();
         for (dir, hosts) in &self.made {
             self_signed(dir, hosts, self.validity_years)?;
-            tracing::info!(dir = %dir.display(), hosts = hosts.join(","), "using a certificate that was made here");
+            tracing::info!(dir = %dir.display(), hosts = hosts.join(","), "using a self-signed certificate");
         }
         // Load the certificate for outgoing connections now, so that a missing file is reported at startup.
         let checked = if self.dials_peers { self.peer_dialer.check() } else { Ok(()) };

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn all_addresses_are_one_port() {
+    fn wildcard_addresses_share_one_listener() {
         assert_eq!(listens("f", "http://0.0.0.0:1,https://[::]:1,http://[::]:2").expect("valid").len(), 2);
     }
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_and_its_address_are_one_place() {
+    fn host_name_matches_its_ip_address() {
         let same = |one: &[&str], other: &[&str]| {
             let urls = |texts: &[&str]| texts.iter().map(|&text| text.to_owned()).collect::<Vec<_>>();
             lead_to_same(&urls(one), &urls(other))

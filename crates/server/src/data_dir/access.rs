@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_earlier_version_left_open_is_closed_and_the_rest_is_left_alone() {
+    fn only_our_own_files_are_made_private() {
         let directory = tempfile::tempdir().expect("a directory");
         let open = |name: &str| {
             let path = directory.path().join(name);

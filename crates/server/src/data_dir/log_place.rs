@@ -40,14 +40,14 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
         return remove(&last).with_context(|| format!("the former raft log {} can't be removed", last.display()));
     }
     if place.starts_with(&data_dir) {
-        bail!("--wal-dir: {} lies in the data directory; leave the flag out", place.display());
+        bail!("--wal-dir: {} is inside the data directory; leave the flag out", place.display());
     }
     let owner = data_dir.display().to_string();
     let found = files(&place).with_context(unusable)?;
     if !found.is_empty() {
         if fs::read_to_string(&mark).ok().as_deref() != Some(&owner) {
             let (place, found) = (place.display(), found[0].display());
-            bail!("--wal-dir: {place} holds {found}, which is no raft log of this member; name an empty directory");
+            bail!("--wal-dir: {place} holds {found}, which is not this member's raft log; name an empty directory");
         }
         // Remove the files of an interrupted copy.
         found.iter().try_for_each(|file| remove(file))?;
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_move_begins_again_or_ends() {
+    fn interrupted_move_is_restarted_or_completed() {
         let home = home();
         let place = &home.places[0];
         fs::create_dir_all(place).expect("made");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_others_use_is_refused() {
+    fn occupied_or_nested_wal_dir_is_rejected() {
         let home = home();
         let place = &home.places[0];
         fs::create_dir_all(place).expect("made");

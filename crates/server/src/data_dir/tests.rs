@@ -27,7 +27,7 @@ fn an_existing_directory_keeps_its_identity() {
 }
 
 #[test]
-fn whoever_lacks_the_identity_is_told_how_to_get_it_back() {
+fn missing_identity_is_reported_with_a_fix() {
     let directory = tempfile::tempdir().expect("a directory");
     let refused = || DataDir::lock(directory.path()).expect_err("it has no identity").to_string();
     fs::create_dir(directory.path().join("state")).expect("made");
@@ -48,7 +48,7 @@ fn two_processes_do_not_share_a_directory() {
 
 /// Older versions reject an uninitialized directory that contains unknown files.
 #[test]
-fn what_was_told_survives_the_beginning_and_adds_no_file() {
+fn promises_survive_initialization_and_add_no_file() {
     let directory = tempfile::tempdir().expect("a directory");
     let Locked::Empty(mut empty) = DataDir::lock(directory.path()).expect("free") else { panic!("nobody began") };
     let told = Told { disk: 7, founders: Vec::new() };
@@ -61,7 +61,7 @@ fn what_was_told_survives_the_beginning_and_adds_no_file() {
 }
 
 #[test]
-fn what_people_keep_there_is_left_alone() {
+fn unrelated_files_are_left_alone() {
     let directory = tempfile::tempdir().expect("a directory");
     let (files, folders) = ([".bashrc", "snapshot.db", "state.txt"], ["lost+found", ".snapshot", "raft/lost+found"]);
     files.iter().for_each(|name| fs::write(directory.path().join(name), "kept").expect("written"));
@@ -74,7 +74,7 @@ fn what_people_keep_there_is_left_alone() {
 }
 
 #[test]
-fn what_would_be_written_over_is_named() {
+fn conflicting_files_are_reported() {
     for name in ["raft", "state", "state.2", "state.generation"] {
         let directory = tempfile::tempdir().expect("a directory");
         fs::write(directory.path().join(name), "a file").expect("written");
@@ -107,7 +107,7 @@ fn a_lock_file_of_another_program_is_not_changed() {
 }
 
 #[test]
-fn an_etcds_directory_is_refused_with_the_way_from_there() {
+fn etcd_directory_is_rejected_with_the_migration_command() {
     let directory = tempfile::tempdir().expect("a directory");
     fs::create_dir_all(directory.path().join("member/snap")).expect("made");
     fs::write(directory.path().join(ETCD_DATABASE), "").expect("written");
@@ -117,7 +117,7 @@ fn an_etcds_directory_is_refused_with_the_way_from_there() {
 }
 
 #[test]
-fn what_to_do_about_a_directory_depends_on_the_reason() {
+fn suggested_fix_depends_on_the_io_error() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let error = open_at(file.path()).expect_err("a file");
     assert!(error.to_string().ends_with("; name a directory with --data-dir, not a file"), "{error}");

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_flags_by_their_names() {
+    fn file_keys_map_to_flags() {
         let text = "# comment\nname: 'a'\nsnapshot-count: 10000\nstrict-reconfig-check: false\n\
                     watch-progress-notify-interval: 5000000000\nlog-outputs: [stderr, 'file']\n\
                     client-transport-security:\n  cert-file: c.pem\n  client-cert-auth: true\n\
@@ -144,21 +144,21 @@ mod tests {
     }
 
     #[test]
-    fn json_is_yaml_and_nothing_is_fine() {
+    fn json_and_empty_files_are_accepted() {
         assert_eq!(flags("{\"name\": \"j\", \"roles\": \"all\"}"), pairs(&[("name", "j"), ("roles", "all")]));
         assert_eq!(flags(""), []);
         assert_eq!(flags("# nothing\n"), []);
     }
 
     #[test]
-    fn what_is_no_configuration_is_refused() {
+    fn invalid_configuration_is_rejected() {
         for bad in ["[1, 2]", "a: {b: c}", "a: [", "client-transport-security:\n  allowed-cn: x\n"] {
             assert!(read(bad.as_bytes()).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn people_write_the_same_in_many_ways() {
+    fn alternative_spellings_are_accepted() {
         let text = "Name: a\nDATA-DIR: d\ndata-dir: e\nStrict-Reconfig-Check: off\nquota-backend-bytes: 8_589_934_592\n\
                     initial-cluster-token: ''\nlog-level: INFO\nname: b\nClient-Transport-Security:\n  Cert-File: c\n";
         let expected = pairs(&[

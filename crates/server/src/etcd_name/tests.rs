@@ -32,7 +32,7 @@ fn misspelt(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn every_flag_that_claims_to_be_ours_under_another_name_is() {
+fn every_alias_points_to_an_existing_flag() {
     for row in table::ROWS {
         if let Meaning::As(to) = row.meaning {
             assert!(is_ours(to), "--{} means --{to}, which does not exist", row.name);
@@ -52,7 +52,7 @@ fn flags_have_one_dash_or_two_and_the_last_wins() {
 }
 
 #[test]
-fn wrong_spelling_is_told_in_gos_words() {
+fn syntax_errors_match_go() {
     for (arguments, reason) in [
         (&["--nope=1"][..], "flag provided but not defined: -nope"),
         (&["--max-txn-ops"], "flag needs an argument: -max-txn-ops"),
@@ -71,7 +71,7 @@ fn wrong_spelling_is_told_in_gos_words() {
 }
 
 #[test]
-fn a_variable_counts_unless_a_flag_says_the_same() {
+fn variable_applies_unless_it_conflicts_with_a_flag() {
     let (line, notes) = line(&["--max-txn-ops=9"], &[("ETCD_NAME", "v"), ("ETCD_FOO", "1"), ("PATH", "/")]);
     assert_eq!(line, ["--data-dir=v.etcd", "--max-txn-ops=9", "--name=v"]);
     let expected = [
@@ -87,7 +87,7 @@ fn a_variable_counts_unless_a_flag_says_the_same() {
 }
 
 #[test]
-fn flags_of_the_past_and_without_meaning_are_told() {
+fn deprecated_and_ignored_flags_are_reported() {
     let (line, notes) = line(
         &[
             "--experimental-watch-progress-notify-interval=5s",
@@ -131,13 +131,13 @@ fn versions_and_help_are_printed() {
 }
 
 #[test]
-fn only_the_name_makes_it_etcd() {
+fn only_the_file_name_selects_etcd_mode() {
     assert!(is_meant_by("/usr/local/bin/etcd") && is_meant_by("etcd"));
     assert!(!is_meant_by("/etcd/tailwater") && !is_meant_by("etcdctl") && !is_meant_by(""));
 }
 
 #[test]
-fn every_flag_has_its_row_in_the_documents() {
+fn every_flag_is_documented() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compatibility/flags.md");
     let document = std::fs::read_to_string(path).expect("a document of the project");
     for row in table::ROWS {

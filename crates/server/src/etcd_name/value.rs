@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_judged_in_etcds_words() {
+    fn validation_errors_match_etcd() {
         for (kind, text) in [
             (Kind::Bool, "T"),
             (Kind::Uint, "7"),

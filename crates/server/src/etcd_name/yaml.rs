@@ -37,7 +37,8 @@ pub(super) fn load(file: &[u8]) -> Result<Value, String> {
 fn decode(file: &[u8]) -> Result<String, String> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).map_err(|_| "the file begins as UTF-16 and is none".to_owned())
+        String::from_utf16(&units)
+            .map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
     };
     match file {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
@@ -60,7 +61,7 @@ fn value(node: &Yaml<'_>) -> Result<Value, String> {
         Yaml::Mapping(entries) => {
             let entry = |(key, node): (&Yaml<'_>, &Yaml<'_>)| match key {
                 Yaml::Representation(text, ..) => Ok((text.to_string(), value(node)?)),
-                _ => Err("a key is no text".to_owned()),
+                _ => Err("a key is not a string".to_owned()),
             };
             Value::Map(entries.iter().map(entry).collect::<Result<_, _>>()?)
         }
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_those_that_etcd_reads() {
+    fn values_are_parsed_as_in_etcd() {
         let text = |text: &str| Value::Text(text.into());
         for (written, read) in [
             ("yes", Value::Bool(true)),

@@ -1,11 +1,11 @@
-//! Flags of `tailwater serve`, in the order of its help: `help.rs` says where each group begins.
+//! Flags of `tailwater serve`, in the order of its help. `help.rs` defines where each section starts.
 
 use clap::{ArgAction, Args};
 
 use super::units::{milliseconds, seconds, size};
 use super::{DiscoveryFlags, TlsFlags};
 
-/// The etcd version that clients are told unless a flag says another.
+/// The etcd version that is reported to clients by default.
 pub(crate) const REPORTED_VERSION: &str = "3.7.3";
 
 /// Flags of `tailwater serve`. Each may also be given as TAILWATER_NAME or ETCD_NAME in the environment.
@@ -35,7 +35,7 @@ pub(crate) struct Flags {
     /// "new", or "existing" to join a cluster
     #[arg(long, default_value = "new")]
     pub(crate) initial_cluster_state: String,
-    /// Parts of the server in this process: "all", "consensus", "fanout,gateway", or "gateway"
+    /// Roles to run in this process: "all", "consensus", "fanout,gateway", or "gateway"
     #[arg(long, default_value = "all")]
     pub(crate) roles: String,
     /// Peer URLs of the nodes that a fanout follows, or that a gateway finds replicas by, the preferred one first
@@ -57,7 +57,7 @@ pub(crate) struct Flags {
     /// Time without a leader before an election; a plain number is milliseconds
     #[arg(long, default_value = "1s", value_parser = milliseconds)]
     pub(crate) election_timeout: u32,
-    /// Learners that the cluster may have at a time
+    /// Maximum number of learners in the cluster
     #[arg(long, default_value_t = 1)]
     pub(crate) max_learners: u32,
     /// Refuse a change of membership that could cost the group its quorum
@@ -72,11 +72,11 @@ pub(crate) struct Flags {
     /// Go on alone with the data of this directory, as a group of one with a new history
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) force_new_cluster: bool,
-    /// With --force-new-cluster: leave out writes of the raft log that this version can't apply
+    /// With --force-new-cluster: skip raft log entries that this version can't apply
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) skip_unreadable_entries: bool,
 
-    /// How --auto-compaction-retention counts: "periodic" or "revision"
+    /// How to interpret --auto-compaction-retention: "periodic" or "revision"
     #[arg(long, default_value = "periodic")]
     pub(crate) auto_compaction_mode: String,
     /// Directory for the raft log, such as a disk of its own; a log that lies elsewhere is moved there [default: in --data-dir]
@@ -94,26 +94,26 @@ pub(crate) struct Flags {
     /// Size of what one watch stream holds ready for its client
     #[arg(long, default_value = "64KiB", value_parser = size::<usize>)]
     pub(crate) stream_chunk_bytes: usize,
-    /// Size of what all watch streams and streamed lists may hold together
+    /// Total memory limit for watch streams and streamed lists
     #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
     pub(crate) watch_memory_bytes: usize,
     /// Size of what big lists in one message may hold together; lists beyond that are refused
     #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
     pub(crate) list_memory_bytes: usize,
-    /// Accepted for etcd's sake: raft entries are trimmed by size here
+    /// Accepted for compatibility with etcd and ignored: the raft log is trimmed by size
     #[arg(long, default_value_t = 10_000)]
     pub(crate) snapshot_count: u64,
 
     /// Prefixes that a fanout holds, separated by commas [default: every key]
     #[arg(long, default_value = "")]
     pub(crate) prefixes: String,
-    /// Size of the largest request
+    /// Maximum size of a request
     #[arg(long, default_value = "1.5MiB", value_parser = size::<u32>)]
     pub(crate) max_request_bytes: u32,
-    /// Operations that a transaction may have
+    /// Maximum number of operations in a transaction
     #[arg(long, default_value_t = 128)]
     pub(crate) max_txn_ops: u32,
-    /// Calls that one connection may have open at a time [default: no limit]
+    /// Maximum number of concurrent calls per connection [default: no limit]
     #[arg(long, default_value_t = u32::MAX)]
     pub(crate) max_concurrent_streams: u32,
     /// Time between progress notifications of a watch [default: 10m]
@@ -122,10 +122,10 @@ pub(crate) struct Flags {
     /// Shortest time between two pings of a client; clients that ping more often are sent away; 0: no limit
     #[arg(long, default_value = "5s")]
     pub(crate) grpc_keepalive_min_time: String,
-    /// Time without a word from a client before it is pinged; 0: never
+    /// Idle time after which the server pings a client; 0: never
     #[arg(long, default_value = "2h")]
     pub(crate) grpc_keepalive_interval: String,
-    /// Time that a client has to answer such a ping
+    /// How long a client has to answer a keepalive ping
     #[arg(long, default_value = "20s")]
     pub(crate) grpc_keepalive_timeout: String,
     /// Age at which a connection is asked to end, 10 % more or less, so that new replicas get load; 0: never
@@ -134,10 +134,10 @@ pub(crate) struct Flags {
     /// Time that the calls of such a connection have left
     #[arg(long, default_value = "10s")]
     pub(crate) max_connection_age_grace: String,
-    /// Time that clients have to leave when the server stops
+    /// How long clients have to disconnect when the server stops
     #[arg(long, default_value = "5s")]
     pub(crate) drain_grace: String,
-    /// The etcd version that clients are told
+    /// The etcd version to report to clients
     #[arg(long, default_value = REPORTED_VERSION)]
     pub(crate) reported_version: String,
 
@@ -154,7 +154,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "*")]
     pub(crate) host_whitelist: String,
 
-    /// More URLs that serve only metrics, health and /ui [default: none]
+    /// Additional URLs that serve only metrics, health and /ui [default: none]
     #[arg(long, default_value = "")]
     pub(crate) listen_metrics_urls: String,
     /// "basic", or "extensive" to record the duration of every call
@@ -172,7 +172,7 @@ pub(crate) struct Flags {
     /// Begin a new log file when one is full; --log-outputs names the file
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) enable_log_rotation: bool,
-    /// When a log file is full (maxsize, MB), and how many old ones stay (maxbackups), for how many days (maxage), compressed or not
+    /// Log rotation settings: file size in MB (maxsize), old files to keep (maxbackups), days to keep them (maxage), and compression
     #[arg(long, default_value = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "compress": false}"#)]
     pub(crate) log_rotation_config_json: String,
     /// Log unary calls that take longer than this

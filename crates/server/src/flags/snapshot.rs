@@ -10,10 +10,10 @@ pub(crate) enum SnapshotCommand {
     /// Store a snapshot of a server in a file.
     #[command(args_override_self = true)]
     Save(SaveFlags),
-    /// Show what is in a snapshot, and whether it is whole.
+    /// Summarize a snapshot and check its integrity.
     #[command(args_override_self = true)]
     Status(SnapshotStatusFlags),
-    /// Make the data directory of a member that begins with a snapshot, or with the data of an etcd.
+    /// Create a member's data directory from a snapshot or from an etcd data directory.
     #[command(args_override_self = true)]
     Restore(Box<RestoreFlags>),
 }
@@ -21,15 +21,15 @@ pub(crate) enum SnapshotCommand {
 /// Flags of `tailwater snapshot save`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SaveFlags {
-    /// Where to store it
+    /// File to write the snapshot to
     pub(crate) file: PathBuf,
-    /// Client URLs, separated by commas; the first that answers is asked
+    /// Client URLs, separated by commas; the first one that responds is used
     #[arg(long, default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: String,
-    /// CA certificates that sign the server's
+    /// CA certificates for verifying the server
     #[arg(long)]
     pub(crate) cacert: Option<PathBuf>,
-    /// Certificate to show the server
+    /// Client certificate for TLS
     #[arg(long, requires = "key")]
     pub(crate) cert: Option<PathBuf>,
     /// Its key
@@ -53,30 +53,30 @@ pub(crate) struct SnapshotStatusFlags {
     pub(crate) write_out: String,
 }
 
-/// Flags of `tailwater snapshot restore`: those of etcdutl, with its defaults.
+/// Flags of `tailwater snapshot restore`. Names and defaults match etcdutl's.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreFlags {
-    /// A snapshot, the file member/snap/db of an etcd's data directory, or that data directory
+    /// A snapshot file, an etcd data directory, or the file member/snap/db from such a directory
     pub(crate) file: PathBuf,
-    /// Directory to make [default: NAME.tailwater]
+    /// Data directory to create [default: NAME.tailwater]
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
     /// Name of this member
     #[arg(long, default_value = "default")]
     pub(crate) name: String,
-    /// The members that begin with this snapshot, name=URL separated by commas
+    /// Members of the restored cluster, as name=URL separated by commas
     #[arg(long, default_value = "default=http://localhost:2380")]
     pub(crate) initial_cluster: String,
     /// Part of the ids of the new cluster, so that two of them never mix
     #[arg(long, default_value = "etcd-cluster")]
     pub(crate) initial_cluster_token: String,
-    /// Peer URLs of this member as others reach it
+    /// Peer URLs at which other nodes reach this member
     #[arg(long, default_value = "http://localhost:2380")]
     pub(crate) initial_advertise_peer_urls: String,
-    /// Don't compare the file with the checksum behind it; a database that was copied has none
+    /// Don't verify the checksum at the end of the file; a database copied from a data directory has none
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
-    /// Raise the newest revision by so many, so that no client takes old for new
+    /// Increase the latest revision by this amount, so that clients don't mistake old data for new
     #[arg(long, default_value_t = 0)]
     pub(crate) bump_revision: u64,
     /// Compact all history below the raised revision, so that watchers notice; needed with --bump-revision

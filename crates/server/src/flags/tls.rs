@@ -1,11 +1,11 @@
-//! The flags of TLS: etcd's.
+//! The TLS flags, which match etcd's.
 
 use clap::{ArgAction, Args};
 
-/// TLS of the client and the peer URLs.
+/// TLS settings for the client and peer URLs.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TlsFlags {
-    /// Certificate of this server for clients
+    /// Certificate that this server presents to clients
     #[arg(long, default_value = "")]
     pub(crate) cert_file: String,
     /// Key of --cert-file
@@ -29,10 +29,10 @@ pub(crate) struct TlsFlags {
     /// Host names, separated by commas, one of which a client's certificate must be valid for
     #[arg(long, default_value = "")]
     pub(crate) client_cert_allowed_hostname: String,
-    /// Make a certificate for clients at the first start
+    /// Generate a self-signed certificate for the client URLs on first start
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) auto_tls: bool,
-    /// Certificate of this node for other nodes
+    /// Certificate that this node presents to other nodes
     #[arg(long, default_value = "")]
     pub(crate) peer_cert_file: String,
     /// Key of --peer-cert-file

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_units_or_are_counted_in_their_own() {
+    fn times_take_a_unit_or_use_the_default_unit() {
         assert_eq!((milliseconds("100"), milliseconds("100ms"), milliseconds("1.5s")), (Ok(100), Ok(100), Ok(1500)));
         assert_eq!((seconds("300"), seconds("5m")), (Ok(300), Ok(300)));
         for text in ["", "x", "500us", "-1", "1000h99999999h"] {

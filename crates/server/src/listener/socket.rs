@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_socket_that_nobody_serves_is_replaced() {
+    fn only_a_stale_socket_is_replaced() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("socket");
         let first = bind(&path).expect("free");

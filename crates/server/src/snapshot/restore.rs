@@ -82,7 +82,7 @@ mod tests {
 
     /// However early the restore was killed, the next start must recognize the leftover files.
     #[test]
-    fn a_start_names_what_an_interrupted_restore_has_left() {
+    fn startup_detects_an_interrupted_restore() {
         let home = tempfile::tempdir().expect("a directory");
         fs::create_dir(home.path().join("state")).expect("made");
         let staged = home.path().join("IDENTITY.tmp");

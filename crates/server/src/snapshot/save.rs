@@ -40,7 +40,7 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::Snapshot
         ..TlsConfig::default()
     };
     let link = LinkConfig::for_client_urls(ClientTls::new(tls));
-    let mut failed = anyhow::anyhow!("--endpoints names none");
+    let mut failed = anyhow::anyhow!("--endpoints is empty");
     for endpoint in flags.endpoints.split(',').map(str::trim) {
         let url = with_scheme(endpoint, is_secure);
         let opened = async {

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_are_told_in_words() {
+    fn description_covers_both_sides() {
         let both = Away { position: 12, other_position: 9, other_goes_on: true, ..away() };
         assert_eq!(both.sides(), "Position 12, against 9 of m1. The side of m1 goes on.");
         assert_eq!(away().sides(), "Neither it nor m1 goes on yet.");

@@ -42,7 +42,7 @@ fn answers() -> BTreeMap<String, Status> {
 }
 
 #[test]
-fn nodes_stand_below_those_that_they_follow() {
+fn nodes_are_listed_under_their_source() {
     let survey = compose(&answers(), Vec::new(), Vec::new());
     let tree: Vec<(&str, usize, bool, i64)> = survey
         .nodes
@@ -68,7 +68,7 @@ fn a_gateway_without_a_store_has_no_lag() {
 }
 
 #[test]
-fn everybody_that_is_named_is_asked_where_it_can_be() {
+fn reported_nodes_are_queried_at_their_preferred_urls() {
     let mut status = answers()["1"].clone();
     status.members[1].peer_urls = vec!["http://p:2".into()];
     status.members[1].client_urls = vec!["http://c:2".into()];
@@ -92,7 +92,7 @@ fn asking(prefers_peers: bool) -> Asking {
 }
 
 #[tokio::test]
-async fn a_node_that_says_nothing_is_not_waited_for_without_end() {
+async fn unresponsive_node_times_out() {
     // This listener accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("bound"));
@@ -106,7 +106,7 @@ async fn a_node_that_says_nothing_is_not_waited_for_without_end() {
 }
 
 #[tokio::test]
-async fn a_node_that_nobody_names_any_more_is_remembered_for_a_while() {
+async fn unreported_node_is_remembered_for_a_while() {
     let (mut lately, begun) = (Lately::default(), Instant::now());
     lately.note(&compose(&answers(), Vec::new(), Vec::new()), begun);
     // Every node reports the members, but a fanout is reported only by its source.
@@ -135,7 +135,7 @@ fn watchers_of_a_prefix_are_summed_over_nodes() {
 }
 
 #[test]
-fn the_table_says_since_when_the_leader_leads() {
+fn table_shows_when_the_leader_was_elected() {
     let mut survey = compose(&answers(), Vec::new(), Vec::new());
     survey.term = 1_790_000_000 << 20 | 77;
     assert!(render(&survey).starts_with("cluster 7, leader n1 since 2026-09-21 14:13:20 UTC, revision 9\n"));
@@ -202,7 +202,7 @@ fn the_table_shows_the_tree_and_slow_streams() {
 }
 
 #[test]
-fn a_ring_of_stale_answers_leaves_nobody_out() {
+fn cycle_in_stale_responses_omits_no_node() {
     let alone = |id: &str, path: &[&str]| (id.to_owned(), Status { node: node(id, path, 1), ..Default::default() });
     let ring = BTreeMap::from([alone("a", &["b", "a"]), alone("b", &["a", "b"])]);
     assert_eq!(compose(&ring, Vec::new(), Vec::new()).nodes.len(), 2);

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_and_no_line_is_lost() {
+    fn full_file_is_rotated_without_losing_lines() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("etcd.log");
         fs::write(&path, "before\n").expect("written");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_those_of_etcd() {
+    fn settings_match_etcd() {
         let usual = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
         assert_eq!(Settings::parse(usual).expect("valid").bytes_max(), Settings::default().bytes_max());
         for (text, reason) in [("{", "improperly formatted"), (r#"{"maxsize": "1"}"#, "invalid log rotation config")] {

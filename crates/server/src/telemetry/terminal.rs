@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_in_fields_stay_text() {
+    fn control_characters_in_fields_are_escaped() {
         let evil = "a\x1b[2J\x07\u{9b}31m\u{7f}\r\nb\u{202e}";
         let seen = line(Level::INFO, evil, &json!({"key": evil, "list": [evil], "reason": "x\u{9b}y"}));
         for text in [render(&seen, false), written(&seen, Format::Json), written(&seen, Format::Console)] {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_of_the_end_is_an_error_like_others() {
+    fn fatal_error_is_printed_like_a_command_error() {
         let seen = line(Level::ERROR, SERVER_STOPPED, &json!({"reason": "no port\x1b; free one"}));
         assert_eq!(render(&seen, true), "error: no port\\u001b; free one\n");
     }

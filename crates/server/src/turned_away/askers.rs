@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_told_while_it_waits_and_after_it_was_refused() {
+    fn waiting_and_refused_members_are_reported() {
         let (askers, begun) = (Askers::default(), Instant::now());
         let at = |seconds: u64| begun + Duration::from_secs(seconds);
         let stuck =
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_cannot_fill_the_memory() {
+    fn memory_for_askers_is_bounded() {
         let (askers, now) = (Askers::default(), Instant::now());
         let named = |name: String| Asker { name, ..asker(Start::Refused) };
         askers.hear_at(named("x".repeat(ASKER_BYTES_MAX)), now);

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fanout_tells_for_an_hour_which_state_it_gave_up() {
+    fn discarded_state_is_reported_for_an_hour() {
         let mut given_up = GivenUp::new(Known::default(), MemberId(5), "f1".into());
         let mut look = |past, position, seconds| {
             let cursor = Cursor { position: Position(position), ..Default::default() };

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_short_and_said_in_words() {
+    fn ranges_are_readable_and_truncated() {
         let said = |start: &str, end: &str| range(&Range { start: start.into(), end: end.into() });
         assert_eq!(said("a", ""), "a");
         assert_eq!(said("/a/", "/a0"), "/a/…");

@@ -2,10 +2,10 @@
 // Draws the cluster from what /ui/events sends once a second.
 
 const SAMPLES_MAX = 180; // three minutes
-const SAMPLES_DRAWN_MIN = 30; // a drawing that has just begun is not stretched beyond this
-const WIDTH = 180; // of a drawing
-const SILENCE_MAX_MS = 5000; // a stream that says nothing is opened anew
-const HIDDEN_MAX_MS = 60000; // nobody looks: the stream is given back
+const SAMPLES_DRAWN_MIN = 30; // a chart spans at least this many samples
+const WIDTH = 180; // chart width
+const SILENCE_MAX_MS = 5000; // reconnect if the stream is silent for this long
+const HIDDEN_MAX_MS = 60000; // disconnect if the tab is hidden for this long
 const CHANGES_MAX = 12;
 
 // The last few minutes of samples for one metric.
@@ -230,7 +230,7 @@ function showSlowest(slowest) {
     value: backlog_revisions,
   }));
   showBars($('slowest'), bars);
-  text($('slowest-note'), bars.length ? 'Revisions that each has yet to be sent.' : 'Every stream has what there is.');
+  text($('slowest-note'), bars.length ? 'Revisions that each has yet to be sent.' : 'All streams are up to date.');
 }
 
 function showChanges(was, is) {

@@ -66,7 +66,7 @@ async fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn pages_are_small_and_whole_and_run_nothing_but_their_own() {
+async fn pages_are_small_self_contained_and_run_only_their_own_script() {
     let (ui, surveys) = ui(true);
     for (path, bytes_max) in [(PAGE, 40_000), (KEYS, 60_000)] {
         let response = ask(&ui, path, true);
@@ -97,7 +97,7 @@ async fn pages_are_small_and_whole_and_run_nothing_but_their_own() {
 }
 
 #[tokio::test]
-async fn frames_are_events_of_one_line_of_json() {
+async fn each_frame_is_one_line_of_json() {
     let (ui, _) = ui(true);
     let mut response = ask(&ui, EVENTS, true);
     assert_eq!(response.headers()[header::CONTENT_TYPE], "text/event-stream");
@@ -124,7 +124,7 @@ async fn keys_and_clients_are_shown_only_where_they_can_be_read_anyway() {
 }
 
 #[tokio::test]
-async fn one_sampler_serves_all_and_ends_with_the_last() {
+async fn sampler_is_shared_and_stops_after_the_last_viewer() {
     let (ui, surveys) = ui(true);
     let mut viewers: Vec<_> = (0..STREAMS_MAX).map(|_| ask(&ui, EVENTS, true)).collect();
     for viewer in &mut viewers {
@@ -165,7 +165,7 @@ async fn viewers_are_bounded_and_make_room_when_they_leave() {
 }
 
 #[tokio::test]
-async fn who_does_not_read_is_let_go() {
+async fn viewer_that_stops_reading_is_disconnected() {
     let (ui, _) = ui(true);
     let mut slow = ask(&ui, EVENTS, true);
     let mut quick = ask(&ui, EVENTS, true);
@@ -183,7 +183,7 @@ async fn who_does_not_read_is_let_go() {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_to_close_takes_its_streams_along() {
+async fn closing_a_connection_ends_only_its_streams() {
     let (ui, _) = ui(true);
     let peers: [SocketAddr; 2] = [([127, 0, 0, 1], 7).into(), ([127, 0, 0, 1], 8).into()];
     let [mut one, mut other] = peers.map(|peer| {

@@ -10,7 +10,7 @@ fn advice(member: &mut Server) -> String {
 }
 
 #[test]
-fn a_member_with_another_address_says_how_the_others_get_to_know_it() {
+fn moved_member_suggests_the_update_command() {
     let mut group = Group::new();
     let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);

@@ -9,7 +9,7 @@ fn run(arguments: &[&str]) {
 }
 
 #[test]
-fn members_register_in_another_cluster_and_found_theirs_when_all_have() {
+fn members_found_a_cluster_through_a_discovery_registry() {
     let registry = Server::start(&[]);
     let home = tempfile::tempdir().unwrap();
     let endpoints = format!("--endpoints=127.0.0.1:{}", registry.port);

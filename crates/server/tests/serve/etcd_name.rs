@@ -54,7 +54,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn wrong_command_lines_end_as_etcds_do() {
+fn invalid_command_lines_fail_as_in_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let run = |arguments: &[&str]| outcome(etcd(dir.path(), arguments));
     let (code, text) = run(&["--nope"]);
@@ -73,7 +73,7 @@ fn wrong_command_lines_end_as_etcds_do() {
 }
 
 #[test]
-fn its_version_is_an_etcd_version() {
+fn version_flag_prints_an_etcd_version() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = etcd(dir.path(), &["--version"]);
     let output = command.stdout(Stdio::piped()).output().unwrap();
@@ -88,7 +88,7 @@ fn its_version_is_an_etcd_version() {
 /// Covers single-dash flags, environment variables and a configuration file. The process must exit with the signal's
 /// default action.
 #[test]
-fn it_serves_by_flags_variables_or_a_file_and_dies_of_its_signal() {
+fn serves_from_flags_variables_or_a_file_and_exits_by_signal() {
     let (client, peer) = (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
     let port: u16 = client.rsplit(':').next().unwrap().parse().unwrap();
     for by_file in [false, true] {

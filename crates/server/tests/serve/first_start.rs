@@ -53,7 +53,7 @@ fn a_cluster_is_founded_by_all_members_and_a_lost_disk_is_replaced_by_the_comman
 }
 
 #[test]
-fn two_empty_members_do_not_begin_anew_while_the_third_may_have_data() {
+fn two_empty_members_do_not_found_a_cluster_while_the_third_may_have_data() {
     let mut group = Group::new();
     let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);
@@ -70,7 +70,7 @@ fn two_empty_members_do_not_begin_anew_while_the_third_may_have_data() {
 
 /// A supervisor with `Restart=on-failure` must not keep restarting a removed member.
 #[test]
-fn a_removed_member_ends_without_an_error_however_often_it_is_started() {
+fn removed_member_exits_successfully_on_every_start() {
     let mut group = Group::new();
     let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);

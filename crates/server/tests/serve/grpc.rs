@@ -25,7 +25,7 @@ fn create(key: &'static str) -> pb::WatchRequest {
 }
 
 #[tokio::test]
-async fn what_is_not_served_is_named() {
+async fn unknown_services_and_methods_are_reported() {
     let server = Server::start(&[]);
     for (path, text) in [
         ("/a.B/C", "unknown service a.B"),
@@ -54,7 +54,7 @@ async fn oversize_is_refused_by_the_transport_or_by_the_request_limit() {
 }
 
 #[tokio::test]
-async fn a_leader_is_required_and_there() {
+async fn calls_that_require_a_leader_succeed_with_one() {
     let server = Server::start(&[]);
     let mut kv = server.kv().await;
     let mut request = Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
@@ -96,7 +96,7 @@ async fn a_malformed_timeout_is_refused() {
 
 /// In etcd, a watch stream continues after the client closes its sending side, but a keepalive stream ends.
 #[tokio::test]
-async fn a_half_closed_watch_goes_on_and_a_half_closed_keepalive_ends() {
+async fn half_closed_watch_continues_and_half_closed_keepalive_ends() {
     let server = Server::start(&[]);
     let mut watch = pb::watch_client::WatchClient::new(server.channel().await);
     let mut stream = watch.watch(tokio_stream::iter([create("k")])).await.unwrap().into_inner();

@@ -51,7 +51,7 @@ fn every_path_answers_what_etcd_answers() {
 }
 
 #[test]
-fn a_browser_at_the_root_is_sent_to_the_page() {
+fn browser_is_redirected_from_the_root_to_the_ui() {
     let server = Server::start(&[]);
     let accept = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n";
     for port in [server.port, server.metrics_port] {
@@ -67,7 +67,7 @@ fn a_browser_at_the_root_is_sent_to_the_page() {
 }
 
 #[test]
-fn other_methods_are_refused_as_by_etcd() {
+fn other_http_methods_are_rejected_as_in_etcd() {
     let server = Server::start(&[]);
     for method in ["POST", "PUT", "DELETE", "HEAD"] {
         for path in ["/health", "/livez", "/readyz", "/readyz/non_learner", "/version"] {
@@ -93,7 +93,7 @@ fn other_methods_are_refused_as_by_etcd() {
 }
 
 #[tokio::test]
-async fn the_metrics_port_serves_metrics_and_health_alone() {
+async fn metrics_port_serves_only_metrics_and_health() {
     let server = Server::start(&[]);
     for path in ["/health", "/livez", "/readyz", "/metrics"] {
         let answer = get(server.metrics_port, path);
@@ -251,7 +251,7 @@ fn frames(port: u16, sent: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
 
 /// etcd answers the same bytes in the same way.
 #[test]
-fn a_client_that_pings_too_often_is_sent_away_and_one_connection_has_so_many_streams() {
+fn ping_rate_and_concurrent_streams_are_limited() {
     let server = Server::start(&["--max-concurrent-streams=7"]);
     let opening = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
     let ping = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
@@ -285,7 +285,7 @@ fn next_answer(stream: &mut BufReader<TcpStream>) -> Vec<String> {
 }
 
 #[test]
-fn a_connection_outlives_requests_that_are_refused_before_their_bodies_came() {
+fn connection_survives_requests_rejected_before_their_body_arrives() {
     let server = Server::start(&[]);
     for (method, path) in [("POST", "/v3/nope"), ("PUT", "/v3/kv/put"), ("POST", "/health"), ("GET", "/metrics/x")] {
         let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", server.port)).unwrap());
@@ -305,7 +305,7 @@ fn a_connection_outlives_requests_that_are_refused_before_their_bodies_came() {
 }
 
 #[test]
-fn all_addresses_include_those_of_ipv6() {
+fn wildcard_address_includes_ipv6() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
         eprintln!("LEFT OUT: a port for all addresses (this machine has no IPv6)");
         return;
@@ -358,7 +358,7 @@ async fn a_page_watches_over_a_websocket() {
 
 /// Load balancers that join paths can produce double slashes. The redirect matches Go's HTTP server.
 #[test]
-fn a_path_with_empty_parts_leads_to_the_clean_one() {
+fn path_with_double_slashes_is_redirected() {
     let server = Server::start(&[]);
     for (path, place) in [("//health", "/health"), ("/v3//kv/range?a", "/v3/kv/range?a")] {
         let answer = get(server.port, path);

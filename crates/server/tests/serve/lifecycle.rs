@@ -102,7 +102,7 @@ fn assert_unsent(status: &tonic::Status) {
 }
 
 #[tokio::test]
-async fn a_killed_server_has_what_it_acknowledged() {
+async fn acknowledged_writes_survive_a_kill() {
     let home = tempfile::tempdir().unwrap();
     let mut revision = 1;
     for round in 0..3 {
@@ -123,7 +123,7 @@ async fn a_killed_server_has_what_it_acknowledged() {
 }
 
 #[test]
-fn an_identity_that_is_missing_or_changed_is_refused_by_name() {
+fn missing_or_corrupt_identity_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     drop(Server::start_in(home.path(), &[]));
     let data_dir = home.path().join("data");
@@ -154,7 +154,7 @@ fn an_identity_that_is_missing_or_changed_is_refused_by_name() {
 /// On a busy CPU, flushes must have priority over compactions, or memtables fill up and writes stall. Both have
 /// priority over watchers that are catching up on history.
 #[test]
-fn what_writes_wait_for_goes_before_what_may_take_its_time() {
+fn write_path_threads_have_priority_over_background_work() {
     let server = Server::start(&[]);
     let threads = server.threads();
     let nice = |name: &str| {

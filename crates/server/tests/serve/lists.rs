@@ -104,7 +104,7 @@ async fn streamed_lists_that_are_not_read_hold_a_chunk_each() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn big_lists_beyond_the_memory_of_lists_are_refused_and_small_ones_never() {
+async fn list_memory_limit_rejects_only_large_lists() {
     let server = Server::start(&[&format!("--list-memory-bytes={}", 2 * KEYS * (VALUE_BYTES + 100))]);
     fill(&server, b'a').await;
     let path = "/etcdserverpb.KV/Range";

@@ -118,7 +118,7 @@ fn a_fanout_full_of_clients_finds_its_upstream_again() {
 }
 
 #[test]
-fn a_limit_too_low_for_a_server_is_named() {
+fn low_open_file_limit_is_reported() {
     let home = tempfile::tempdir().unwrap();
     let flags = serve_flags(free_port(), home.path());
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();

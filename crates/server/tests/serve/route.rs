@@ -116,7 +116,7 @@ impl Watch {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_go_to_a_replica_that_holds_all_that_they_ask_for() {
+async fn reads_go_to_a_replica_that_covers_the_range() {
     let mut tier = Tier::start(&["/a/", "/b/"]);
     let (member, a, b) = (id_of(&tier.member).await, id_of(&tier.fanouts[0]).await, id_of(&tier.fanouts[1]).await);
     let mut kv = tier.gateway.kv().await;
@@ -171,7 +171,7 @@ fn lock(server: &Server, lease: i64, headers: &str) -> Answer {
 
 /// A client waits for a lock until its deadline. The only replica must keep serving other calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deadline_ends_one_call_alone() {
+async fn deadline_affects_only_its_own_call() {
     let tier = Tier::start(&[]);
     let mut leases = pb::lease_client::LeaseClient::new(tier.gateway.channel().await);
     let mut ids = Vec::new();
@@ -190,7 +190,7 @@ async fn a_deadline_ends_one_call_alone() {
 
 /// Queries the gateway in the same way as other nodes do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_gateway_says_what_it_is_and_who_its_cluster_is() {
+async fn gateway_reports_its_role_and_cluster() {
     let tier = Tier::start(&["/a/"]);
     assert!(get(tier.gateway.port, "/version").body.contains("etcdserver"));
     let answer = get(tier.gateway.port, "/status");
@@ -365,7 +365,7 @@ async fn stalled_clients_hold_a_response_each() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_sends_on_what_it_does_not_hold() {
+async fn fanout_forwards_requests_outside_its_prefixes() {
     let tier = Tier::start(&["/a/", "/b/"]);
     let (member, a, b) = (id_of(&tier.member).await, id_of(&tier.fanouts[0]).await, id_of(&tier.fanouts[1]).await);
     let mut kv = tier.fanouts[0].kv().await;
@@ -399,7 +399,7 @@ async fn a_fanout_sends_on_what_it_does_not_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_client_has_seen_it_sees_at_every_replica() {
+async fn client_reads_its_own_writes_at_every_replica() {
     let tier = Tier::start(&["/", "/", "/"]);
     let mut kv = tier.gateway.kv().await;
     let mut watch = Watch::open(&tier.gateway).await;
@@ -444,7 +444,7 @@ pub(crate) async fn with_auth(server: &Server) -> String {
 
 /// The replica that answers checks the credentials that the client sent to the forwarding node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credentials_go_along() {
+async fn credentials_are_forwarded() {
     let tier = Tier::start(&["/a/", "/b/"]);
     let token = with_auth(&tier.gateway).await;
     for server in [&tier.gateway, &tier.fanouts[0], &tier.fanouts[1]] {

@@ -19,7 +19,7 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// Writes 200 MB of events for many streams that accept nothing beyond their HTTP/2 window. Each stream has its own
 /// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_that_take_nothing_hold_a_chunk_each() {
+async fn stalled_streams_hold_one_chunk_each() {
     let window = format!("--window-bytes={WINDOW_BYTES}");
     let mut server = Server::start(&[&window, &format!("--stream-chunk-bytes={CHUNK_BYTES}")]);
     let mut kv = server.kv().await;

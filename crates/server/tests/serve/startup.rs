@@ -21,7 +21,7 @@ fn reason(log: &str) -> &str {
 }
 
 #[test]
-fn a_taken_port_is_said_and_nothing_is_started() {
+fn port_conflict_is_reported_before_anything_starts() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let home = tempfile::tempdir().unwrap();
@@ -35,7 +35,7 @@ fn a_taken_port_is_said_and_nothing_is_started() {
 }
 
 #[test]
-fn a_data_directory_that_cannot_be_used_is_named() {
+fn unusable_data_directory_is_reported() {
     let home = tempfile::tempdir().unwrap();
     // Don't rely on a permission error, because tests often run as root.
     std::fs::write(home.path().join("file"), "").unwrap();
@@ -78,7 +78,7 @@ fn a_second_server_on_one_data_directory_is_refused() {
 }
 
 #[test]
-fn an_etcds_directory_is_named_with_the_way_from_there() {
+fn starting_in_an_etcd_directory_suggests_migration() {
     let home = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(home.path().join("member/snap")).unwrap();
     std::fs::write(home.path().join("member/snap/db"), "").unwrap();
@@ -89,7 +89,7 @@ fn an_etcds_directory_is_named_with_the_way_from_there() {
 }
 
 #[test]
-fn a_certificate_that_cannot_be_read_is_named_with_its_flag() {
+fn unreadable_certificate_is_reported_with_its_flag() {
     let home = tempfile::tempdir().unwrap();
     let empty = home.path().join("empty");
     std::fs::write(&empty, "").unwrap();
@@ -113,7 +113,7 @@ fn a_certificate_that_cannot_be_read_is_named_with_its_flag() {
 
 /// The thread limit is per user and doesn't apply to root.
 #[test]
-fn too_few_threads_are_named() {
+fn low_thread_limit_is_reported() {
     const NOBODY: u32 = 65534;
     let home = tempfile::tempdir().unwrap();
     let flags = serve_flags(free_port(), &home.path().join("data"));

@@ -99,7 +99,7 @@ fn a_person_sees_a_readable_log_and_what_to_try() {
 }
 
 #[test]
-fn a_format_that_was_asked_for_wins_and_etcds_name_means_json() {
+fn terminal_gets_json_when_requested_or_run_as_etcd() {
     let home = tempfile::tempdir().unwrap();
     let etcd = home.path().join("etcd");
     symlink(env!("CARGO_BIN_EXE_tailwater"), &etcd).unwrap();

@@ -93,7 +93,7 @@ async fn wait_for_rejection(server: &Server, endpoint: &str, (begin, part): (&st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_clients_with_a_good_certificate_are_let_in_and_the_others_are_named() {
+async fn invalid_client_certificates_are_rejected_and_logged() {
     let home = tempfile::tempdir().unwrap();
     let (ours, theirs) = (Authority::new(home.path(), "ca"), Authority::new(home.path(), "other"));
     let node = ours.sign("node", &NODE);
@@ -142,7 +142,7 @@ async fn only_clients_with_a_good_certificate_are_let_in_and_the_others_are_name
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_port_serves_both_schemes_and_a_secure_one_is_not_entered_without_tls() {
+async fn one_port_serves_both_schemes_and_a_tls_port_rejects_plaintext() {
     let home = tempfile::tempdir().unwrap();
     let ours = Authority::new(home.path(), "ca");
     let node = ours.sign("node", &NODE);
@@ -376,7 +376,7 @@ async fn rotate(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_made_when_they_are_asked_for_and_kept() {
+async fn auto_tls_certificates_are_generated_and_reused() {
     let home = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
     let arguments = [
@@ -421,7 +421,7 @@ fn bench(port: u16, arguments: &[String]) -> (bool, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_load_generator_comes_with_a_certificate_and_as_a_user() {
+async fn load_generator_supports_certificates_and_logins() {
     let home = tempfile::tempdir().unwrap();
     let authority = Authority::new(home.path(), "ca");
     let server = start(home.path(), &authority, &authority.sign("node", &NODE), &["--bcrypt-cost=4".to_owned()]);

@@ -81,7 +81,7 @@ async fn watch(server: &Server, key: &str) -> tonic::Streaming<pb::WatchResponse
 }
 
 #[test]
-fn pages_are_there_on_every_port_that_speaks_http() {
+fn pages_are_served_on_every_http_port() {
     let server = Server::start(&[]);
     for port in [server.port, server.metrics_port] {
         for path in ["/ui", "/ui/keys"] {
@@ -101,7 +101,7 @@ fn pages_are_there_on_every_port_that_speaks_http() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_tells_of_the_cluster_every_second() {
+async fn event_stream_reports_the_cluster_every_second() {
     let server = Server::start(&["--name=one"]);
     let mut events = Events::open(server.port);
     assert!(events.is_open(), "{}", events.status);
@@ -126,7 +126,7 @@ async fn a_stream_tells_of_the_cluster_every_second() {
 /// Keys are never shown on the metrics port, and on the client port only until auth is enabled. The same applies to
 /// `/status`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_shown_to_nobody_who_may_not_read_them() {
+async fn keys_are_hidden_from_viewers_without_read_access() {
     let server = Server::start(&["--host-whitelist=localhost"]);
     let _watching = watch(&server, "/kept/secret/").await;
     let mut open = Events::open(server.port);
@@ -155,7 +155,7 @@ async fn keys_are_shown_to_nobody_who_may_not_read_them() {
 }
 
 #[test]
-fn as_many_look_as_may_and_one_that_leaves_makes_room() {
+fn viewer_limit_is_enforced_and_slots_are_reused() {
     let server = Server::start(&[]);
     let mut open: Vec<_> = (0..STREAMS_MAX).map(|_| Events::open(server.port)).collect();
     assert!(open.iter().all(Events::is_open));
@@ -174,7 +174,7 @@ fn as_many_look_as_may_and_one_that_leaves_makes_room() {
 }
 
 #[test]
-fn an_open_page_does_not_hold_up_the_end() {
+fn open_page_does_not_delay_shutdown() {
     let mut server = Server::start(&["--drain-grace=20s"]);
     let mut open = [Events::open(server.port), Events::open(server.metrics_port)];
     for events in &mut open {

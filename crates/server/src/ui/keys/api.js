@@ -32,7 +32,7 @@ async function ask(method, body, signal) {
   if (response.ok) return response;
   const answer = (await response.text()).trim().slice(0, 2000);
   let refusal = { message: answer, code: response.status === 404 ? UNIMPLEMENTED : UNKNOWN };
-  try { refusal = JSON.parse(answer); } catch { /* Refusals of HTTP itself are text. */ }
+  try { refusal = JSON.parse(answer); } catch { /* HTTP-level errors are plain text. */ }
   throw new Fault(refusal.message || `The node refused with status ${response.status}.`, refusal.code);
 }
 

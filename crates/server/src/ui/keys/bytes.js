@@ -2,7 +2,7 @@
 // Converts keys between bytes and text. A key is stored as a string with one character per byte, as `atob` returns it,
 // so comparing and searching work bytewise.
 
-const LETTERS_MAX = 300; // of a key in a list
+const LETTERS_MAX = 300; // characters shown per key in a list
 
 const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 const escaped = (binary) => [...binary].map((byte) => `\\x${byte.charCodeAt(0).toString(16).padStart(2, '0')}`).join('');

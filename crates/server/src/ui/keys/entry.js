@@ -1,7 +1,7 @@
 'use strict';
 // Shows one key's value and revisions. The value is fetched when the key is opened.
 
-const VALUE_LETTERS_MAX = 1 << 16; // shown at first
+const VALUE_LETTERS_MAX = 1 << 16; // characters shown initially
 const REVISIONS_MAX = 20; // shown at a time
 const DELETIONS_MAX = 1000;
 

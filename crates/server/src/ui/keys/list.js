@@ -89,7 +89,7 @@ function showMore() {
   text($('entries-note'), 'Reading …');
   lister.start(async (signal) => {
     const { left, revision } = await shown.more(signal);
-    text($('entries-note'), shown.rows ? `As of revision ${whole.format(revision)}.` : 'No key begins like this.');
+    text($('entries-note'), shown.rows ? `As of revision ${whole.format(revision)}.` : 'No keys have this prefix.');
     text($('entries-more'), `Show more (${plural(left, 'key')} left)`);
     $('entries-more').hidden = !left;
     markOpened();

@@ -95,7 +95,7 @@ async function explainRights() {
     const granted = await Promise.all(roles.slice(0, ROLES_MAX).map((role) => call('auth/role/get', { role })));
     const links = granted.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== 'WRITE').map(linkToGranted);
     if (links.length) return [`${denied} These keys are allowed:`, links];
-  } catch { /* Then there is nothing to add. */ }
+  } catch { /* Fall back to the general advice. */ }
   return [`${denied} No role of this user allows it to read keys; "etcdctl role grant-permission ROLE read --prefix=true PREFIX" does.`, []];
 }
 

@@ -2,7 +2,7 @@
 // Formats values as text. Each format returns up to about `max` characters, and the number of bytes that they cover.
 
 const KUBERNETES = 'k8s\0';
-const JSON_CHECKED_MAX = 4 << 20; // longer values count as JSON if they begin like it
+const JSON_CHECKED_MAX = 4 << 20; // longer values count as JSON if they start with a bracket
 const DEPTH_MAX = 40;
 
 const isPrintable = (letters) => !/[\0-\x08\x0b\x0c\x0e-\x1f\x7f\ufffd]/.test(letters);

@@ -120,7 +120,7 @@ fn names_and_addresses_of_one_node_are_the_same() {
 }
 
 #[test]
-fn two_clusters_that_answer_are_refused_by_name() {
+fn two_responding_clusters_are_rejected_with_their_ids() {
     let answers = [silent(), member(7, &["b"]), member(8, &["c"])];
     let error = judge(&["a", "b", "c"].map(url), &answers, &Places::new()).expect_err("two clusters");
     let text = "--upstream: http://b:2380 is of cluster 7, http://c:2380 of cluster 8; name nodes of one cluster";
@@ -129,14 +129,14 @@ fn two_clusters_that_answer_are_refused_by_name() {
 
 /// After a restore under another ID it takes relays a few seconds to follow the new cluster.
 #[test]
-fn a_relay_that_has_lost_its_cluster_is_no_second_cluster() {
+fn stale_relay_does_not_count_as_a_second_cluster() {
     let members = ["a", "b"];
     let answers = [relay(ONE, &members, false), member(OTHER, &members), silent()];
     assert_eq!(followed(&["relay", "a", "b"], &answers), Some(OTHER));
 }
 
 #[test]
-fn followers_are_preferred_to_the_leader_and_those_that_answer_to_the_others() {
+fn followers_come_first_and_unresponsive_nodes_last() {
     let hosts = ["silent", "leader", "unready", "a", "b"];
     let answer = |id: u64, ready| {
         let mut answer = member(ONE, &hosts);

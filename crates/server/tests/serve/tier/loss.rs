@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_goes_on_at_another_source_without_a_gap() {
+async fn fanout_switches_sources_without_a_gap() {
     let mut members = Members::start(3);
     let mut server = members.fanout("f", &[]);
     server.wait_ready();
@@ -50,7 +50,7 @@ async fn a_fanout_without_a_live_tail_sends_its_clients_elsewhere_until_it_has_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_history_is_taken_over_whole() {
+async fn fanout_reloads_its_state_when_the_history_changes() {
     let mut members = Members::start(1);
     let mut server = members.fanout("f", &[]);
     server.wait_ready();

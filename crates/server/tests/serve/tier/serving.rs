@@ -12,7 +12,7 @@ fn id_of(server: &Server) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_serves_the_api_of_its_group() {
+async fn fanout_serves_the_api_of_its_cluster() {
     let members = Members::start(3);
     let mut server = members.fanout("f", &[]);
     server.wait_ready();
@@ -53,7 +53,7 @@ async fn a_fanout_serves_the_api_of_its_group() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_belongs_to_members_is_handed_on_to_them() {
+async fn cluster_and_maintenance_calls_work_through_a_fanout() {
     let members = Members::start(3);
     let mut server = members.fanout("f", &[]);
     server.wait_ready();
@@ -129,7 +129,7 @@ async fn fanouts_form_a_tree_that_status_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_of_prefixes_answers_for_them_alone() {
+async fn fanout_with_prefixes_serves_reads_only_for_them() {
     let members = Members::start(1);
     let mut server = members.fanout("f", &["--prefixes=/a/,/b/"]);
     server.wait_ready();
