@@ -1,12 +1,12 @@
 //! Accepting connections without using up the process's file descriptors.
 //!
-//! Every connection takes a file descriptor, and so does every file. A member that can't open a file for its storage
-//! ends, one that can't reach the others loses its vote, and one that can't answer a probe is restarted. So each kind of
-//! [`Caller`] may only use a part of the limit, and a connection beyond that part is closed at once: a client that is
-//! refused goes elsewhere, but one that waits to be accepted hangs.
+//! Connections and files both need file descriptors. A member exits if it can't open a storage file, loses its vote if
+//! it can't reach its peers, and is restarted if it can't answer a probe. So each kind of [`Caller`] may only use part
+//! of the limit. Excess connections are closed immediately, because a rejected client tries another node, while a
+//! client that waits to be accepted hangs.
 //!
-//! Nothing is counted for this. The kernel gives a new socket the lowest free number, so clients that are refused from
-//! number N on leave all numbers from N on to the others.
+//! No counter is needed. The kernel gives a new socket the lowest free descriptor, so rejecting clients whose
+//! descriptor is N or higher reserves all of those descriptors for other uses.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -21,33 +21,33 @@ use tokio::net::{TcpListener, UnixListener};
 use crate::listener::Listening;
 use crate::metrics::CONNECTIONS_REFUSED;
 
-/// File descriptors that only connections with other nodes and files may use: a sixteenth of the limit within these
-/// bounds.
+/// File descriptors reserved for files and connections between nodes: 1/16 of the limit, clamped to these bounds.
 const FOR_NODES_MIN: u64 = 24;
 const FOR_NODES_MAX: u64 = 1024;
 /// File descriptors that probes may use and clients may not.
 const FOR_PROBES: u64 = 16;
-/// Pause after a failed accept. It fails for want of file descriptors or memory, and would fail again at once.
+/// Delay after a failed accept. The cause is a lack of file descriptors or memory, so an immediate retry would fail
+/// too.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A listener logs the same trouble once in this time.
+/// A listener logs the same problem at most once per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The client of a port.
+/// The kind of client that connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// A user of the API.
     Client,
-    /// Something that reads metrics or health.
+    /// A metrics scraper or health check.
     Probe,
     /// A member, a fanout or a gateway.
     Node,
 }
 
 impl Caller {
-    /// Whether a connection of this caller may stay open.
+    /// Whether a connection from this kind of caller may stay open.
     #[must_use]
     pub fn has_room(self, stream: &impl AsRawFd) -> bool {
-        // Asked each time: an operator can change the limit of a running process.
+        // Read each time, because an operator can change the limit of a running process.
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         u64::try_from(stream.as_raw_fd()).is_ok_and(|number| number < self.files_end(limit))
     }
@@ -93,7 +93,7 @@ impl Acceptor {
 }
 
 impl Acceptor<UnixListener> {
-    /// The same for a socket in the file system.
+    /// Creates an acceptor for a Unix socket. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// See [`Acceptor::new`].
@@ -105,17 +105,17 @@ impl Acceptor<UnixListener> {
 impl<L: Listening> Acceptor<L> {
     fn of(listener: L, caller: Caller) -> Self {
         let refused = counter!(CONNECTIONS_REFUSED, "port" => caller.name());
-        // So that the metric is there before the first refusal.
+        // Export the metric even before the first refusal.
         refused.increment(0);
         Self { listener, caller, refused, refusals: Seldom::default(), failures: Seldom::default() }
     }
 
-    /// Waits for the next connection. Errors are logged and waited out. Cancel safe.
+    /// Waits for the next connection. Logs errors and retries after a delay. Cancel safe.
     pub async fn accept(&mut self) -> (L::Stream, SocketAddr) {
         loop {
             match self.listener.accept().await {
                 Ok(accepted) => return accepted,
-                // The client has left already; the next one may be waiting.
+                // The client has already disconnected, and the next one may be waiting.
                 Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 Err(error) => {
                     if let Some(failures) = self.failures.count(Instant::now()) {
@@ -144,7 +144,7 @@ impl<L: Listening> Acceptor<L> {
     }
 }
 
-/// Something that happens often and is logged seldom.
+/// Rate-limits the logging of a frequent event.
 #[derive(Debug, Default)]
 struct Seldom {
     logged: Option<Instant>,
@@ -152,7 +152,7 @@ struct Seldom {
 }
 
 impl Seldom {
-    /// Counts one more. Returns the number since the last line if it is time for the next one.
+    /// Counts an event. If a log line is due, returns the number of events since the previous line.
     fn count(&mut self, now: Instant) -> Option<u64> {
         self.count += 1;
         if self.logged.is_some_and(|logged| now.duration_since(logged) < LOG_INTERVAL) {
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_caller_leaves_file_descriptors_for_those_that_matter_more() {
+    fn file_descriptors_are_reserved_for_more_important_callers() {
         let ends = |limit| [Caller::Client, Caller::Probe, Caller::Node].map(|caller| caller.files_end(limit));
         assert_eq!(ends(192), [56, 72, 96]);
         assert_eq!(ends(1024), [784, 800, 864]);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_often_is_logged_once_a_minute() {
+    fn frequent_events_are_logged_once_a_minute() {
         let mut seldom = Seldom::default();
         let begin = Instant::now();
         assert_eq!(seldom.count(begin), Some(1));

@@ -17,14 +17,14 @@ impl Backoff {
         Self { min, max, next: min }
     }
 
-    /// The pause after one more failure.
+    /// Records a failure and returns how long to wait.
     pub fn pause(&mut self) -> Duration {
         let pause = self.next;
         self.next = (self.next * 2).min(self.max);
         pause
     }
 
-    /// An attempt succeeded.
+    /// Resets the pause to its minimum after a successful attempt.
     pub fn reset(&mut self) {
         self.next = self.min;
     }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_doubles_up_to_its_bound_and_starts_again() {
+    fn the_pause_doubles_up_to_the_maximum_until_reset() {
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(300));
         let pauses: Vec<_> = (0..5).map(|_| backoff.pause().as_millis()).collect();
         assert_eq!(pauses, [50, 100, 200, 300, 300]);

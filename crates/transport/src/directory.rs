@@ -1,7 +1,8 @@
 //! The members and their addresses.
 //!
-//! The group's list may have an old address, and changing it takes a leader. So members tell each other where they are, and
-//! are looked for there, too. A connection to a member that is open is shared with requests that can't get one of their own.
+//! The member list may contain a stale address, and updating it requires a leader. So members also announce their
+//! addresses to each other, and both sets of addresses are tried. An open connection to a member is shared with
+//! requests that can't open their own.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,23 +11,23 @@ use parking_lot::RwLock;
 use tailwater_eventlog::{Member, MemberId};
 use tonic::transport::Channel;
 
-/// Limits on what a member may say about its addresses.
+/// Limits on the addresses that a member may announce.
 const HEARD_URLS_MAX: usize = 16;
 const URL_BYTES_MAX: usize = 1024;
 
-/// The members of the group as this node knows them now.
+/// This node's current view of the cluster's members.
 #[derive(Debug)]
 pub struct Directory {
     cluster_id: u64,
     members: RwLock<Vec<Member>>,
-    /// Where members are as they say themselves.
+    /// The URLs that each member has announced itself.
     heard: RwLock<HashMap<MemberId, Vec<String>>>,
-    /// Connections to members that are open, with a number for each.
+    /// Open connections to members, each with a sequence number.
     open: RwLock<HashMap<MemberId, (u64, Channel)>>,
     last_open: AtomicU64,
 }
 
-/// Lets others use a connection until this is dropped.
+/// Keeps a connection shared until this guard is dropped.
 #[derive(Debug)]
 pub(crate) struct SharedConnection<'a> {
     directory: &'a Directory,
@@ -37,7 +38,7 @@ pub(crate) struct SharedConnection<'a> {
 impl Drop for SharedConnection<'_> {
     fn drop(&mut self) {
         let mut open = self.directory.open.write();
-        // The next one may have come before this one went.
+        // A newer connection may already have replaced this one.
         if open.get(&self.id).is_some_and(|(number, _)| *number == self.number) {
             open.remove(&self.id);
         }
@@ -45,7 +46,7 @@ impl Drop for SharedConnection<'_> {
 }
 
 impl Directory {
-    /// Nobody is known yet.
+    /// Creates an empty directory.
     #[must_use]
     pub fn new(cluster_id: u64) -> Self {
         Self {
@@ -57,24 +58,24 @@ impl Directory {
         }
     }
 
-    /// The group.
+    /// Returns the cluster ID.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
 
-    /// The members from now on.
+    /// Replaces the member list.
     pub fn set_members(&self, members: &[Member]) {
         *self.members.write() = members.to_vec();
     }
 
-    /// A copy.
+    /// Returns a copy of the member list.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
         self.members.read().clone()
     }
 
-    /// A member says where it is reached.
+    /// Records the URLs that a member has announced.
     pub fn hear(&self, id: MemberId, urls: &[String]) {
         let urls: Vec<_> = urls.iter().filter(|url| url.len() <= URL_BYTES_MAX).take(HEARD_URLS_MAX).cloned().collect();
         if self.heard.read().get(&id) != Some(&urls) {
@@ -82,19 +83,19 @@ impl Directory {
         }
     }
 
-    /// Lets others use this connection to a member.
+    /// Makes a connection to a member available to other requests.
     pub(crate) fn share(&self, id: MemberId, connection: Channel) -> SharedConnection<'_> {
         let number = self.last_open.fetch_add(1, Ordering::Relaxed);
         self.open.write().insert(id, (number, connection));
         SharedConnection { directory: self, id, number }
     }
 
-    /// A connection to a member that is open and that others may use.
+    /// Returns the shared connection to a member, if one is open.
     pub(crate) fn connection(&self, id: MemberId) -> Option<Channel> {
         self.open.read().get(&id).map(|(_, connection)| connection.clone())
     }
 
-    /// Where a member is reached: by the group's list first, then as it says itself. Empty when it is unknown.
+    /// Returns a member's URLs from the member list, followed by those it announced. Empty for an unknown member.
     #[must_use]
     pub fn peer_urls(&self, id: MemberId) -> Vec<String> {
         let members = self.members.read();
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_looked_for_where_the_list_says_and_where_it_says_itself() {
+    fn peer_urls_include_listed_and_announced_addresses() {
         let (directory, id) = (Directory::new(1), MemberId(7));
         let url = |port: usize| format!("http://10.0.0.7:{port}");
         directory.hear(id, &[url(2)]);

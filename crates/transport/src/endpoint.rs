@@ -1,4 +1,4 @@
-//! Connections to other nodes: one way to open them for everything that is spoken on peer URLs.
+//! Opens connections to other nodes, for all protocols on the peer URLs.
 
 use std::io;
 use std::pin::Pin;
@@ -14,20 +14,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::{Channel, Endpoint};
 
-/// How a connection between nodes behaves.
+/// Settings for connections between nodes.
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
-    /// An attempt to connect fails after this. Default 1 s.
+    /// Timeout for a connection attempt. Default 1 s.
     pub connect_timeout: Duration,
-    /// After this much silence the other side is asked whether it lives. Default 1 s.
+    /// Idle time before a keepalive ping is sent. Default 1 s.
     pub keepalive_interval: Duration,
-    /// Without an answer for this long the connection is broken. Default 4 s: with the interval, etcd's 5 s.
+    /// The connection fails if a ping is unanswered for this long. Default 4 s, which adds up to etcd's 5 s with the
+    /// interval.
     pub keepalive_timeout: Duration,
     /// Bytes that the other side may send on one stream before they are read. Default 1 MiB.
     pub stream_window_bytes: u32,
-    /// The first pause after a failure, and the longest. Default 50 ms and 1 s.
+    /// Initial and maximum retry delay. Default 50 ms and 1 s.
     pub backoff: (Duration, Duration),
-    /// For https: URLs. Default none: they can't be used.
+    /// TLS settings, required for https: URLs. Default none.
     pub tls: Option<ClientTls>,
 }
 
@@ -45,15 +46,15 @@ impl Default for LinkConfig {
 }
 
 impl LinkConfig {
-    /// For a node's client URL. There a node closes the connection of a client that asks too often whether it lives: more
-    /// than every 5 s, unless `--grpc-keepalive-min-time` says otherwise.
+    /// Returns settings for a client URL. On that port a node disconnects clients that ping more often than
+    /// `--grpc-keepalive-min-time` allows (every 5 s by default).
     #[must_use]
     pub fn for_client_urls(tls: ClientTls) -> Self {
         Self { keepalive_interval: Duration::from_secs(10), tls: Some(tls), ..Self::default() }
     }
 }
 
-/// No connection.
+/// Why a connection could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The URL can't be used.
@@ -61,10 +62,10 @@ pub enum ConnectError {
     Url {
         /// The URL, as given.
         url: String,
-        /// The fault in it.
+        /// Why the URL is unusable.
         reason: String,
     },
-    /// Nobody answers there.
+    /// The connection attempt failed.
     #[error("{url}: {}", innermost(source))]
     Unreachable {
         /// The URL, as given.
@@ -72,7 +73,7 @@ pub enum ConnectError {
         /// The last error.
         source: tonic::transport::Error,
     },
-    /// Nobody answers there in time.
+    /// The connection attempt timed out.
     #[error("{url}: no answer")]
     Silent {
         /// The URL, as given.
@@ -80,8 +81,8 @@ pub enum ConnectError {
     },
 }
 
-/// Connects to a peer URL, HTTP/2 with TLS or without as its scheme says. The connection is closed when the channel is dropped and its calls have
-/// ended.
+/// Opens an HTTP/2 connection to a peer URL, with TLS if the scheme requires it. The connection is closed once the
+/// channel is dropped and its calls have ended.
 ///
 /// # Errors
 /// See [`ConnectError`].
@@ -89,7 +90,7 @@ pub async fn connect(url: &str, config: &LinkConfig) -> Result<Channel, ConnectE
     open(url, config, CancellationToken::new(), Received::default()).await
 }
 
-/// Connects as [`connect`] does, and counts what comes in.
+/// Like [`connect`], but also counts the bytes received.
 ///
 /// # Errors
 /// See [`ConnectError`].
@@ -98,7 +99,7 @@ pub(crate) async fn connect_counting(url: &str, config: &LinkConfig) -> Result<(
     Ok((open(url, config, CancellationToken::new(), received.clone()).await?, received))
 }
 
-/// Bytes that have come on a connection. A message counts from its first byte on, long before it is there as a whole.
+/// Bytes received on a connection, including those of messages that are still incomplete.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Received(Arc<AtomicU64>);
 
@@ -108,8 +109,8 @@ impl Received {
     }
 }
 
-/// Connects as [`connect`] does; the connection is cut when the guard is dropped. A call whose stream waits for the other
-/// side to make room would hold its connection, and what it buffers, for as long as the other side likes.
+/// Like [`connect`], but aborts the connection when the guard is dropped. Otherwise, a call blocked by flow control
+/// could keep its connection and buffers indefinitely.
 ///
 /// # Errors
 /// See [`ConnectError`].
@@ -119,7 +120,7 @@ pub(crate) async fn connect_for_session(url: &str, config: &LinkConfig) -> Resul
     Ok((open(url, config, cut, Received::default()).await?, guard))
 }
 
-/// The cause of an error; the errors around it only say that something failed.
+/// Returns the root cause of an error. The outer errors only say that something failed.
 fn innermost(error: &tonic::transport::Error) -> String {
     let mut innermost: &dyn std::error::Error = error;
     while let Some(source) = innermost.source() {
@@ -136,7 +137,7 @@ async fn open(
 ) -> Result<Channel, ConnectError> {
     let bad = |reason: String| ConnectError::Url { url: url.to_owned(), reason };
     let target = target_of(url, config).map_err(|reason| bad(reason.to_owned()))?;
-    // The connector knows the way, and tonic only the name.
+    // The connector does the dialing, so tonic only needs the name.
     let endpoint = Endpoint::from_shared(target.origin()).map_err(|error| bad(error.to_string()))?;
     let tls = config.tls.clone();
     let connector = tower::service_fn(move |_: Uri| dial(target.clone(), tls.clone(), cut.clone(), received.clone()));
@@ -152,15 +153,15 @@ async fn open(
     }
 }
 
-/// The place that a URL names.
+/// Parses a URL into a target to connect to.
 ///
 /// # Errors
-/// Why it can't be reached.
+/// The URL is invalid, or it requires TLS and TLS is not configured.
 pub(crate) fn target_of(url: &str, config: &LinkConfig) -> Result<Target, &'static str> {
     match Target::of(url) {
         Some(target) if target.is_secure() && config.tls.is_none() => Err("nothing is known about TLS here"),
         Some(target) => Ok(target),
-        None => Err("neither an http: nor an https: URL with a host, nor one of a unix: socket"),
+        None => Err("expected an http: or https: URL with a host, or a unix: socket URL"),
     }
 }
 
@@ -174,7 +175,7 @@ async fn dial(
     Ok(TokioIo::new(Cuttable { stream, cut: Box::pin(cut.cancelled_owned()), received }))
 }
 
-/// A connection that fails once it is cut, whatever it waits for. HTTP/2 always reads, so that is where it learns of it.
+/// A connection that can be aborted at any time. Only reads check for this, because HTTP/2 always has a read pending.
 struct Cuttable {
     stream: Stream,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -1,4 +1,4 @@
-//! Checks that must hold for input from other nodes, whatever bytes come. The fuzz targets call them, and so do the tests
+//! Checks that must hold for arbitrary input from other nodes. They are called by the fuzz targets and by the tests
 //! that replay earlier findings.
 
 use tailwater_eventlog::Member;
@@ -9,16 +9,16 @@ use crate::peer::lane::LaneKind;
 pub use crate::tail::fuzzing::{description, fact, fact_seeds, frame_seeds, frames};
 pub use crate::write::fuzzing::write_answer;
 
-/// Whether an encoded raft message takes the lane of appends.
+/// Whether an encoded raft message uses the append lane.
 #[must_use]
 pub fn is_append(message: &[u8]) -> bool {
     LaneKind::of(message) == LaneKind::Append
 }
 
-/// Reads a member's answer at `/members`.
+/// Parses a `/members` response.
 ///
 /// # Panics
-/// It is another when it is written and read again.
+/// If the list changes in an encode/decode round trip.
 #[must_use]
 pub fn members(json: &[u8]) -> bool {
     let Ok(views) = serde_json::from_slice::<Vec<MemberView>>(json) else { return false };

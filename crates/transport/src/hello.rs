@@ -1,4 +1,4 @@
-//! The first message of a stream between nodes: who speaks to whom, and whether they may.
+//! The first message of a stream between nodes. It names the sender and the receiver, and the receiver validates it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use crate::Directory;
 /// The version of all protocols on the peer URLs.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// Why a node refuses to speak to another.
+/// Why a node rejects a stream from another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalReason {
     /// The stream does not begin with a hello.
     NoHello,
-    /// The other speaks this version.
+    /// The receiver uses a different protocol version, given here.
     ProtocolVersion(u32),
-    /// The other belongs to this cluster.
+    /// The receiver belongs to a different cluster, given here.
     ClusterId(u64),
-    /// The other is this member, not the one that was meant.
+    /// The receiver is not the intended member. Holds its actual ID.
     WrongMember(MemberId),
-    /// The sender was removed from the group.
+    /// The sender was removed from the cluster.
     Removed,
     /// A reason that this version does not know.
     Unknown,
@@ -47,7 +47,7 @@ impl fmt::Display for RefusalReason {
 }
 
 impl RefusalReason {
-    /// The reason in a status; `None` when it is another failure.
+    /// Extracts the reason from a status. Returns `None` if the status is not a refusal.
     #[must_use]
     pub fn of(status: &Status) -> Option<Self> {
         if status.code() != Code::FailedPrecondition {
@@ -65,7 +65,7 @@ impl RefusalReason {
     }
 }
 
-/// Greets others, and judges their greetings.
+/// Builds outgoing hellos and validates incoming ones.
 #[derive(Clone, Debug)]
 pub struct Greeter {
     member_id: MemberId,
@@ -73,7 +73,7 @@ pub struct Greeter {
 }
 
 impl Greeter {
-    /// Greets as this node: its member ID (0 if it is no member), and the group that it belongs to.
+    /// Creates a greeter from this node's member ID (0 if it is not a member) and its cluster's directory.
     #[must_use]
     pub fn new(member_id: MemberId, directory: Arc<Directory>) -> Self {
         Self { member_id, directory }
@@ -91,7 +91,7 @@ impl Greeter {
         &self.directory
     }
 
-    /// Returns the greeting that a stream to `to` begins with.
+    /// Returns the hello that starts a stream to `to`.
     #[must_use]
     pub fn hello(&self, to: MemberId) -> Hello {
         Hello {
@@ -104,7 +104,7 @@ impl Greeter {
         }
     }
 
-    /// The sender, when it may speak to this node.
+    /// Validates a hello and returns the sender's ID.
     ///
     /// # Errors
     /// FAILED_PRECONDITION with the reason in its details.
@@ -125,7 +125,7 @@ impl Greeter {
         Ok(from)
     }
 
-    /// Refuses a sender that was removed from the group.
+    /// Returns the error for a sender that was removed from the cluster.
     pub(crate) fn refuse_removed(&self) -> Status {
         self.refuse(Reason::Removed, "the member has been permanently removed from the cluster")
     }

@@ -1,5 +1,5 @@
-//! Plain HTTP questions to other nodes; among them `/members` of a peer URL: how it looks, and how a node that is about
-//! to join asks for it.
+//! Plain HTTP requests to other nodes. Also defines the format of `/members`, which a joining node fetches from a peer
+//! URL.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use tailwater_eventlog::{Member, MemberId};
 use tailwater_tls::Protocol;
 
-/// Names the group in the answer to `/members`, as etcd does.
+/// The header that carries the cluster ID in the `/members` response, as in etcd.
 pub(crate) const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
-/// A longer answer is refused. The list of a thousand members with the longest URLs fits.
+/// Maximum response size. Large enough for a thousand members with the longest URLs.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// A member as etcd's peer URLs show it.
+/// A member in the JSON format of etcd's peer URLs.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MemberView {
     id: u64,
@@ -52,22 +52,22 @@ impl From<MemberView> for Member {
     }
 }
 
-/// A member's answer about its group.
+/// A parsed `/members` response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberList {
-    /// The group.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// By id.
+    /// The members, sorted by ID.
     pub members: Vec<Member>,
 }
 
-/// A member's list could not be had.
+/// Why an HTTP request to another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// The URL can't be used.
     #[error("{0}: not an http: or https: URL with host and port")]
     Url(String),
-    /// Nobody answers there, or not in time.
+    /// The connection failed or the request timed out.
     #[error("{url}: {reason}")]
     Unreachable {
         /// The URL, as given.
@@ -75,17 +75,17 @@ pub enum FetchError {
         /// The last error.
         reason: String,
     },
-    /// The answer is not what was asked for.
+    /// The response is invalid.
     #[error("{url}: not the answer of a member: {reason}")]
     Answer {
         /// The URL, as given.
         url: String,
-        /// The fault in it.
+        /// What is wrong with the response.
         reason: String,
     },
 }
 
-/// Asks a member, by its peer URL, for the members of its group. What etcd's members answer is read too.
+/// Fetches the member list from a peer URL. Also works with etcd members.
 ///
 /// # Errors
 /// See [`FetchError`].
@@ -140,7 +140,7 @@ async fn fetch(url: &str, path: &str, link: &LinkConfig) -> Result<(HeaderMap, B
         }
         Ok((head.headers, body.to_bytes()))
     };
-    // The connection is driven as long as the exchange takes.
+    // Drive the connection until the exchange completes.
     let mut exchange = std::pin::pin!(exchange);
     tokio::select! {
         fetched = &mut exchange => fetched,

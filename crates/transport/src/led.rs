@@ -1,4 +1,4 @@
-//! Asking other members whether they have a leader, before this one is forced to go on without them.
+//! Checks whether the other members have a leader, before this member is forced to continue without them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +11,12 @@ use crate::{Description, LinkConfig, describe};
 
 /// How long one member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two rounds of asking everybody.
+/// Delay between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A member besides `own` that answers and has a leader, with that leader. A leader that has just died is believed in for a
-/// while, so members count only if they still have one after `patience`. Asks those that the answers name as well.
+/// Returns a member other than `own` that responds and has a leader, together with that leader. Members keep reporting
+/// a dead leader for a while, so they only count if they still have a leader after `patience`. Members listed in the
+/// responses are queried too.
 pub(crate) async fn find_led(
     members: &[Member],
     own: MemberId,
@@ -44,11 +45,11 @@ pub(crate) async fn find_led(
     }
 }
 
-/// Asks a member what it is, at the first of its URLs that serves.
+/// Fetches a member's description from the first of its URLs that works.
 async fn ask(member: &Member, cluster_id: u64, link: &LinkConfig) -> Option<(Member, Description)> {
     for url in &member.peer_urls {
         match describe(url, cluster_id, TIMEOUT, link).await {
-            // Another member may have its address by now.
+            // The address may belong to a different member by now.
             Ok(description) if description.node.id == member.id => return Some((member.clone(), description)),
             Ok(_) => {}
             Err(error) => {

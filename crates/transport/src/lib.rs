@@ -1,7 +1,8 @@
 //! Connections between nodes, on the peer URLs: raft messages (*peer*), proposals and barriers (*write plane*), and the
 //! log itself (*tail*).
 //!
-//! It decides nothing: raft messages go to the replica, proposals to the leader's, frames to anyone who follows.
+//! This crate only delivers messages: raft messages to the local replica, proposals to the leader, and frames to
+//! readers of the tail.
 //!
 //! Start at [`Peers`] (how a replica reaches the other members), [`Router`] (how a gateway reaches the leader) and
 //! [`PeerPort`] (what is served on the peer URLs).

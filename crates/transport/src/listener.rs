@@ -1,4 +1,4 @@
-//! Sockets that listen: on a port, or in the file system.
+//! Listening sockets, either TCP or Unix.
 
 use std::future::Future;
 use std::io;
@@ -8,17 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tailwater_tls::Arrival;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-/// A bound socket that nobody accepts from yet. It must be in non-blocking mode.
+/// A bound socket that is not being served yet. It must be in non-blocking mode.
 #[derive(Debug)]
 pub enum Listener {
-    /// On a port.
+    /// A TCP socket.
     Port(std::net::TcpListener),
-    /// In the file system.
+    /// A Unix socket.
     Socket(std::os::unix::net::UnixListener),
 }
 
 impl Listener {
-    /// Another handle of the same socket.
+    /// Returns another handle to the same socket.
     ///
     /// # Errors
     /// The process has too many files open.
@@ -29,10 +29,10 @@ impl Listener {
         })
     }
 
-    /// The address or the path, for people.
+    /// Returns the address or path, for display.
     ///
     /// # Errors
-    /// The system doesn't tell.
+    /// The operating system can't report the socket's address.
     pub fn address(&self) -> io::Result<String> {
         Ok(match self {
             Self::Port(listener) => listener.local_addr()?.to_string(),
@@ -69,7 +69,7 @@ impl Listening for TcpListener {
 
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (stream, remote) = Self::accept(self).await?;
-        // A port for both families shows IPv4 addresses as IPv6.
+        // A dual-stack socket reports IPv4 addresses as IPv6.
         Ok((stream, SocketAddr::new(remote.ip().to_canonical(), remote.port())))
     }
 }
@@ -84,7 +84,8 @@ impl Listening for UnixListener {
     }
 }
 
-/// The address of a connection that has none: one in `0.0.0.0/8`, which means this machine and is never sent.
+/// Makes up an address for a connection that has none. It is in `0.0.0.0/8`, which means "this host" and is never
+/// routed.
 fn numbered(connection: u64) -> SocketAddr {
     let [.., one, two, three, port_high, port_low] = connection.to_be_bytes();
     (Ipv4Addr::new(0, one, two, three), u16::from_be_bytes([port_high, port_low])).into()

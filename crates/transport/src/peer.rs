@@ -1,9 +1,9 @@
 //! Raft messages between members.
 //!
-//! Per peer there are two lanes, each a connection of its own with one stream: appends, and everything else. A lane
-//! holds a bounded number of bytes, counted from the moment a message is given until the other side has acknowledged
-//! it, so that socket and HTTP/2 buffers are inside the bound. HTTP/2 windows pace what is sent; acknowledgements do
-//! the counting, measure the round trip, and find a peer that holds its connection and takes nothing.
+//! Each peer has two lanes, one for appends and one for everything else. A lane is a separate connection with a single
+//! stream and a byte limit. A message counts against the limit from when it is queued until it is acknowledged, so the
+//! limit includes socket and HTTP/2 buffers. HTTP/2 flow control paces the sender. Acknowledgements release the bytes,
+//! measure the round trip, and detect a peer that stays connected but stops reading.
 
 mod announced;
 pub(crate) mod lane;
@@ -35,45 +35,47 @@ pub use self::service::PeerService;
 use crate::led::find_led;
 use crate::{Directory, Greeter, LinkConfig};
 
-/// Refusals that are remembered, so that each is logged once.
+/// Maximum number of refusals to remember, so that each is logged only once.
 const REFUSALS_MAX: usize = 64;
-/// Links to senders that are no members as far as this one knows.
+/// Maximum number of links to senders that are not in the local member list.
 const STRANGERS_MAX: usize = 16;
-/// For how long members may go on naming a leader that has just died.
+/// How long members may keep reporting a leader that has just died.
 const DEAD_LEADER_PATIENCE: Duration = Duration::from_secs(5);
-/// How often it is looked whether such a link is to a member that was removed.
+/// How often to check whether a link to a non-member belongs to a removed member.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
-/// Where raft messages go, and who is told of lost ones.
+/// Receives incoming raft messages and reports of lost outgoing messages.
 pub trait PeerSink: Send + Sync {
-    /// A message of another member. Must not block.
+    /// Delivers a message from another member. Must not block.
     fn receive(&self, message: &[u8]);
 
-    /// A message to this member was lost.
+    /// Reports that a message to `member` was lost.
     fn report_unreachable(&self, member: MemberId);
 
-    /// Whether a member has left the group for good.
+    /// Whether `member` was permanently removed from the cell.
     fn is_removed(&self, member: MemberId) -> bool;
 
-    /// Another member says that this one was removed.
+    /// Called when a peer reports that the local member was removed.
     fn report_removed(&self);
 
-    /// Whether a member that [was removed](Self::is_removed) has left only because this one was forced to go on without it.
+    /// Whether `member` [was removed](Self::is_removed) only because the local member was forced to continue without
+    /// it.
     fn has_left_behind(&self, _member: MemberId) -> bool {
         false
     }
 
-    /// Returns this member's statement about its past, for another member.
+    /// Returns a summary of the local member's past, to send to a peer.
     fn past(&self) -> Past {
         Past::default()
     }
 
-    /// Takes what another member tells of its past, and whether it has found that the two differ. `false`: they do.
+    /// Compares a peer's past with the local one and returns `false` if they differ. `is_refused` means that the peer
+    /// has already found a difference.
     fn compare(&self, _from: MemberId, _past: &Past, is_refused: bool) -> bool {
         !is_refused
     }
 
-    /// The group's format level: members whose programs support less can't take part.
+    /// The cell's format level. Members that don't support it are rejected.
     fn format_level(&self) -> u32 {
         1
     }
@@ -113,30 +115,29 @@ impl PeerSink for Consensus {
     }
 }
 
-/// How members reach each other.
+/// Settings for the raft transport.
 #[derive(Clone, Debug)]
 pub struct PeersConfig {
-    /// This member.
+    /// The local member's ID.
     pub member_id: MemberId,
-    /// Connections.
+    /// Connection settings.
     pub link: LinkConfig,
-    /// Bytes of appends that may wait for one peer or be on their way to it. Default 128 MiB: what raft keeps in
-    /// flight to a peer, twice.
+    /// Maximum bytes of appends queued or in flight to one peer. Default 128 MiB, twice raft's own in-flight limit.
     pub append_bytes_max: usize,
-    /// The same for everything else. Default 4 MiB.
+    /// Maximum bytes of all other messages queued or in flight to one peer. Default 4 MiB.
     pub urgent_bytes_max: usize,
-    /// Messages that leave together, in bytes; a larger one leaves alone. Default 1 MiB.
+    /// Maximum batch size in bytes. A larger message is sent alone. Default 1 MiB.
     pub batch_bytes_max: usize,
-    /// A larger message can't be sent or received: above what one raft entry may hold, a batch of commands or the largest
-    /// request. Default 256 MiB.
+    /// Maximum size of a sent or received message. Must exceed the largest raft entry, which is a batch of commands or
+    /// the largest request. Default 256 MiB.
     pub message_bytes_max: usize,
-    /// A peer that owes acknowledgements and gives none for this long is cut off, whatever its connection does. Default
-    /// 20 s.
+    /// A peer that acknowledges no outstanding data for this long is disconnected, even if its connection is alive.
+    /// Default 20 s.
     pub ack_timeout: Duration,
 }
 
 impl PeersConfig {
-    /// With the defaults.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(member_id: MemberId) -> Self {
         Self {
@@ -151,10 +152,10 @@ impl PeersConfig {
     }
 }
 
-/// The other members, as raft reaches them; clones share it.
+/// Raft's transport to the other members. Clones share state.
 ///
-/// It is made before the replica, which sends through it, and is told of the replica afterwards by [`Peers::attach`].
-/// The parts refer to each other, so only [`Peers::stop`] frees them.
+/// Create it before the replica, which sends through it, then pass the replica to [`Peers::attach`]. The two form a
+/// reference cycle, so only [`Peers::stop`] frees them.
 #[derive(Clone)]
 pub struct Peers {
     inner: Arc<Inner>,
@@ -164,7 +165,7 @@ pub struct Peers {
 #[derive(Default)]
 struct Links {
     by_id: HashMap<MemberId, Link>,
-    /// Looks after links to senders that are no members.
+    /// The task that cleans up links to non-members.
     sweeper: Option<AbortHandle>,
 }
 
@@ -181,13 +182,14 @@ pub(crate) struct Inner {
     handle: Handle,
     sink: RwLock<Option<Arc<dyn PeerSink>>>,
     stopping: watch::Sender<bool>,
-    /// Refusals that were logged: who, and why.
+    /// Sender and reason of each refusal that was logged.
     refusals: Mutex<Vec<(u64, String)>>,
     announced: Announced,
 }
 
 impl Peers {
-    /// Nobody is known yet, and what comes in is dropped. Links run on `handle`.
+    /// Creates a transport without peers. It drops incoming messages until a replica is attached. Links run on
+    /// `handle`.
     #[must_use]
     pub fn new(config: PeersConfig, directory: Arc<Directory>, handle: Handle) -> Self {
         let inner = Inner {
@@ -202,25 +204,25 @@ impl Peers {
         Self { inner: Arc::new(inner), links: Arc::default() }
     }
 
-    /// From now on messages reach this replica.
+    /// Starts delivering incoming messages to this replica.
     pub fn attach(&self, sink: Arc<dyn PeerSink>) {
         *self.inner.sink.write() = Some(sink);
     }
 
-    /// Ends all links and streams, and lets go of the replica.
+    /// Closes all links and streams, and releases the replica.
     pub fn stop(&self) {
         self.inner.stopping.send_replace(true);
         *self.links.write() = Links::default();
         self.inner.sink.write().take();
     }
 
-    /// Returns the service for the other members.
+    /// Returns the service that receives raft messages from other members.
     #[must_use]
     pub fn service(&self) -> PeerService {
         PeerService::new(self.clone())
     }
 
-    /// Returns the service that tells other members of this one's past.
+    /// Returns the service that other members call to compare their past with this member's.
     #[must_use]
     pub fn comparison(&self) -> ComparisonService {
         ComparisonService::new(self.clone())
@@ -232,13 +234,13 @@ impl Peers {
         self.inner.greeter.directory()
     }
 
-    /// How this member greets, for other protocols on the peer URLs.
+    /// Returns this member's greeter, for use by other protocols on the peer URLs.
     #[must_use]
     pub fn greeter(&self) -> &Greeter {
         &self.inner.greeter
     }
 
-    /// Members to which a link is up now.
+    /// Returns the members whose link is currently up.
     #[must_use]
     pub fn active(&self) -> Vec<MemberId> {
         let mut active: Vec<_> =
@@ -253,7 +255,7 @@ impl Peers {
         self.inner.announced.any()
     }
 
-    /// A sender says where it is reached. That serves while this member does not know it, or knows an old place.
+    /// Records the URLs that a sender announced. They help if the member list lacks the sender or has a stale address.
     fn heard_of(&self, member: MemberId, urls: &[String]) {
         let mut links = self.links.write();
         if [MemberId(0), self.inner.config.member_id].contains(&member)
@@ -275,7 +277,7 @@ impl Peers {
         }
     }
 
-    /// Ends links to members once it is known that they were removed; ends itself when only members are left.
+    /// Starts a task that closes links to removed members. It exits once all remaining links are to current members.
     fn start_sweeping(&self, links: &mut Links) {
         if links.sweeper.as_ref().is_some_and(|sweeper| !sweeper.is_finished()) {
             return;
@@ -339,12 +341,12 @@ impl PeerTransport for Peers {
         for member in members.iter().filter(|member| member.id != this) {
             let urls = &member.peer_urls;
             if links.by_id.get(&member.id).is_none_or(|link| link.urls() != urls) {
-                // The old one first, since both show the same metrics.
+                // Drop the old link first, because both update the same metrics.
                 links.by_id.remove(&member.id);
                 links.by_id.insert(member.id, Link::start(self.inner.clone(), member.id, urls.clone()));
             }
         }
-        // Who is missing was removed, or is yet to be added where this member stands in the log.
+        // A peer missing from the list was either removed, or added by an entry that this member has not applied yet.
         links.by_id.retain(|id, _| !self.inner.is_removed(*id));
         if links.by_id.keys().any(|id| is_stranger(*id, members)) {
             self.start_sweeping(&mut links);
@@ -357,7 +359,7 @@ fn is_stranger(id: MemberId, members: &[Member]) -> bool {
 }
 
 impl Inner {
-    /// The replica, once it is there.
+    /// Returns the replica, if it has been attached.
     fn sink(&self) -> Option<Arc<dyn PeerSink>> {
         self.sink.read().clone()
     }
@@ -368,15 +370,15 @@ impl Inner {
         }
     }
 
-    /// Whether a member was removed for good. That it is not among the members says nothing: this one may be behind.
+    /// Whether a member was permanently removed. Absence from the member list is no proof, as the list may be stale.
     fn is_removed(&self, member: MemberId) -> bool {
         self.sink().is_some_and(|sink| sink.is_removed(member))
     }
 
-    /// Whether a sender may still speak.
+    /// Rejects a sender that is no longer a member.
     fn check_removed(&self, from: MemberId) -> Result<(), Status> {
         match self.sink() {
-            // Not as removed: that would end a member whose own group may live on.
+            // Don't report it as removed. That would stop a member whose own cell may still be running.
             Some(sink) if sink.has_left_behind(from) => Err(Status::unavailable(
                 "this member was forced to go on without the others (--force-new-cluster), and is now a cluster of its own",
             )),
@@ -385,20 +387,20 @@ impl Inner {
         }
     }
 
-    /// Whether a member's program can read what the group writes.
+    /// Rejects a sender that doesn't support the cell's format level.
     fn check_level(&self, hello: &Hello) -> Result<(), Status> {
         let (level, supported) = (self.sink().map_or(1, |sink| sink.format_level()), hello.format_level.max(1));
         if supported >= level {
             return Ok(());
         }
-        // Releases that don't know levels show the text of this status, but not that of a `Refusal` with a new reason.
+        // Releases that predate levels display the text of this status, but not of a `Refusal` with an unknown reason.
         Err(Status::unavailable(format!(
             "this cluster has format level {level}, and the refused member's program supports level {supported}: start the new \
              release on it"
         )))
     }
 
-    /// Once per sender and reason: a refused sender tries again and again.
+    /// Logs a refusal once per sender and reason, because a rejected sender keeps retrying.
     fn log_refusal(&self, hello: Option<&Hello>, remote: Option<SocketAddr>, refusal: &Status) {
         let from = hello.map_or(0, |hello| hello.from);
         let key = (from, refusal.message().to_owned());
@@ -414,7 +416,7 @@ impl Inner {
     }
 }
 
-/// An id as etcd's labels show it.
+/// Formats an ID as in etcd's metric labels.
 fn hex(id: MemberId) -> String {
     format!("{:x}", id.0)
 }

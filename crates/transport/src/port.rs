@@ -1,7 +1,7 @@
-//! The peer port: everything that is spoken on peer URLs, on one listener.
+//! The peer port: serves all peer protocols on one listener.
 //!
-//! gRPC for other nodes; beside it, over HTTP/1.1 or HTTP/2, what tools ask of etcd's peer URLs: `/version`, `/members`
-//! and `/raft/probing`.
+//! Other nodes use gRPC. Tools can also request the paths that etcd serves on its peer URLs, over HTTP/1.1 or HTTP/2:
+//! `/version`, `/members` and `/raft/probing`.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -25,17 +25,17 @@ use crate::http_client::{CLUSTER_ID_HEADER, MemberView};
 use crate::listener::{Listener, Listening};
 use crate::{Acceptor, Caller, Directory};
 
-/// Bytes that another node may send on one stream, and on all of a connection, before we have read them.
+/// HTTP/2 receive windows, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Bytes of an answer that may wait between a stream and the socket.
+/// Response bytes that may be buffered between a stream and the socket.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
-/// A node whose machine vanished is noticed after these two.
+/// A node whose machine has died is detected after the interval plus the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The data behind the plain HTTP paths.
+/// The data served at the plain HTTP paths.
 #[derive(Clone)]
 pub struct PortInfo {
     /// The list of members.
@@ -51,7 +51,7 @@ pub struct PeerPort {
 }
 
 impl PeerPort {
-    /// With the plain HTTP paths alone.
+    /// Creates a port that serves only the plain HTTP paths.
     #[must_use]
     pub fn new(info: PortInfo) -> Self {
         let directory = info.directory;
@@ -67,7 +67,8 @@ impl PeerPort {
         Self { router }
     }
 
-    /// The port of a member whose group doesn't exist yet. Every service that isn't added is refused for this reason.
+    /// Creates the port of a member whose cluster doesn't exist yet. Requests fail with `reason` unless their service
+    /// is added.
     #[must_use]
     pub fn without_group(reason: &'static str) -> Self {
         let refuse = move |request: Request<Body>| {
@@ -79,7 +80,7 @@ impl PeerPort {
         Self { router: Router::new().fallback(refuse) }
     }
 
-    /// With a gRPC service more.
+    /// Adds a gRPC service.
     #[must_use]
     pub fn add_service<S>(mut self, service: S) -> Self
     where
@@ -96,14 +97,14 @@ impl PeerPort {
         self
     }
 
-    /// Ready to serve listeners on the runtime that polls [`PortServer::serve`].
+    /// Builds the server. It runs on the runtime that polls [`PortServer::serve`].
     #[must_use]
     pub fn into_server(self) -> PortServer {
         PortServer { router: self.router, stopping: watch::channel(false).0, connections: TaskTracker::new() }
     }
 }
 
-/// Serves a peer port; clones share it.
+/// Serves a peer port. Clones share state.
 #[derive(Clone)]
 pub struct PortServer {
     router: Router,
@@ -112,7 +113,7 @@ pub struct PortServer {
 }
 
 impl PortServer {
-    /// Accepts until the server stops.
+    /// Accepts connections until the server stops.
     ///
     /// # Errors
     /// The listener can't be used with this runtime; it must be in non-blocking mode.
@@ -138,8 +139,9 @@ impl PortServer {
         }
     }
 
-    /// Stops accepting, tells connections to end (GOAWAY), and waits up to `grace` for them; what is left is closed when
-    /// its runtime ends. Streams end by their own services: [`crate::Peers::stop`], [`crate::WriteService::stop`].
+    /// Stops accepting, sends GOAWAY, and waits up to `grace` for connections to close. Any that remain are closed when
+    /// their runtime shuts down. Each service ends its own streams: see [`crate::Peers::stop`] and
+    /// [`crate::WriteService::stop`].
     pub async fn stop(&self, grace: Duration) {
         self.stopping.send_replace(true);
         self.connections.close();
@@ -198,12 +200,12 @@ fn builder() -> auto::Builder<TokioExecutor> {
     builder
 }
 
-/// Resolves when the server stops, or is gone.
+/// Resolves when the server is stopped or dropped.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     drop(stopping.wait_for(|stopping| *stopping).await);
 }
 
-/// A gRPC call of a service that is not here gets gRPC's answer for it, everything else etcd's.
+/// Returns UNIMPLEMENTED for an unknown gRPC service, and etcd's 404 page for anything else.
 async fn not_found(request: Request<Body>) -> Response<Body> {
     if is_call(&request) {
         return tonic::Status::unimplemented("this service is not on the peer port").into_http();
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tools_find_what_etcd_serves() {
+    async fn http_paths_match_etcd() {
         let (status, _, body) = ask(Request::get("/version")).await;
         assert_eq!((status, body.as_str()), (StatusCode::OK, "{\"etcdserver\":\"3.6.0\"}"));
         let (status, headers, body) = ask(Request::get("/members")).await;

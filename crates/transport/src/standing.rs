@@ -1,7 +1,7 @@
-//! How far a member has come with its first start, asked and answered on peer URLs.
+//! Client and service for querying the progress of a member's first start, on the peer URLs.
 //!
-//! Members found a group once all of them have said that their data directories are empty. Each directory has a random
-//! number, its *disk*, so that another directory at the same address is noticed.
+//! Members create a cluster once all of them have reported an empty data directory. Each directory has a random ID,
+//! called its *disk*, so that a different directory at the same address is detected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,29 +15,29 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::{DescribeFailed, LinkConfig, connect};
 
-/// Bytes of a question: a name and a few URLs.
+/// Maximum request size. A request holds a name and a few URLs.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
-/// How the start of a member with an empty data directory goes.
+/// The startup progress of a member with an empty data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Start {
-    /// It has just begun.
+    /// The member has just started.
     #[default]
     Begun,
-    /// It has waited for other members for some seconds.
+    /// The member has been waiting for other members for several seconds.
     Waits,
-    /// It may not start.
+    /// The member is not allowed to start.
     Refused,
 }
 
-/// A member with an empty data directory, as it tells those that it asks.
+/// How a member with an empty data directory identifies itself in its requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Asker {
-    /// `--name`; empty: its program doesn't tell.
+    /// The member's `--name`; empty if its release doesn't send it.
     pub name: String,
-    /// Where it will be reached.
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
-    /// How its start goes.
+    /// The member's startup progress.
     pub start: Start,
 }
 
@@ -101,13 +101,13 @@ pub struct StandingService {
 }
 
 impl StandingService {
-    /// Answers with what `standing` returns at that moment.
+    /// Creates a service that calls `standing` to answer each request.
     #[must_use]
     pub fn new(standing: impl Fn() -> Standing + Send + Sync + 'static) -> Self {
         Self { standing: Arc::new(standing), heard: Arc::new(|_: Asker| {}) }
     }
 
-    /// Tells `heard` who asks.
+    /// Calls `heard` with the sender of each request.
     #[must_use]
     pub fn on_question(self, heard: impl Fn(Asker) + Send + Sync + 'static) -> Self {
         Self { heard: Arc::new(heard), ..self }
@@ -128,7 +128,7 @@ impl Founding for StandingService {
     }
 }
 
-/// Asks the member at a peer URL about its data directory. `None` if its program is older than this question.
+/// Asks the member at a peer URL about its data directory. Returns `None` if its release doesn't support the request.
 ///
 /// # Errors
 /// See [`DescribeFailed`].
@@ -136,7 +136,7 @@ pub async fn ask_standing(url: &str, timeout: Duration, link: &LinkConfig) -> Re
     ask_standing_as(&Asker::default(), url, timeout, link).await
 }
 
-/// Like [`ask_standing`], and says who asks.
+/// Like [`ask_standing`], but identifies the caller.
 ///
 /// # Errors
 /// See [`DescribeFailed`].
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_without_a_group_tells_its_standing_and_nothing_else() {
+    async fn a_member_without_a_cluster_serves_only_its_standing() {
         let (heard, mut askers) = tokio::sync::mpsc::channel(1);
         let service = StandingService::new(|| standing(State::Holds));
         let service = service.on_question(move |asker| heard.try_send(asker).expect("each is taken before the next"));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_older_program_does_not_know_the_question() {
+    async fn an_older_release_reports_no_standing() {
         let info = PortInfo { directory: Arc::new(Directory::new(1)), version: Arc::new(String::new) };
         let url = serve(PeerPort::new(info));
         let told = ask_standing(&url, PATIENCE, &LinkConfig::default()).await.expect("an answer");

@@ -1,12 +1,12 @@
-//! The tail between processes: any [`Source`](tailwater_eventlog::Source) served over gRPC, and a source that reads it
-//! there.
+//! The tail between processes: a gRPC service for any [`Source`](tailwater_eventlog::Source), and a client that is
+//! itself a source.
 //!
-//! [`TailService`] serves followers, transfers, history and the copies of members; [`RemoteSource`] is the other end of
-//! the first three, [`copy_member_state`] of the last. What travels is described in `proto/tailwater/tail.proto`: rows as
-//! they are stored, each with its checksum, which the receiver checks again.
+//! [`TailService`] serves followers, transfers, history reads and member copies. [`RemoteSource`] is the client for the
+//! first three, and [`copy_member_state`] for the last. `proto/tailwater/tail.proto` describes the messages. Rows are
+//! sent as stored, each with its checksum, which the receiver verifies.
 //!
-//! A reader costs its source a cursor and a thread that waits; what was read for it is one message. A reader that does
-//! not take it costs nothing more: nothing is read for it until there is room.
+//! Each reader costs its source a cursor, a waiting thread and one buffered message. A stalled reader costs no more
+//! than that, because the source reads nothing for it until the buffer has room.
 
 mod codec;
 mod copy;

@@ -1,7 +1,7 @@
-//! The write plane between nodes: what gateways ask of the leader.
+//! The write plane between nodes: requests from gateways to the leader.
 //!
-//! One stream from a gateway's node to the leader carries everything, in both directions in batches of what waited;
-//! answers come in any order and carry the id of their request.
+//! A gateway sends all requests to the leader over a single stream. Both directions batch whatever is queued. Responses
+//! may arrive in any order and carry the ID of their request.
 
 mod barriers;
 mod codec;

@@ -1,4 +1,4 @@
-//! Three members in one process: real replicas, real sockets, and a router beside each.
+//! Three members in one process, with real replicas, real sockets and one router each.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -88,7 +88,7 @@ async fn group(dir: &Path) -> Vec<Node> {
     let listeners: Vec<_> = (0..3).map(|_| free_listener()).collect();
     let member = |(at, listener): (usize, &TcpListener)| Member {
         id: MemberId(at as u64 + 1),
-        // Named: it has started, as far as changes of membership ask.
+        // Membership checks treat a member with a name as started.
         name: format!("member-{at}"),
         peer_urls: vec![url(listener)],
         ..Default::default()
@@ -127,7 +127,7 @@ async fn leader(nodes: &[Node]) -> MemberId {
 async fn every_member_serves_writes_and_the_loss_of_the_leader_loses_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = group(dir.path()).await;
-    // Sent before there is a leader: they wait for one.
+    // These proposals are sent before the first election, so they wait for a leader.
     let first = join_all(nodes.iter().map(|node| node.router.propose(put(format!("first-{}", node.id))))).await;
     let mut revisions: Vec<_> = first.iter().map(|applied| revision(applied.as_ref().expect("answered"))).collect();
     revisions.sort_unstable();
@@ -174,7 +174,7 @@ async fn every_member_serves_writes_and_the_loss_of_the_leader_loses_none() {
     assert!(unknown <= 2, "one write at a time: at most what was on its way when the leader went");
     let after = nodes[0].router.propose(put("after")).await.expect("answered");
     let proposed = acknowledged.len() as i64;
-    // 1 at the start, 3 first ones and 3000 of them, then what was acknowledged, and this one.
+    // The initial revision, the first 3 writes, the 3000 bulk writes, the acknowledged writes, and the last write.
     let least = 1 + 3 + 3000 + proposed + 1;
     let most = least + unknown;
     assert!((least..=most).contains(&revision(&after)), "{} of {least}..={most}", revision(&after));
@@ -199,7 +199,7 @@ async fn leadership_moves_at_the_request_of_any_member() {
     }
 }
 
-/// Proposes a change of membership until the leader finds the group well enough for it.
+/// Retries a membership change until the leader considers the cell healthy enough.
 async fn change(router: &Router, command: Command) -> Vec<Member> {
     let start = Instant::now();
     loop {
@@ -231,7 +231,7 @@ async fn a_member_joins_catches_up_votes_and_leaves() {
     let known = follower.peers.directory().peer_urls(follower.id).remove(0);
     let list = fetch_members(&known, PATIENCE, &LinkConfig::default()).await.expect("a list");
     assert_eq!(list.cluster_id, CLUSTER);
-    // As if it had heard of itself and one other only: the leader is whom it hears from.
+    // Omit the leader from the list, so that the new member only learns of it from the leader's own messages.
     let heard: Vec<_> = list.members.into_iter().filter(|member| member.id != leads).collect();
     let fourth = Node::start(dir.path(), 4, &heard, false, listener).await;
     let write = fourth.router.propose(put("from the new one")).await.expect("answered by the leader");
@@ -242,7 +242,7 @@ async fn a_member_joins_catches_up_votes_and_leaves() {
     }
     let members = change(&fourth.router, Command::MemberPromote(write::MemberPromote { id: 4 })).await;
     assert!(members.iter().all(|member| !member.is_learner));
-    // The answer may be there before the leader's raft knows of the new voter.
+    // The response may arrive before the leader's raft knows of the new voter.
     let start = Instant::now();
     while let Err(error) = fourth.router.move_leader(MemberId(4)).await {
         assert!(start.elapsed() < PATIENCE, "a voter can lead: {error:?}");

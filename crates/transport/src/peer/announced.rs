@@ -1,5 +1,5 @@
-//! The format levels that members announce, for as long as their streams last: a member that was stopped may come back with
-//! another program.
+//! Tracks the format levels that members announce. A level is only valid while its stream is open, because a member may
+//! restart with a different release.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ struct Streams {
     next: u64,
 }
 
-/// A stream that is open; dropped when it ends.
+/// Represents an open stream. Dropped when the stream ends.
 #[derive(Debug)]
 pub(super) struct Announcement {
     streams: Arc<Mutex<Streams>>,
@@ -27,7 +27,7 @@ pub(super) struct Announcement {
 }
 
 impl Announced {
-    /// A member has opened a stream, with a program that supports this level.
+    /// Records that a member that supports `level` has opened a stream.
     pub(super) fn begin(&self, from: MemberId, level: u32) -> Announcement {
         let mut streams = self.streams.lock();
         let number = streams.next;
@@ -41,8 +41,8 @@ impl Announced {
         !self.streams.lock().open.is_empty()
     }
 
-    /// Returns the last level that a member has announced; 1 if none of its streams is open. It may take long until a stream of a machine that
-    /// lost its power ends, so only the newest one counts.
+    /// Returns the level that a member announced last, or 1 if it has no open stream. Only the newest stream counts,
+    /// because streams from a machine that lost power can take a long time to close.
     pub(super) fn level(&self, of: MemberId) -> u32 {
         let streams = self.streams.lock();
         streams.open.iter().rfind(|(_, from, _)| *from == of).map_or(1, |(_, _, level)| (*level).max(1))

@@ -1,4 +1,4 @@
-//! The queue of messages for one peer, and those on their way to it: bounded in bytes, in order.
+//! An ordered queue of messages for one peer. Its byte limit includes the messages in flight.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,26 +13,26 @@ use tailwater_api::peer::{Hello, PeerBatch};
 use tailwater_api::wire;
 use tokio::time::Instant;
 
-/// Memory that a message takes besides its bytes.
+/// Memory overhead per message.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
-/// How often a batch asks for its own acknowledgement, which tells how long the way is.
+/// How often a batch requests an immediate acknowledgement, to measure the round-trip time.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 /// Raft's `MsgAppend`, and the field that holds a message's type.
 const MSG_APPEND: u64 = 3;
 const TYPE_FIELD: u32 = 1;
 
-/// The two ways to a peer, each a connection of its own: what keeps leadership alive must not stand behind megabytes
-/// in a socket.
+/// The two lanes to a peer. Each has its own connection, so that the messages that maintain leadership never wait
+/// behind megabytes of appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LaneKind {
-    /// Heartbeats, votes, answers: small, and late is as bad as lost.
+    /// Heartbeats, votes and responses. They are small, and useless if they arrive late.
     Urgent,
-    /// Appends, in order among themselves.
+    /// Appends, delivered in order.
     Append,
 }
 
 impl LaneKind {
-    /// The lane of an encoded raft message. Its type is its first field, and left out when it is 0.
+    /// Returns the lane for an encoded raft message. The message type is the first field and is omitted if it is 0.
     pub(crate) fn of(message: &[u8]) -> Self {
         let tag = TYPE_FIELD << 3 | wire::VARINT;
         match message {
@@ -49,7 +49,7 @@ impl LaneKind {
     }
 }
 
-/// One lane to one peer. Anyone who pushes never waits; one session at a time takes from it.
+/// One lane to one peer. Pushing never blocks. Only one session at a time reads from the lane.
 #[derive(Debug)]
 pub(crate) struct Lane {
     state: Mutex<State>,
@@ -60,41 +60,42 @@ pub(crate) struct Lane {
 struct State {
     waiting: VecDeque<Bytes>,
     waiting_bytes: usize,
-    /// Batches on their way.
+    /// Batches in flight.
     sent: VecDeque<Sent>,
     sent_bytes: usize,
-    /// Bytes of messages taken in this session.
+    /// Message bytes sent in this session.
     taken: u64,
-    /// When a batch asked for its own acknowledgement last.
+    /// When a batch last requested an immediate acknowledgement.
     probed: Option<Instant>,
-    /// The session that takes; an older one gets nothing any more.
+    /// The current session number. Older sessions get no more messages.
     session: u64,
-    /// When a batch was acknowledged last.
+    /// When a batch was last acknowledged.
     heard: Option<Instant>,
     /// Whether the other side has accepted this session's hello.
     is_open: bool,
     waker: Option<Waker>,
 }
 
-/// A batch on its way.
+/// A batch in flight.
 #[derive(Debug)]
 struct Sent {
-    /// The count of bytes of the session up to its end.
+    /// Total bytes sent in the session, up to and including this batch.
     end: u64,
     cost: usize,
-    /// When it left.
+    /// When the batch was sent.
     since: Instant,
-    /// Whether its acknowledgement comes at once.
+    /// Whether the batch requested an immediate acknowledgement.
     is_probe: bool,
 }
 
 impl Lane {
-    /// Holds up to `bytes_max`, what is on its way included; a single larger message passes when it is alone.
+    /// Creates a lane that holds up to `bytes_max`, including bytes in flight. An empty lane also accepts one larger
+    /// message.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { state: Mutex::default(), bytes_max }
     }
 
-    /// Queues a message; `false` when there is no room.
+    /// Queues a message. Returns `false` if the lane is full.
     pub(crate) fn push(&self, message: Bytes) -> bool {
         let waker = {
             let mut state = self.state.lock();
@@ -111,7 +112,7 @@ impl Lane {
         true
     }
 
-    /// Begins a session: what it sends begins with `hello`, and goes on once it is opened.
+    /// Starts a session. The returned stream sends `hello`, then waits for `open` before it sends messages.
     pub(crate) fn begin(self: &Arc<Self>, hello: Hello, batch_bytes_max: usize) -> Outgoing {
         let mut state = self.state.lock();
         state.session += 1;
@@ -119,7 +120,7 @@ impl Lane {
         Outgoing { lane: self.clone(), session: state.session, hello: Some(hello), batch_bytes_max }
     }
 
-    /// The other side has accepted the session.
+    /// Starts sending messages. Called once the peer has accepted the session.
     pub(crate) fn open(&self) {
         let waker = {
             let mut state = self.state.lock();
@@ -129,7 +130,7 @@ impl Lane {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Ends the session and forgets everything: what comes after a lost message is of no use.
+    /// Ends the session and discards all messages, because messages that follow a lost one are useless.
     pub(crate) fn reset(&self) {
         let waker = {
             let mut state = self.state.lock();
@@ -139,8 +140,8 @@ impl Lane {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// The other side has taken this many bytes of this session; how long the newest of them that asked for its own
-    /// acknowledgement was on its way.
+    /// Records that the peer has received this many bytes in the session. Returns the round-trip time of the newest
+    /// probe batch that this acknowledges, if any.
     pub(crate) fn acknowledge(&self, received_bytes: u64, now: Instant) -> Option<Duration> {
         let mut state = self.state.lock();
         let mut round_trip = None;
@@ -154,22 +155,23 @@ impl Lane {
         round_trip
     }
 
-    /// Since when the other side owes an acknowledgement and has given none. A slow way is not a silent one.
+    /// Returns when the wait for the next acknowledgement began. Progress restarts the wait, so a slow link doesn't
+    /// count as silent.
     pub(crate) fn silent_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         let since = state.sent.front()?.since;
         Some(state.heard.map_or(since, |heard| heard.max(since)))
     }
 
-    /// Bytes that wait or are on their way.
+    /// Bytes queued or in flight.
     pub(crate) fn held_bytes(&self) -> usize {
         let state = self.state.lock();
         state.waiting_bytes + state.sent_bytes
     }
 }
 
-/// The output of one session. It is pulled: HTTP/2 asks for the next batch when its windows have room, and until then
-/// messages wait in the lane, where they are counted.
+/// The outgoing stream of one session. HTTP/2 polls for the next batch when flow control allows. Until then, messages
+/// stay in the lane and count against its limit.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     lane: Arc<Lane>,
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_counts_what_is_not_acknowledged() {
+    fn the_limit_includes_unacknowledged_bytes() {
         let lane = Arc::new(Lane::new(1000));
         let mut outgoing = lane.begin(Hello::default(), 200);
         assert!(lane.push(message(3, 2000)), "alone, even a large one");
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_session_takes_nothing() {
+    fn a_stale_session_gets_no_messages() {
         let lane = Arc::new(Lane::new(1000));
         let mut old = lane.begin(Hello::default(), 100);
         assert!(old.next().now_or_never().flatten().is_some());

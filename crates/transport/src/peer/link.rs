@@ -1,4 +1,4 @@
-//! The way to one peer: a session per lane, opened when there is something to send, and opened again when it broke.
+//! The link to one peer. It keeps one session open per lane and reconnects after a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ use crate::metrics as names;
 
 /// How long a peer may take to accept a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a peer with another past is asked again.
+/// Retry interval for a peer with a different past.
 const STRANGER_PAUSE: Duration = Duration::from_secs(1);
 
 /// A link to one peer. Dropping it ends its sessions.
@@ -38,13 +38,13 @@ pub(super) struct LinkShared {
     urls: Vec<String>,
     urgent: Arc<Lane>,
     append: Arc<Lane>,
-    /// Sessions that are open now.
+    /// Number of open sessions.
     sessions: AtomicUsize,
-    /// When the first of the sessions came up that were there without a break since.
+    /// Start of the current period in which at least one session has always been open.
     up_since: Mutex<Option<Instant>>,
     /// The last refusal that was logged.
     refused: Mutex<Option<RefusalReason>>,
-    /// Whether it was logged that the peer can't be reached.
+    /// Whether the peer has already been logged as unreachable.
     is_down_told: AtomicBool,
     counts: Counts,
 }
@@ -68,7 +68,7 @@ struct Counts {
 impl Counts {
     fn new(local: MemberId, to: MemberId) -> Self {
         let (local, to) = (hex(local), hex(to));
-        // Counted where its messages arrive, and shown from the start too.
+        // The receiving side updates these counters. Register them here so that they are exported from the start.
         for name in [names::RECEIVED_BYTES, names::RECEIVED_FAILURES] {
             counter!(name, "From" => to.clone()).increment(0);
         }
@@ -124,12 +124,12 @@ impl Link {
         Self { shared, tasks: tasks.into() }
     }
 
-    /// Where the peer is, as the group knows it.
+    /// Returns the peer's URLs from the member list.
     pub(super) fn urls(&self) -> &Vec<String> {
         &self.shared.urls
     }
 
-    /// Queues a message; one that finds no room is dropped, and raft is told so that it stops guessing ahead.
+    /// Queues a message. If the lane is full, drops the message and notifies raft, so that raft stops pipelining.
     pub(super) fn send(&self, message: bytes::Bytes) {
         let kind = LaneKind::of(&message);
         if message.len() > self.shared.inner.config.message_bytes_max {
@@ -148,7 +148,7 @@ impl Link {
         self.shared.sessions.load(Ordering::Relaxed) > 0
     }
 
-    /// How long a connection has been up, be it one after another; `None` when there is none.
+    /// Returns how long at least one connection has been up without a gap, or `None` if the link is down.
     pub(super) fn active_for(&self) -> Option<Duration> {
         let since = *self.shared.up_since.lock();
         since.filter(|_| self.is_active()).map(|since| since.elapsed())
@@ -189,14 +189,14 @@ impl LinkShared {
         gauge.set(self.lane(kind).held_bytes() as f64);
     }
 
-    /// The URL of an attempt: all that are known, in turn.
+    /// Returns the URL for an attempt, rotating through all known URLs.
     fn url(&self, attempt: usize) -> Option<String> {
         let mut urls = self.inner.greeter.directory().peer_urls(self.to);
         let at = attempt % urls.len().max(1);
         (at < urls.len()).then(|| urls.swap_remove(at))
     }
 
-    /// Logs why the link is down: once, until it was up again or another reason shows.
+    /// Logs why the link is down. Doesn't repeat the message until the link has been up again or the reason changes.
     fn report(&self, kind: LaneKind, url: &str, broken: &Broken, was_up: bool) {
         let refusal = match broken {
             Broken::Status(status) => RefusalReason::of(status),
@@ -222,10 +222,11 @@ impl LinkShared {
     }
 }
 
-/// Keeps one lane's session while the link lives. A URL that served is kept; after one that did not, the next is tried.
+/// Maintains one lane's session for the lifetime of the link. Reuses a URL that worked, and otherwise tries the next
+/// one.
 ///
-/// A session doesn't wait for messages. Members compare their pasts before any of them stands for election, and a new leader
-/// finds its connections open, be it that certificates have expired since.
+/// Sessions open even if there is nothing to send. That way members compare their pasts before any of them campaigns,
+/// and a new leader has open connections even if certificates have since expired.
 async fn run(link: Arc<LinkShared>, kind: LaneKind) {
     let lane = link.lane(kind).clone();
     let (first, longest) = link.inner.config.link.backoff;
@@ -258,7 +259,7 @@ async fn run(link: Arc<LinkShared>, kind: LaneKind) {
     }
 }
 
-/// A session that is up, for as long as it is kept.
+/// A guard that counts a session as up until it is dropped.
 struct Up<'a>(&'a LinkShared);
 
 impl<'a> Up<'a> {
@@ -284,7 +285,7 @@ impl Drop for Up<'_> {
 
 enum Never {}
 
-/// One connection, from the hello until it breaks.
+/// Runs one connection, from the hello until it fails.
 async fn session<'a>(
     link: &'a LinkShared,
     kind: LaneKind,
@@ -293,7 +294,7 @@ async fn session<'a>(
 ) -> Result<Never, Broken> {
     let config = &link.inner.config;
     let lane = link.lane(kind);
-    // The guard cuts the connection however the session ends.
+    // The guard closes the connection no matter how the session ends.
     let (channel, _cut) = connect_for_session(url, &config.link).await?;
     let compared = tokio::time::timeout(HELLO_TIMEOUT, past::ask(&link.inner, channel.clone(), link.to)).await;
     if !compared.map_err(|_| Broken::Silent)?? {
@@ -306,14 +307,14 @@ async fn session<'a>(
     let mut acks = answer.map_err(|_| Broken::Silent)??.into_inner();
     tracing::info!(to = %link.to, url, lane = kind.name(), "established the link to a peer");
     *is_up = Some(Up::new(link));
-    // Not the lane of heartbeats, which wait for nobody's requests.
+    // Don't share the urgent lane, so that requests can't delay heartbeats.
     let _shared = (kind == LaneKind::Append).then(|| link.inner.greeter.directory().share(link.to, connection));
     *link.refused.lock() = None;
     link.is_down_told.store(false, Ordering::Relaxed);
     lane.open();
     let mut counted = 0;
     loop {
-        // Checked as often as something could have become too old; a new batch may start its wait meanwhile.
+        // Wake at the earliest possible timeout and check again, because a new batch may have been sent meanwhile.
         let overdue = lane.silent_since().unwrap_or_else(Instant::now) + config.ack_timeout;
         let ack = tokio::select! {
             ack = acks.message() => ack?.ok_or(Broken::Ended)?,

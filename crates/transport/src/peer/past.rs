@@ -1,4 +1,4 @@
-//! Compares two members' pasts, before raft messages pass between them.
+//! Compares two members' pasts before they exchange raft messages.
 
 use std::time::Duration;
 
@@ -12,16 +12,17 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Inner, Peers};
 
-/// Bytes of the digest of a backup.
+/// Maximum size of a backup's digest.
 const DIGEST_BYTES_MAX: usize = 64;
-/// Bytes of a question: a few numbers and the URLs of its sender.
+/// Maximum request size. A request holds a few numbers and the sender's URLs.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
-/// Between looks whether there is a replica.
+/// Polling interval while waiting for the replica to be attached.
 const SINK_PAUSE: Duration = Duration::from_millis(5);
 
-/// Asks the other side. `false`: the pasts differ. Members of earlier releases can't tell, and are taken at their word.
+/// Compares pasts with a peer and returns `false` if they differ. Older releases can't compare and are assumed to
+/// match.
 pub(super) async fn ask(inner: &Inner, channel: Channel, to: MemberId) -> Result<bool, Status> {
-    // Links begin while the replica is being made.
+    // Links start while the replica is still being created.
     let sink = loop {
         match inner.sink() {
             Some(sink) => break sink,

@@ -1,4 +1,4 @@
-//! The receiving side: raft messages of other members, checked at the door and handed to the replica.
+//! The receiving side: validates streams from other members and passes their raft messages to the replica.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use super::announced::Announcement;
 use super::{Inner, Peers, hex};
 use crate::metrics as names;
 
-/// How long a stream may take until its hello is there.
+/// How long to wait for a stream's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a batch may wait for others to be acknowledged with.
+/// How long an acknowledgement may be delayed in order to cover more batches.
 const ACK_DELAY: Duration = Duration::from_millis(20);
-/// Bytes that are acknowledged at once: well below what a sender may have on its way.
+/// Acknowledge immediately once this many bytes are unacknowledged. Well below the sender's in-flight limit.
 const ACK_BYTES: u64 = 256 << 10;
 
 /// Serves `tailwater.peer.v1.Peer`.
@@ -38,7 +38,7 @@ impl PeerService {
     /// Returns the service for the peer port.
     #[must_use]
     pub fn into_server(self) -> PeerServer<Self> {
-        // A batch holds more than one message only up to its own bound; a little is added for lengths and tags.
+        // A batch only exceeds the batch limit if it is a single message. Add some slack for lengths and tags.
         let config = &self.peers.inner.config;
         let bytes_max = config.message_bytes_max.max(config.batch_bytes_max) + (64 << 10);
         PeerServer::new(self).max_decoding_message_size(bytes_max)
@@ -89,7 +89,7 @@ impl Peer for PeerService {
     }
 }
 
-/// Takes messages, and acknowledges them.
+/// Receives messages and acknowledges them.
 struct Acks {
     batches: Streaming<PeerBatch>,
     inner: Arc<Inner>,
@@ -97,19 +97,19 @@ struct Acks {
     _announcement: Announcement,
     received: Counter,
     failures: Counter,
-    /// Bytes of messages.
+    /// Message bytes received.
     taken: u64,
     acknowledged: u64,
-    /// Armed when something is taken and nothing before it waits.
+    /// The acknowledgement timer, started by the first unacknowledged batch.
     delay: Pin<Box<Sleep>>,
 }
 
 impl Acks {
-    /// Whether the acknowledgement may not wait.
+    /// Delivers a batch. Returns whether it must be acknowledged immediately.
     fn receive(&mut self, batch: &PeerBatch) -> Result<bool, Status> {
         self.inner.check_removed(self.from)?;
         let bytes: u64 = batch.messages.iter().map(|message| message.len() as u64).sum();
-        // Before there is a replica, messages are lost; raft mends that.
+        // Messages are dropped until a replica is attached. Raft recovers from that.
         if let Some(sink) = self.inner.sink() {
             batch.messages.iter().for_each(|message| sink.receive(message));
         }

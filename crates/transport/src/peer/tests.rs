@@ -21,7 +21,7 @@ mod level;
 const CLUSTER: u64 = 0xc1;
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Keeps what comes, in the order in which it comes.
+/// Records incoming messages in arrival order.
 #[derive(Default)]
 struct Recorder {
     received: Mutex<Vec<Bytes>>,
@@ -30,9 +30,9 @@ struct Recorder {
     gone: Mutex<Vec<MemberId>>,
     left_behind: Mutex<Vec<MemberId>>,
     is_told_removed: AtomicBool,
-    /// Whether its past differs from that of the others.
+    /// Whether this member's past differs from the others'.
     is_strange: AtomicBool,
-    /// The group's format level.
+    /// The cell's format level.
     level: AtomicU32,
 }
 
@@ -134,7 +134,7 @@ fn introduce(nodes: &[&Node]) {
 const APPEND: u8 = 3;
 const HEARTBEAT: u8 = 8;
 
-/// The start of a raft message, a number, and ballast.
+/// Builds a message from a raft type prefix, a number and padding.
 fn message(kind: u8, number: u32, len: usize) -> Bytes {
     let mut bytes = vec![0; len.max(6)];
     bytes[..2].copy_from_slice(&[8, kind]);
@@ -155,7 +155,7 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_hear_each_other_in_order() {
+async fn three_members_exchange_messages_in_order() {
     let nodes = [Node::start(1, CLUSTER), Node::start(2, CLUSTER), Node::start(3, CLUSTER)];
     introduce(&[&nodes[0], &nodes[1], &nodes[2]]);
     for i in 0..2000 {
@@ -180,9 +180,9 @@ async fn three_members_hear_each_other_in_order() {
     }
 }
 
-/// Changes of the group depend on how long its members have been connected, and any of them may come to lead.
+/// Membership changes depend on how long members have been connected, and any member may become the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_connected_to_all_others_before_they_have_anything_to_say() {
+async fn idle_members_connect_to_all_peers() {
     let nodes = [Node::start(1, CLUSTER), Node::start(2, CLUSTER), Node::start(3, CLUSTER)];
     introduce(&[&nodes[0], &nodes[1], &nodes[2]]);
     for node in &nodes {
@@ -196,8 +196,8 @@ async fn members_are_connected_to_all_others_before_they_have_anything_to_say() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_does_not_read_costs_its_bound_and_nobody_else_anything() {
-    // It accepts connections and leaves everything in its socket.
+async fn a_stalled_peer_uses_bounded_memory_and_does_not_block_others() {
+    // This peer accepts connections but never reads from them.
     let deaf = free_listener();
     let deaf_member = member_at(3, &[url(&deaf)]);
     let held = tokio::net::TcpListener::from_std(deaf).expect("a listener");
@@ -230,7 +230,7 @@ async fn a_peer_that_does_not_read_costs_its_bound_and_nobody_else_anything() {
     two.stop().await;
 }
 
-/// Accepts a stream, and then reads nothing of it.
+/// Accepts a stream, then stops reading from it.
 #[derive(Clone)]
 struct Stuck;
 
@@ -247,7 +247,7 @@ impl Peer for Stuck {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_on_its_way_counts_and_a_stuck_peer_is_cut_off() {
+async fn in_flight_bytes_are_limited_and_a_stuck_peer_is_disconnected() {
     let listener = free_listener();
     let stuck = member_at(2, &[url(&listener)]);
     let directory = Arc::new(Directory::new(CLUSTER));
@@ -261,7 +261,7 @@ async fn what_is_on_its_way_counts_and_a_stuck_peer_is_cut_off() {
     one.peers.set_members(&[one.member.clone(), stuck]);
     one.peers.send(MemberId(2), message(APPEND, 0, 100));
     until("the link is up", || one.peers.active() == [MemberId(2)]).await;
-    // Much of it leaves, into windows and sockets, and none is acknowledged.
+    // Much of the data ends up in HTTP/2 and socket buffers, but none is acknowledged.
     let mut refused = 0;
     for i in 0..300 {
         one.peers.send(MemberId(2), message(APPEND, i, 100_000));
@@ -274,7 +274,7 @@ async fn what_is_on_its_way_counts_and_a_stuck_peer_is_cut_off() {
     assert!(refused > 100, "30 MB were offered, 16 MiB may be on the way");
     until("it is cut off", || one.peers.held_bytes(MemberId(2)) == 0).await;
     one.stop().await;
-    // Nothing of it stays behind: else its connection would outlive this.
+    // A leaked session would keep its connection open and delay this shutdown.
     let start = Instant::now();
     server.stop(PATIENCE).await;
     assert!(start.elapsed() < PATIENCE, "the connection is gone");
@@ -300,7 +300,7 @@ async fn heartbeats_pass_a_backlog_of_appends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_link_comes_back_after_its_peer_does() {
     let one = Node::start(1, CLUSTER);
-    // Below the ports that the system hands out: nobody takes it while the peer is away.
+    // Use a port below the ephemeral range, so that it isn't reassigned while the peer is down.
     let mut ports = (0..1000).map(|more| 15_000 + (std::process::id() + more) % 17_000);
     let open = |port| TcpListener::bind(("127.0.0.1", u16::try_from(port).ok()?)).ok();
     let listener = ports.find_map(open).expect("a free port");
@@ -313,7 +313,7 @@ async fn a_link_comes_back_after_its_peer_does() {
     two.stop().await;
     until("the loss is told", || one.sink.unreachable.lock().contains(&MemberId(2))).await;
     assert!(one.peers.active().is_empty());
-    // While nobody is there every message is lost, and says so.
+    // While the peer is down, every message is dropped and reported as lost.
     one.peers.send(MemberId(2), message(APPEND, 2, 100));
     until("its loss is told", || one.sink.unreachable.lock().len() >= 2).await;
     let listener = TcpListener::bind(address).expect("the port is free again");
@@ -334,7 +334,7 @@ async fn a_link_comes_back_after_its_peer_does() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_second_url_serves_when_the_first_does_not() {
+async fn falls_back_to_the_second_url() {
     let one = Node::start(1, CLUSTER);
     let two = Node::start(2, CLUSTER);
     let nobody = url(&free_listener());
@@ -352,7 +352,7 @@ async fn the_second_url_serves_when_the_first_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused() {
+async fn a_wrong_cluster_or_member_id_is_refused() {
     let two = Node::start(2, CLUSTER);
     let other_cluster = Node::start(1, 0xbad);
     let mistaken = Node::start(3, CLUSTER);
@@ -381,7 +381,7 @@ async fn strangers_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_with_different_pasts_exchange_nothing() {
     let (one, two) = (Node::start(1, CLUSTER), Node::start(2, CLUSTER));
-    // Only one of them can tell.
+    // Only one of the members detects the difference.
     two.sink.is_strange.store(true, Ordering::SeqCst);
     introduce(&[&one, &two]);
     for i in 0..200 {
@@ -420,13 +420,13 @@ async fn a_member_that_was_left_behind_is_refused_but_not_told_that_it_was_remov
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_learns_it() {
+async fn a_removed_member_learns_of_its_removal() {
     let one = Node::start(1, CLUSTER);
     let two = Node::start(2, CLUSTER);
     introduce(&[&one, &two]);
     one.peers.send(MemberId(2), message(APPEND, 1, 100));
     until("a member is heard", || two.sink.of_kind(APPEND) == [1]).await;
-    // That it is missing says nothing: this one may be behind. That it was removed does.
+    // Absence from the member list is not enough, because the list may be stale. Only a recorded removal counts.
     two.peers.set_members(std::slice::from_ref(&two.member));
     one.peers.send(MemberId(2), message(APPEND, 2, 100));
     until("it is still heard", || two.sink.of_kind(APPEND) == [1, 2]).await;
@@ -441,7 +441,7 @@ async fn a_removed_member_learns_it() {
     assert_eq!(two.sink.of_kind(APPEND), [1, 2], "nothing of it is heard any more");
     assert!(one.sink.unreachable.lock().contains(&MemberId(2)));
     until("the link to it has ended", || !two.peers.links.read().by_id.contains_key(&MemberId(1))).await;
-    // One that was removed before this process began is known to the replica alone.
+    // Only the replica knows about a member that was removed before this process started.
     let three = Node::start(3, CLUSTER);
     two.sink.gone.lock().push(MemberId(3));
     introduce(&[&two, &three]);
@@ -457,11 +457,11 @@ async fn a_removed_member_learns_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_answers_one_that_it_has_yet_to_learn_of() {
+async fn a_member_responds_to_a_peer_missing_from_its_list() {
     let one = Node::start(1, CLUSTER);
     let two = Node::start(2, CLUSTER);
     one.peers.set_members(&[one.member.clone(), two.member.clone()]);
-    // Its log does not name member 1 yet, or names the place where that was before.
+    // Member 2's log either doesn't list member 1 yet, or has its old address.
     two.peers.set_members(std::slice::from_ref(&two.member));
     one.peers.send(MemberId(2), message(APPEND, 1, 20));
     until("it is heard", || two.sink.of_kind(APPEND) == [1]).await;
@@ -485,9 +485,9 @@ async fn a_member_answers_one_that_it_has_yet_to_learn_of() {
     two.stop().await;
 }
 
-/// Two machines have new addresses after a reboot. The group's list has the old ones, and changing it takes a leader.
+/// Two machines have new addresses after a reboot. The member list has the old ones, and updating it requires a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_has_moved_says_where_it_is_now() {
+async fn a_moved_member_announces_its_new_address() {
     let one = Node::start(1, CLUSTER);
     let two = Node::start(2, CLUSTER);
     let old = member_at(1, &[url(&free_listener())]);
@@ -506,7 +506,7 @@ async fn a_member_that_has_moved_says_where_it_is_now() {
     two.stop().await;
 }
 
-/// Once certificates have expired, every new connection is refused. So a new leader must find all that it needs open.
+/// Once certificates have expired, every new connection is refused. So a new leader's connections must already be open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_connections_are_open_before_anything_is_sent() {
     let one = Node::start(1, CLUSTER);
@@ -522,7 +522,7 @@ async fn all_connections_are_open_before_anything_is_sent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_peer_is_cut_off() {
-    // Says nothing, not even that it heard the hello.
+    // This peer never responds, not even to the hello.
     let listener = free_listener();
     let silent = member_at(2, &[url(&listener)]);
     let reader = std::thread::spawn(move || {
@@ -543,7 +543,7 @@ async fn a_silent_peer_is_cut_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn noise_harms_nobody() {
+async fn garbage_input_does_not_affect_peers() {
     let one = Node::start(1, CLUSTER);
     let two = Node::start(2, CLUSTER);
     introduce(&[&one, &two]);
@@ -552,7 +552,7 @@ async fn noise_harms_nobody() {
         let mut noise = tokio::net::TcpStream::connect(&address).await.expect("it listens");
         let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         bytes.extend((0..2000_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13).to_le_bytes()[0] ^ seed));
-        // The other side may hang up before all is written.
+        // The server may close the connection before everything is written.
         drop(noise.write_all(&bytes).await);
     }
     one.peers.send(MemberId(2), message(APPEND, 1, 100));

@@ -1,4 +1,4 @@
-//! Between the types of the event log and the messages of `tail.proto`.
+//! Converts between event log types and the messages of `tail.proto`.
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
@@ -9,30 +9,30 @@ use tailwater_eventlog::{
 
 /// The version of the messages in `tail.proto`.
 pub(super) const PROTOCOL_VERSION: u32 = 1;
-/// The largest answer of a source that is read: as much as gRPC can frame. A row comes whole, and so do all users and
-/// roles, whose own limits are far below. Sources are trusted: a reader takes over whatever they say.
+/// Maximum response size, which is the limit of gRPC's framing. A row is never split, and neither is the set of users
+/// and roles, but their own limits are far lower. Sources are trusted: a reader accepts whatever they send.
 pub(super) const ANSWER_BYTES_MAX: usize = u32::MAX as usize;
-/// The largest question of a reader. It may hold the last key that the reader has, which is part of a request.
+/// Maximum request size. A request may contain the reader's last key, which can be as large as a client request.
 pub(super) const QUESTION_BYTES_MAX: usize = 256 << 20;
 
-/// A message that no source of this version sends.
+/// Why a message from a source is invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum CodecError {
-    /// A field that must be there is not.
+    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A value that is not known here.
+    /// A field has a value that this version doesn't know.
     #[error("{0}: unknown value {1}")]
     Unknown(&'static str, u64),
     /// A row is damaged.
     #[error("row {at} of the message: {source}")]
     Row {
-        /// Its place in the message.
+        /// The row's index in the message.
         at: usize,
-        /// The fault in it.
+        /// What is wrong with the row.
         source: RowError,
     },
-    /// A frame is not as it was sent.
+    /// A frame was corrupted in transit.
     #[error("checksum mismatch of a frame: sent {sent:08x}, computed {computed:08x}")]
     Checksum {
         /// The checksum that was sent.
@@ -40,7 +40,7 @@ pub enum CodecError {
         /// The checksum of the received message.
         computed: u32,
     },
-    /// A message doesn't follow the one before.
+    /// A message is out of order.
     #[error("out of order: {0}")]
     Order(String),
 }
@@ -62,7 +62,8 @@ pub(super) fn cursor_in(cursor: &wire::Cursor) -> Cursor {
 pub(super) fn range_out(range: &KeyRange) -> wire::KeyRange {
     let (start, end) = match range {
         KeyRange::Key(key) => (key.clone(), Bytes::new()),
-        // These two ends would stand for something else; before them there is no key but the empty one.
+        // An empty end and a single zero byte have special meanings on the wire. At most the empty key sorts before
+        // them.
         KeyRange::Span(start, end) if end.as_ref() == [0] && start.is_empty() => (Bytes::new(), Bytes::new()),
         KeyRange::Span(_, end) if end.is_empty() || end.as_ref() == [0] => {
             (Bytes::from_static(&[1]), Bytes::from_static(&[1]))
@@ -77,12 +78,12 @@ pub(super) fn range_in(range: wire::KeyRange) -> KeyRange {
     KeyRange::from_etcd(range.start, range.end)
 }
 
-/// A row lies in the buffer of its message, with a thousand others; an event may live long.
+/// Decodes a row into its own buffer, so that a long-lived event doesn't pin a message with a thousand other rows.
 pub(super) fn event_in(at: usize, row: Bytes) -> Result<Event, CodecError> {
     Event::from_row(row).map(Event::detached).map_err(|source| CodecError::Row { at, source })
 }
 
-/// The checksum of a frame; rows have checksums of their own, at their ends.
+/// Computes a frame's checksum. Each row ends with its own checksum, so only that part of the row is included.
 pub(super) fn frame_checksum(frame: &wire::Frame) -> u32 {
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes();
     let mut checksum = crc32c::crc32c(&frame.position.to_le_bytes());
@@ -96,7 +97,7 @@ pub(super) fn frame_checksum(frame: &wire::Frame) -> u32 {
         .fold(checksum, |checksum, row| crc32c::crc32c_append(checksum, &row[row.len().saturating_sub(4)..]))
 }
 
-/// With its checksum.
+/// Returns the frame with its checksum set.
 pub(super) fn sealed(mut frame: wire::Frame) -> wire::Frame {
     frame.checksum = frame_checksum(&frame);
     frame

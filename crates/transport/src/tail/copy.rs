@@ -11,25 +11,25 @@ use super::serving::bytes_of;
 use super::{metrics, uplink};
 use crate::{Backoff, ConnectError, LinkConfig, connect};
 
-/// How a member copies.
+/// Settings for copying another member's state.
 #[derive(Clone, Debug)]
 pub struct CopyConfig {
-    /// This member.
+    /// The local member's ID.
     pub reader_id: MemberId,
-    /// The cluster of this member: a source of another one is not copied. 0: not checked.
+    /// The local member's cluster ID, which the source must share. 0 disables the check.
     pub cluster_id: u64,
-    /// A source without a message for this long is left. Default 60 s.
+    /// An attempt fails if the source sends nothing for this long. Default 60 s.
     pub silence_max: Duration,
-    /// Attempts without any progress after which the copy is given up. Default 20.
+    /// The copy fails after this many attempts without progress. Default 20.
     pub attempts_max: usize,
-    /// Between two log lines about the progress. Default 5 s.
+    /// Interval between progress log lines. Default 5 s.
     pub report_interval: Duration,
-    /// Connections.
+    /// Connection settings.
     pub link: LinkConfig,
 }
 
 impl CopyConfig {
-    /// With the defaults.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(reader_id: MemberId) -> Self {
         Self {
@@ -43,13 +43,13 @@ impl CopyConfig {
     }
 }
 
-/// There is no copy. What was received stays where it is; the next copy goes on from there if it can.
+/// Why a copy failed. The data received so far is kept, and the next copy resumes from it if possible.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyFailed {
-    /// No source could give it; the last reason.
-    #[error("no source gives a copy of the state: {0}")]
+    /// No source could provide the copy. Holds the last error.
+    #[error("no source can provide a copy of the state: {0}")]
     Unavailable(String),
-    /// The own storage failed.
+    /// The local storage failed.
     #[error(transparent)]
     Storage(StorageError),
 }
@@ -63,15 +63,16 @@ enum Broken {
     Status(#[from] Status),
     #[error("the source is silent")]
     Silent,
-    #[error("the source sends what it must not: {0}")]
+    #[error("the source sent invalid data: {0}")]
     Source(String),
     #[error(transparent)]
     Storage(StorageError),
 }
 
-/// Copies the state of one of the sources, until its position is at least `position`, and opens it: ready for
-/// [`EventLog::replace`](tailwater_eventlog::EventLog::replace). A connection that breaks is taken up where it was, first
-/// at the same source, then at the next. Dropping the future ends it; what was received is kept.
+/// Copies the state from one of the sources, up to at least `position`, and opens it for
+/// [`EventLog::replace`](tailwater_eventlog::EventLog::replace). After a connection failure the copy resumes where it
+/// stopped, first at the same source, then at the next. Dropping the future cancels the copy but keeps the received
+/// data.
 ///
 /// # Errors
 /// See [`CopyFailed`].
@@ -85,14 +86,14 @@ pub async fn copy_member_state(
     let mut backoff = Backoff::new(config.link.backoff.0, config.link.backoff.1);
     let mut reason = "none is known".to_owned();
     let mut failures = 0;
-    // Each twice: most breaks are over when one looks again.
+    // Try each source twice, because most failures are transient.
     for url in urls.iter().flat_map(|url| [url, url]).cycle() {
         let before = copy.received;
         match copy.attempt(url).await {
             Ok(()) => return copy.finish().await,
             Err(Broken::Storage(error)) => return Err(CopyFailed::Storage(error)),
             Err(broken) => {
-                tracing::warn!(source = url, error = %broken, "the copy of the state has broken off");
+                tracing::warn!(source = url, error = %broken, "the state copy was interrupted");
                 reason = format!("{url}: {broken}");
             }
         }
@@ -110,17 +111,17 @@ pub async fn copy_member_state(
 }
 
 struct Copy<'a> {
-    /// Away only while a thread works on it.
+    /// `None` only while a blocking task is using it.
     staging: Option<Staging>,
     position: Position,
     config: &'a CopyConfig,
-    /// Bytes of rows.
+    /// Row bytes received.
     received: u64,
     reported: Instant,
 }
 
 impl Copy<'_> {
-    /// One connection, until everything has come.
+    /// Copies over one connection until the copy is complete or fails.
     async fn attempt(&mut self, url: &str) -> Result<(), Broken> {
         let channel = connect(url, &self.config.link).await?;
         let request = self.request();
@@ -171,7 +172,7 @@ impl Copy<'_> {
         self.staging.as_ref().expect("no thread works on it")
     }
 
-    /// Works on the copy where blocking is allowed.
+    /// Runs `work` on the staged copy in a blocking task.
     async fn staged(
         &mut self,
         work: impl FnOnce(&mut Staging) -> Result<(), StorageError> + Send + 'static,
@@ -187,7 +188,7 @@ impl Copy<'_> {
         };
         self.staging = Some(staging);
         done.map_err(|error| match error {
-            // Rows are judged before they are written.
+            // Rows are validated before they are written, so these errors are the source's fault.
             StorageError::Row { .. } | StorageError::Inconsistent(_) => Broken::Source(error.to_string()),
             StorageError::Engine(_) | StorageError::Format { .. } => Broken::Storage(error),
         })
@@ -203,7 +204,7 @@ impl Copy<'_> {
         }
     }
 
-    /// Opens what was copied; reads it all.
+    /// Opens the finished copy, which involves reading all of it.
     async fn finish(mut self) -> Result<Staged, CopyFailed> {
         let staging = self.staging.take().expect("no thread works on it");
         tracing::info!(bytes = self.received, "the state of another member is copied; opening it");

@@ -1,4 +1,4 @@
-//! Asking a node what it is, and who reads from it.
+//! Fetches the description of a node and its readers.
 
 use std::time::Duration;
 
@@ -10,27 +10,27 @@ use super::description::Description;
 use super::uplink;
 use crate::{ConnectError, LinkConfig, connect};
 
-/// A node did not describe itself.
+/// Why a node's description could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum DescribeFailed {
-    /// It can't be reached.
+    /// The node is unreachable.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// It belongs to another cluster, or speaks another version of the protocol.
+    /// The node belongs to a different cluster or uses a different protocol version.
     #[error("{0}")]
     Refused(String),
-    /// It has no such service.
+    /// The URL doesn't offer this service, so it is presumably a client URL.
     #[error("{0} serves clients, not other nodes: name a URL of --listen-peer-urls")]
     ClientUrl(String),
-    /// It failed.
+    /// The request failed.
     #[error("{}", .0.message())]
     Failed(tonic::Status),
-    /// It took too long.
+    /// The request timed out.
     #[error("no answer in time")]
     Silent,
 }
 
-/// Asks the node at a peer URL what it is. `cluster_id` 0 accepts any cluster.
+/// Fetches the description of the node at a peer URL. A `cluster_id` of 0 accepts any cluster.
 ///
 /// # Errors
 /// See [`DescribeFailed`].

@@ -1,4 +1,4 @@
-//! Checks that must hold for messages of the tail, whatever bytes come.
+//! Checks that must hold when arbitrary bytes are decoded as tail messages.
 
 use std::sync::Arc;
 
@@ -13,16 +13,17 @@ use super::codec::{CodecError, fact_in, fact_out, sealed};
 use super::description::Description;
 use super::pieces::{Assembly, PIECE_BYTES, Pieces};
 
-/// Where a reader of [`frames`] stands before.
+/// The reader's initial cursor in [`frames`].
 const BEGIN: Cursor = Cursor { history: HistoryId(5), revision: Revision(1), position: Position(1), term: Term(0) };
 const TERM: Term = Term(1);
 const ROW_CHECKSUM_BYTES: usize = 4;
 
-/// A message for a follower. Of the first byte, bit 0 says that checksums are made to fit, bit 1 that the reader has ranges.
-/// Cuts a message into other pieces, which must not change what is put together. `true` if it was a message.
+/// Decodes a follow response, then splits and reassembles its frames with several piece sizes. The first byte holds
+/// flags: bit 0 repairs the checksums, and bit 1 means that the reader has ranges. Returns `true` if there were valid
+/// frames.
 ///
 /// # Panics
-/// It does not.
+/// If the frames are out of order or change when reassembled.
 #[must_use]
 pub fn frames(data: &[u8]) -> bool {
     let Some((&flags, rest)) = data.split_first() else { return false };
@@ -66,7 +67,7 @@ fn content(frames: &[Arc<Frame>]) -> (Vec<Arc<Event>>, Vec<Fact>) {
     (events, frames.iter().flat_map(|frame| frame.facts.iter().cloned()).collect())
 }
 
-/// With the checksums that belong to its rows and to itself.
+/// Recomputes the checksums of a frame and its rows.
 fn resealed(mut frame: wire::Frame) -> wire::Frame {
     for row in &mut frame.rows {
         let Some(body_len) = row.len().checked_sub(ROW_CHECKSUM_BYTES) else { continue };
@@ -76,10 +77,10 @@ fn resealed(mut frame: wire::Frame) -> wire::Frame {
     sealed(frame)
 }
 
-/// Reads the description of a node and its readers.
+/// Decodes the description of a node and its readers.
 ///
 /// # Panics
-/// It is another when it is told again.
+/// If the description changes in an encode/decode round trip.
 #[must_use]
 pub fn description(data: &[u8]) -> bool {
     let Ok(message) = wire::DescribeResponse::decode(data) else { return false };
@@ -89,10 +90,10 @@ pub fn description(data: &[u8]) -> bool {
     true
 }
 
-/// A fact.
+/// Decodes a fact.
 ///
 /// # Panics
-/// It is another when it is told again.
+/// If the fact changes in an encode/decode round trip.
 #[must_use]
 pub fn fact(data: &[u8]) -> bool {
     let found: Result<Fact, CodecError> = match wire::Fact::decode(data) {
@@ -105,7 +106,7 @@ pub fn fact(data: &[u8]) -> bool {
     })
 }
 
-/// Messages as a source sends them, as inputs for [`frames`].
+/// Returns valid messages as seed inputs for [`frames`].
 #[must_use]
 pub fn frame_seeds() -> Vec<Vec<u8>> {
     let put = |revision: i64, sub: u32, key: &[u8], value: &[u8]| {
@@ -139,7 +140,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
     vec![seed(0, message(PIECE_BYTES)), seed(1, message(1)), seed(3, message(64))]
 }
 
-/// Facts as a source sends them, as inputs for [`fact`].
+/// Returns valid facts as seed inputs for [`fact`].
 #[must_use]
 pub fn fact_seeds() -> Vec<Vec<u8>> {
     let auth = tailwater_eventlog::AuthFacts {

@@ -1,4 +1,4 @@
-//! Asking another member for its hash, or its snapshot.
+//! Fetches another member's hash or snapshot.
 
 use std::time::Duration;
 
@@ -11,27 +11,28 @@ use super::codec::PROTOCOL_VERSION;
 use super::uplink;
 use crate::{ConnectError, LinkConfig, connect};
 
-/// Another member's hash could not be had.
+/// Why another member's hash could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum HashFailed {
-    /// It can't be reached.
+    /// The member is unreachable.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// It has compacted the revision: there is nothing to compare.
+    /// The member has compacted the revision, so there is nothing to compare.
     #[error("no hash at that revision: {0}")]
     Compacted(String),
-    /// It has not reached the revision.
+    /// The member has not reached the revision.
     #[error("no hash at that revision: {0}")]
     NotReached(String),
-    /// It refused or failed.
+    /// The request was rejected or failed.
     #[error("{0}")]
     Failed(Status),
-    /// It took too long.
+    /// The request timed out.
     #[error("no answer in time")]
     Silent,
 }
 
-/// The hash of what the member at a peer URL holds up to `revision`, or, if that is 0, up to its newest. Members compare it.
+/// Fetches the hash that members compare from a peer URL. It covers the data up to `revision`, where 0 means the
+/// latest.
 ///
 /// # Errors
 /// See [`HashFailed`].
@@ -45,7 +46,7 @@ pub async fn fetch_hash(
     fetch(url, (cluster_id, revision, false), timeout, link).await
 }
 
-/// The same as an etcd with that history gives it, for clients.
+/// Like `fetch_hash`, but fetches the hash for clients, which matches what etcd returns for the same history.
 ///
 /// # Errors
 /// See [`HashFailed`].
@@ -76,16 +77,18 @@ async fn fetch(
     })?;
     let answer = answer.into_inner();
     if as_etcd && !answer.as_etcd {
-        return Err(HashFailed::Failed(Status::unavailable("an older version runs there, which has other hashes")));
+        return Err(HashFailed::Failed(Status::unavailable(
+            "the node runs an older version that computes different hashes",
+        )));
     }
     let (compacted, revision) = (Revision(answer.compacted_revision), Revision(answer.revision));
     Ok(StoreHash { hash: answer.hash, compacted, revision })
 }
 
-/// Begins the snapshot of the node at a peer URL, which may hand it on from another.
+/// Starts streaming a snapshot from the node at a peer URL, which may be forwarding it from another node.
 ///
 /// # Errors
-/// It can't be reached, or refuses.
+/// The node is unreachable or rejects the request.
 pub async fn fetch_snapshot(
     url: &str,
     cluster_id: u64,

@@ -1,21 +1,22 @@
-//! Names of the metrics of the tail between processes.
+//! Metric names for the tail between processes.
 
-/// Gauge, label kind (follow, transfer, history, copy): streams that this node serves now.
+/// Gauge, label kind (follow, transfer, history, copy): streams that this node is currently serving.
 pub const STREAMS: &str = "tailwater_tail_streams";
-/// Counter, bytes of rows, label kind (follow, transfer, history, copy): sent to readers.
+/// Counter, label kind (follow, transfer, history, copy): row bytes sent to readers.
 pub const SENT_BYTES: &str = "tailwater_tail_sent_bytes_total";
-/// Counter: sources that this node left for another, or for a new attempt at the same.
+/// Counter: times that this node disconnected from a source, to switch sources or to reconnect.
 pub const SOURCES_LEFT: &str = "tailwater_tail_sources_left_total";
-/// Gauge, seconds: how long ago the core was last heard at the head of the path to this node.
+/// Gauge, seconds: time since the first node on this node's upstream path was last in contact with the cell.
 pub const CORE_AGE_SECONDS: &str = "tailwater_tail_core_age_seconds";
-/// Counter, bytes of rows: received of another member's state.
+/// Counter: row bytes received while copying another member's state.
 pub const COPIED_BYTES: &str = "tailwater_tail_member_copy_bytes_total";
-/// Gauge: rows of the state that have come in the transfer that was begun last.
+/// Gauge: rows received in the latest state transfer.
 pub const TRANSFERRED_ROWS: &str = "tailwater_tail_transfer_rows";
-/// Gauge: their bytes.
+/// Gauge: row bytes received in the latest state transfer.
 pub const TRANSFERRED_BYTES: &str = "tailwater_tail_transfer_bytes";
 
-/// Shows from the start what a node counts that serves a tail; a member also copies, and is copied.
+/// Registers the metrics for serving a tail, so that they are exported from the start. Members also get the copy
+/// metrics.
 pub(super) fn register_service(is_member: bool) {
     let kinds = ["follow", "transfer", "history", "copy"];
     for kind in kinds.into_iter().filter(|kind| is_member || *kind != "copy") {
@@ -27,7 +28,7 @@ pub(super) fn register_service(is_member: bool) {
     }
 }
 
-/// Shows from the start what a node counts that follows a tail elsewhere.
+/// Registers the metrics for following a remote tail, so that they are exported from the start.
 pub(super) fn register_reader() {
     metrics::counter!(SOURCES_LEFT).increment(0);
     for name in [TRANSFERRED_ROWS, TRANSFERRED_BYTES] {

@@ -1,7 +1,7 @@
-//! Frames in messages: cut into pieces by the sender, put together by the receiver.
+//! Splits frames into pieces at the sender and reassembles them at the receiver.
 //!
-//! A message holds whole frames, or begins or ends within one; a piece that is not a frame's last says so. The receiver
-//! hands out a frame with its last piece, so that no reader sees half a record.
+//! A message may begin or end in the middle of a frame. All pieces of a frame but the last are marked as continued. The
+//! receiver only returns a frame once its last piece arrives, so no reader sees half a record.
 
 use std::sync::Arc;
 
@@ -10,24 +10,24 @@ use tailwater_eventlog::{Cursor, Event, Fact, Frame, KeyRange, Position, Revisio
 
 use super::codec::{CodecError, event_in, fact_in, fact_out, frame_checksum, sealed};
 
-/// Bytes of rows in one message, but for a larger row alone.
+/// Target size of the rows in one message, in bytes. A large row may exceed it.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
-/// Bytes of a row besides the event's.
+/// Bytes that a row adds to its event.
 const ROW_OVERHEAD_BYTES: usize = 32;
-/// Roughly the bytes that a frame and a fact take in a message.
+/// Approximate overhead of a frame in a message, in bytes.
 const FRAME_OVERHEAD_BYTES: usize = 64;
 
-/// Cuts frames for a reader of some ranges. Gives out one message after the other, so that only one is in memory.
+/// Filters frames by a reader's ranges and splits them into messages. Lazy, so that only one message is in memory.
 pub(super) struct Pieces<'a> {
     frames: &'a [Arc<Frame>],
     ranges: &'a [KeyRange],
-    /// Events of the first frame that were given out already.
+    /// Number of events in the first frame that have already been processed.
     event: usize,
     piece_bytes: usize,
 }
 
 impl<'a> Pieces<'a> {
-    /// No range: every key.
+    /// An empty `ranges` selects all keys.
     pub(super) fn new(frames: &'a [Arc<Frame>], ranges: &'a [KeyRange], piece_bytes: usize) -> Self {
         Self { frames, ranges, event: 0, piece_bytes }
     }
@@ -43,7 +43,7 @@ impl Iterator for Pieces<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let mut message: Vec<wire::Frame> = Vec::new();
         let mut bytes = 0;
-        // A frame without anything for the reader only says how far the log is, and the next one says it as well.
+        // A frame with nothing for the reader only reports progress, so the next frame makes it redundant.
         let mut last_says_little = false;
         while let Some(frame) = self.frames.first() {
             let mut piece = wire::Frame {
@@ -68,13 +68,13 @@ impl Iterator for Pieces<'_> {
                     piece.rows.push(event.to_row().into());
                 }
             }
-            // Facts stand with the last piece; they hold from its position on.
+            // Facts go in the last piece. They take effect at its position.
             piece.facts = frame.facts.iter().map(fact_out).collect();
             bytes += FRAME_OVERHEAD_BYTES + frame.facts.iter().map(Fact::memory_bytes).sum::<usize>();
             if last_says_little {
                 message.pop();
             }
-            // Not the end of a frame whose events went before.
+            // The last piece of a split frame must be kept, even if it is empty.
             last_says_little = begins_here && piece.rows.is_empty() && piece.facts.is_empty();
             message.push(sealed(piece));
             (self.frames, self.event) = (&self.frames[1..], 0);
@@ -86,38 +86,38 @@ impl Iterator for Pieces<'_> {
     }
 }
 
-/// Puts frames together and checks that they follow each other; one per stream.
+/// Reassembles the frames of one stream and checks their order.
 pub(super) struct Assembly {
-    /// Where the reader is with what was handed out.
+    /// The cursor after the last returned frame.
     cursor: Cursor,
-    /// Rows of a frame whose last piece has not come. A record must be in memory as a whole before it can be shown.
+    /// Rows of a frame whose last piece has not arrived. A record must be complete before it becomes visible.
     rows: Vec<Arc<Event>>,
-    /// Whether every event must come.
+    /// Whether the stream is unfiltered, so that no event may be missing.
     is_whole: bool,
-    /// The newest term that was told: sources know of a new leader at different times.
+    /// The highest term reported so far. Sources learn of a new leader at different times.
     term: Term,
 }
 
 impl Assembly {
-    /// For a stream that begins at `cursor`; `is_whole` when it has no ranges.
+    /// Creates an assembly for a stream that starts at `cursor`. Set `is_whole` if the stream has no range filter.
     pub(super) fn new(cursor: Cursor, is_whole: bool, term: Term) -> Self {
         Self { cursor, rows: Vec::new(), is_whole, term }
     }
 
-    /// Where the reader is with what was handed out.
+    /// Returns the cursor after the last returned frame.
     pub(super) fn cursor(&self) -> Cursor {
         self.cursor
     }
 
-    /// The newest term that was told.
+    /// Returns the highest term reported so far.
     pub(super) fn term(&self) -> Term {
         self.term
     }
 
-    /// Takes a message's frames in; hands out those that are whole.
+    /// Adds the pieces from one message and returns the frames that are now complete.
     ///
     /// # Errors
-    /// A row is damaged, or the order is broken: the stream can't be trusted any more.
+    /// A row is damaged or out of order. The stream can no longer be trusted.
     pub(super) fn add(&mut self, frames: Vec<wire::Frame>) -> Result<Vec<Arc<Frame>>, CodecError> {
         let mut whole = Vec::new();
         for frame in frames {
@@ -156,7 +156,7 @@ impl Assembly {
         Ok(whole)
     }
 
-    /// Whether the event may come next in a frame that reaches `revision`.
+    /// Checks that the event may come next in a frame that ends at `revision`.
     fn check(&self, event: &Event, revision: Revision) -> Result<(), CodecError> {
         let next = (event.revision(), event.sub());
         let last = self.rows.last().map_or((self.cursor.revision, u32::MAX), |last| (last.revision(), last.sub()));

@@ -1,15 +1,15 @@
-//! Bounding a bulk flow in bytes per second.
+//! A rate limiter for bulk streams, in bytes per second.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Shared by the streams of one kind: together they pass this many bytes per second, with bursts of about a message each.
+/// A rate limit shared by all streams of one kind. Each stream may burst by about one message.
 #[derive(Debug)]
 pub(super) struct ByteRate {
-    /// 0: without a bound.
+    /// 0 means unlimited.
     bytes_per_second: u64,
-    /// When what was passed so far will have taken its time.
+    /// The earliest time at which more bytes may be sent.
     free_at: Mutex<Option<Instant>>,
 }
 
@@ -18,7 +18,7 @@ impl ByteRate {
         Self { bytes_per_second, free_at: Mutex::new(None) }
     }
 
-    /// Counts `bytes` and says how long to wait before they go out.
+    /// Reserves `bytes` and returns how long to wait before sending them.
     pub(super) fn take(&self, bytes: usize, now: Instant) -> Duration {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_share_the_rate_and_time_that_passed_is_not_saved_up() {
+    fn streams_share_the_rate_and_idle_time_earns_no_credit() {
         let rate = ByteRate::new(1000);
         let now = Instant::now();
         assert_eq!(rate.take(500, now), Duration::ZERO);

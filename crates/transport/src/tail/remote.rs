@@ -25,34 +25,37 @@ mod transferring;
 use following::Following;
 use transferring::Transferring;
 
-/// How a tail in another process is followed.
+/// Settings for following a tail in another process.
 #[derive(Clone, Debug)]
 pub struct RemoteSourceConfig {
-    /// Where sources are, the preferred first. At least one. The leader, one that is not up to date and one that knows no
-    /// leader are passed over for others.
+    /// Source URLs in order of preference; must not be empty. If there is a choice, the reader skips the leader, stale
+    /// sources and sources that know no leader.
     pub urls: Vec<String>,
-    /// This node's id: a source whose path to the core leads through it is left.
+    /// This node's ID, used to reject a source whose path to the cell goes through this node.
     pub reader_id: MemberId,
-    /// The cluster of this node: a source of another one is not followed. 0: not checked.
+    /// This node's cluster ID, which the source must share. 0 disables the check.
     pub cluster_id: u64,
-    /// The ranges to follow; empty for every key. Not overlapping.
+    /// The ranges to follow, which must not overlap. Empty means all keys.
     pub ranges: Vec<KeyRange>,
-    /// This node's description for its sources: name, roles and URLs. Its ID and ranges are those above.
+    /// The name, roles and URLs that this node announces to its sources. The ID and ranges come from the fields above.
     pub announced: NodeDescription,
-    /// Whether marks will do in place of the secrets of auth ([`tailwater_consensus::Auth::without_secrets`]). Default: no.
+    /// Whether to request marks instead of the auth secrets ([`tailwater_consensus::Auth::without_secrets`]). Default
+    /// false.
     pub without_secrets: bool,
-    /// A source without a word for this long is left, and a history read tries for this long. Default 3 s.
+    /// Disconnect from a source that sends nothing for this long. Also how long a history read is retried. Default 3 s.
     pub silence_max: Duration,
-    /// A source that heard of the core longer ago, or knew no leader for this long, is left for another. Default 3 s.
+    /// Look for another source if the current one has had no contact with the cell, or no leader, for this long.
+    /// Default 3 s.
     pub core_age_max: Duration,
-    /// A transfer or history read without a message for this long is broken. Default 60 s: they wait their turn.
+    /// A transfer or history read fails after this long without a message. Default 60 s, because the source may queue
+    /// them.
     pub bulk_silence_max: Duration,
-    /// Connections.
+    /// Connection settings.
     pub link: LinkConfig,
 }
 
 impl RemoteSourceConfig {
-    /// With the defaults.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(urls: Vec<String>, reader_id: MemberId) -> Self {
         Self {
@@ -70,19 +73,19 @@ impl RemoteSourceConfig {
     }
 }
 
-/// Follows the tail at one of several sources, and goes to another one at its cursor when that one fails. While none can
-/// be reached its reader gets nothing; it is not told that anything ended. One reader's calls only, from threads that
-/// may block: not the workers of an asynchronous runtime.
+/// Follows the tail from one of several sources. If that source fails, resumes from the same cursor at another. While
+/// no source is reachable, the reader gets neither frames nor an error. Supports only one reader. Calls block, so don't
+/// make them on the worker threads of an async runtime.
 pub struct RemoteSource {
-    /// The tail thread's.
+    /// State of the frame stream, used by the tail thread.
     following: Mutex<Following>,
-    /// The tail thread's.
+    /// State of the transfer, used by the tail thread.
     transferring: Mutex<Transferring>,
-    /// Dropped last: streams are dropped while their runtime lives.
+    /// Declared last, so that the streams are dropped before their runtime.
     shared: Shared,
 }
 
-/// Ends in the background, since the last reference may be dropped where blocking is not allowed.
+/// A runtime that shuts down in the background, because it may be dropped where blocking is not allowed.
 struct OwnRuntime(Option<Runtime>);
 
 impl OwnRuntime {
@@ -101,17 +104,18 @@ impl Drop for OwnRuntime {
 
 struct Shared {
     config: RemoteSourceConfig,
-    /// Before the runtime that its task runs on.
+    /// Must be dropped before the runtime that runs its task.
     uplink: Uplink,
     runtime: OwnRuntime,
-    /// The last word of the core, and when it came.
+    /// The cell status from the latest heartbeat, and when it arrived.
     word: Mutex<Option<(CoreWord, Instant)>>,
     transferred_rows: AtomicU64,
     transferred_bytes: AtomicU64,
 }
 
 impl RemoteSource {
-    /// Connects in the background until it is dropped, on a thread of its own: the tail does not wait behind clients.
+    /// Creates a source that stays connected in the background until dropped. It uses a dedicated thread, so that
+    /// client traffic can't delay the tail.
     ///
     /// # Errors
     /// The thread can't be started.
@@ -141,8 +145,8 @@ impl RemoteSource {
         Ok(Self { shared, following: Mutex::default(), transferring: Mutex::default() })
     }
 
-    /// Returns the path to the core, for this node's own readers: through its source, itself last. `None` before a
-    /// source was heard.
+    /// Returns the cell status to send to this node's own readers, with this node appended to the path. Returns `None`
+    /// before the first heartbeat.
     #[must_use]
     pub fn core_word(&self) -> Option<CoreWord> {
         self.shared.word.lock().as_ref().map(|(word, at)| {
@@ -152,27 +156,27 @@ impl RemoteSource {
         })
     }
 
-    /// The format level of the group, as the source told when it was connected; 0: not known.
+    /// Returns the cluster's format level as reported by the source on connecting, or 0 if unknown.
     #[must_use]
     pub fn format_level(&self) -> u32 {
         self.shared.uplink.format_level()
     }
 
-    /// A read has waited long for `position`: when the source of now has said that it is not there, and there are others,
-    /// it is left.
+    /// Called when a read has waited a long time for `position`. Switches to another source, if there is one, when the
+    /// current source has shown that it has not reached that position.
     pub fn leave_if_behind(&self, position: Position) {
         if self.shared.uplink.has_others() {
             self.following.lock().leave_if_behind(&self.shared, position);
         }
     }
 
-    /// Since a source was last heard. `None` before one was.
+    /// Returns the time since the last heartbeat, or `None` before the first one.
     #[must_use]
     pub fn silence(&self) -> Option<Duration> {
         self.shared.word.lock().as_ref().map(|(_, at)| at.elapsed())
     }
 
-    /// Rows of the transfer that was begun last, and their bytes, as far as they have come.
+    /// Returns the number of rows and bytes received so far in the latest transfer.
     #[must_use]
     pub fn transferred(&self) -> (u64, u64) {
         (self.shared.transferred_rows.load(Ordering::Relaxed), self.shared.transferred_bytes.load(Ordering::Relaxed))
@@ -231,7 +235,7 @@ impl Source for RemoteSource {
         self.shared.runtime.handle().block_on(async {
             match tokio::time::timeout(timeout, frames).await {
                 Ok(frames) => frames,
-                // What was on its way is kept for the next call.
+                // Partially received data is kept for the next call.
                 Err(_) => Ok(Vec::new()),
             }
         })

@@ -1,4 +1,4 @@
-//! The service: what is asked, whether it can be answered, and how many at a time.
+//! The tail's gRPC service: validates requests, limits their concurrency and dispatches them.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -34,26 +34,27 @@ mod hold;
 mod secrets;
 mod transfer;
 
-/// How a source is served.
+/// Settings for the tail service.
 #[derive(Clone, Debug)]
 pub struct TailServiceConfig {
-    /// The cluster of this node; readers of another one are refused. 0: not checked. Default 0.
+    /// This node's cluster ID. Readers from other clusters are rejected. Default 0, which disables the check.
     pub cluster_id: u64,
-    /// A follower hears from its source at least this often. Default 100 ms.
+    /// Maximum interval between messages to a follower. Default 100 ms.
     pub heartbeat_interval: Duration,
-    /// Followers at a time; each is a thread that mostly waits. Default 256.
+    /// Maximum concurrent followers. Each uses a mostly idle thread. Default 256.
     pub followers_max: usize,
-    /// Transfers at a time, and member copies at a time. Default 4 each.
+    /// Maximum concurrent transfers. The same limit applies separately to member copies. Default 4.
     pub transfers_max: usize,
-    /// History reads at a time; others wait. Default 8.
+    /// Maximum concurrent history reads. Further reads wait. Default 8.
     pub history_reads_max: usize,
-    /// Bytes per second of all transfers and copies together, so that writes go on; 0: no bound. Default 128 MiB.
+    /// Combined rate limit for transfers and copies, so that they don't starve writes; 0 means unlimited. Default 128
+    /// MiB/s.
     pub transfer_bytes_per_second: u64,
-    /// Bytes per second of all history reads together; 0: no bound. Default 64 MiB.
+    /// Combined rate limit for history reads; 0 means unlimited. Default 64 MiB/s.
     pub history_bytes_per_second: u64,
-    /// A transfer, copy or history read whose reader takes nothing for this long ends. Default 60 s.
+    /// A transfer, copy or history read is aborted if its reader stalls for this long. Default 60 s.
     pub stall_max: Duration,
-    /// Log and base are kept for a transfer or copy for this long at most. Default 1 h.
+    /// Maximum time that the log and base are retained for a transfer or copy. Default 1 h.
     pub hold_max: Duration,
 }
 
@@ -73,39 +74,41 @@ impl Default for TailServiceConfig {
     }
 }
 
-/// A node's knowledge of the core: the path to it, and how long ago it was heard.
+/// A node's view of the cell's status: the path to the cell and the time since the last contact.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoreWord {
-    /// Node ids from the core down to this node, which is the last.
+    /// Node IDs from the cell down to and including this node.
     pub path: Vec<u64>,
-    /// Since the core was last heard: zero at the leader, since the leader's last word at another member.
+    /// Time since the last contact with the cell. Zero on the leader; on other members, the age of the leader's last
+    /// message.
     pub age: Duration,
-    /// Bytes of the state on a member's disk, and how many of them are needed; 0: not told.
+    /// Size of the state on a member's disk, and how much of it is in use; 0 if not reported.
     pub store_bytes: (u64, u64),
 }
 
-/// Makes the source of one reader: each reads on its own.
+/// Creates an independent source for each reader.
 pub type SourceFactory = Box<dyn Fn() -> Arc<dyn Source> + Send + Sync>;
-/// Tells the word of the core now.
+/// Returns this node's current view of the cell's status.
 pub type CoreWordTeller = Box<dyn Fn() -> CoreWord + Send + Sync>;
-/// Tells what this node is now, without its readers.
+/// Returns this node's current description, without its readers.
 pub type DescriptionTeller = Box<dyn Fn() -> Description + Send + Sync>;
 
-/// Asks elsewhere for the hash up to a revision, as clients are told it; 0: the newest.
+/// Fetches the client-facing hash up to a revision from another node. Revision 0 means the latest.
 pub type HashForwarder =
     Box<dyn Fn(Revision) -> Pin<Box<dyn Future<Output = Result<StoreHash, HashFailed>> + Send>> + Send + Sync>;
 
 /// The messages of a snapshot.
 pub type SnapshotMessages = Pin<Box<dyn futures_util::Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
-/// Begins a snapshot, of this node's log or elsewhere.
+/// Starts a snapshot, either from this node's log or from another node.
 pub type SnapshotOpener =
     Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<SnapshotMessages, Status>> + Send>> + Send + Sync>;
 
-/// Says who a client is, by the state at this position or later. `None`: nobody.
+/// Authenticates a client against the state at the given position or later. Returns `None` for invalid credentials.
 pub type VouchAnswerer =
     Box<dyn Fn(Position, Shown) -> Pin<Box<dyn Future<Output = Result<Option<Vouched>, Status>> + Send>> + Send + Sync>;
 
-/// History reads that use the processor at a time: together they weigh less than one thread of the write plane.
+/// Maximum number of history reads that use the CPU at once. Their combined scheduling weight is less than that of one
+/// write plane thread.
 const HISTORY_TURNS: usize = 2;
 /// Limit for a reader's description of itself, in bytes.
 const ANNOUNCED_BYTES_MAX: usize = 64 << 10;
@@ -113,7 +116,7 @@ const ANNOUNCED_BYTES_MAX: usize = 64 << 10;
 struct Inner {
     config: TailServiceConfig,
     source: SourceFactory,
-    /// The log that members copy, and that is held for transfers; a relay has none.
+    /// The log that members copy and that is retained during transfers. `None` on a relay.
     log: Option<EventLog>,
     word: CoreWordTeller,
     description: OnceLock<DescriptionTeller>,
@@ -122,13 +125,13 @@ struct Inner {
     vouches: OnceLock<VouchAnswerer>,
     marked: Marked,
     topology: Topology,
-    /// Holds of transfers that have ended, for their readers, which follow next.
+    /// Holds from finished transfers, kept until their readers start following.
     holds: Handovers,
     followers: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
     copies: Arc<Semaphore>,
     history_reads: Arc<Semaphore>,
-    /// Limits how many of them look for events at a time, rather than wait for their readers.
+    /// Limits how many history reads scan for events at once. Reads that are waiting for their reader don't count.
     history_turns: Semaphore,
     transfer_rate: Arc<ByteRate>,
     history_rate: Arc<ByteRate>,
@@ -136,14 +139,14 @@ struct Inner {
     threads: TaskTracker,
 }
 
-/// Serves a source to other nodes; clones share it.
+/// Serves a source to other nodes. Clones share state.
 #[derive(Clone)]
 pub struct TailService {
     inner: Arc<Inner>,
 }
 
 impl TailService {
-    /// Serves a source, and the log that members copy where there is one.
+    /// Creates a service for a source. If `log` is given, members can copy it.
     #[must_use]
     pub fn new(config: TailServiceConfig, source: SourceFactory, log: Option<EventLog>, word: CoreWordTeller) -> Self {
         metrics::register_service(log.is_some());
@@ -173,34 +176,34 @@ impl TailService {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Answers from now on what this node is; before, nobody is told.
+    /// Sets the handler for Describe requests, which fail until it is set.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called twice.
     pub fn describe_with(&self, teller: DescriptionTeller) {
         assert!(self.inner.description.set(teller).is_ok(), "a node is described in one way");
     }
 
-    /// Hands on from now on what is asked of a log that this node does not have.
+    /// Sets the handler that forwards Hash requests if this node has no log.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called twice.
     pub fn forward_hashes(&self, forwarder: HashForwarder) {
         assert!(self.inner.hashes.set(forwarder).is_ok(), "hashes are forwarded in one way");
     }
 
-    /// Answers from now on who asks for a snapshot.
+    /// Sets the handler for Snapshot requests.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called twice.
     pub fn serve_snapshots(&self, opener: SnapshotOpener) {
         assert!(self.inner.snapshots.set(opener).is_ok(), "snapshots are served in one way");
     }
 
-    /// Answers from now on who asks about clients.
+    /// Sets the handler for Vouch requests, which authenticate clients.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called twice.
     pub fn vouch_with(&self, answerer: VouchAnswerer) {
         assert!(self.inner.vouches.set(answerer).is_ok(), "clients are known in one way");
     }
@@ -217,33 +220,33 @@ impl TailService {
         TailServer::new(self).max_decoding_message_size(QUESTION_BYTES_MAX).max_encoding_message_size(ANSWER_BYTES_MAX)
     }
 
-    /// Ends every stream with UNAVAILABLE; readers go elsewhere.
+    /// Ends every stream with UNAVAILABLE, so that readers switch to other sources.
     pub fn stop(&self) {
         self.inner.stopping.send_replace(true);
         self.inner.threads.close();
     }
 
-    /// Ends every stream, and begins none until it is told to go on. Readers go elsewhere meanwhile.
+    /// Pauses or resumes the service. While it is paused, existing and new streams fail, and readers use other sources.
     pub fn pause(&self, is_paused: bool) {
         self.inner.stopping.send_replace(is_paused);
     }
 
-    /// Resolves when the threads of all streams have let go of the source, after [`TailService::stop`].
+    /// Resolves after [`TailService::stop`], once all stream threads have released the source.
     pub async fn ended(&self) {
         self.inner.threads.wait().await;
     }
 
-    /// How many streams are served now.
+    /// Returns the number of open streams.
     #[must_use]
     pub fn streams(&self) -> usize {
         self.inner.threads.len()
     }
 
-    /// Whether the reader speaks this protocol, and means this cluster.
+    /// Checks the reader's protocol version and cluster ID.
     fn check(&self, version: u32, cluster_id: u64) -> Result<(), Status> {
         let own = self.inner.config.cluster_id;
         if version != PROTOCOL_VERSION {
-            let text = format!("protocol version {version} is not spoken here, version {PROTOCOL_VERSION} is");
+            let text = format!("unsupported protocol version {version}; expected {PROTOCOL_VERSION}");
             return Err(Status::failed_precondition(text));
         }
         if own != 0 && cluster_id != 0 && own != cluster_id {
@@ -268,7 +271,7 @@ impl TailService {
         })
     }
 
-    /// A flow that is bounded in bytes per second, and does not wait for its reader for ever.
+    /// Returns the settings for a bulk stream, which has a rate limit and a stall timeout.
     fn bulk(&self, kind: &'static str, slots: &Arc<Semaphore>) -> Result<Serving, Status> {
         let rate = Some(Arc::clone(&self.inner.transfer_rate));
         let stall_max = Some(self.inner.config.stall_max);
@@ -289,7 +292,7 @@ impl Tail for TailService {
         self.check(request.protocol_version, request.cluster_id)?;
         let cursor = request.cursor.as_ref().map(cursor_in).ok_or_else(|| Status::invalid_argument("no cursor"))?;
         if request.reader.as_ref().is_some_and(|reader| reader.encoded_len() > ANNOUNCED_BYTES_MAX) {
-            return Err(Status::invalid_argument("the reader announces too much of itself"));
+            return Err(Status::invalid_argument("the reader's description is too large"));
         }
         let ranges = request.ranges.into_iter().map(range_in).collect();
         let needs = Needs { cluster_id: request.cluster_id, without_secrets: request.without_secrets };
@@ -351,7 +354,7 @@ impl Tail for TailService {
             let hash = forwarder(at).await.map_err(hash_refused)?;
             return Ok(Response::new(hash_out(hash, true)));
         };
-        // One at a time with the copies: both read everything.
+        // Hashes share their concurrency limit with copies, because both read all data.
         let permit = Arc::clone(&self.inner.copies).try_acquire_owned();
         let _permit = permit.map_err(|_| Status::resource_exhausted("too many copies and hashes under way"))?;
         let at = Some(at).filter(|at| *at != Revision(0));
@@ -394,13 +397,13 @@ impl Tail for TailService {
         self.check(request.protocol_version, request.cluster_id)?;
         let answerer = self.inner.vouches.get();
         let answerer = answerer.ok_or_else(|| Status::unavailable("this node doesn't check logins yet"))?;
-        let shown = shown_in(request.shown).ok_or_else(|| Status::invalid_argument("nothing is shown"))?;
+        let shown = shown_in(request.shown).ok_or_else(|| Status::invalid_argument("no credentials were given"))?;
         let vouched = answerer(Position(request.position), shown).await?;
         Ok(Response::new(vouched_out(vouched)))
     }
 }
 
-/// Whether the source holds what a reader asks for.
+/// Checks that the source holds all of the requested ranges.
 fn covers(source: &dyn Source, ranges: &[KeyRange]) -> Result<(), Status> {
     if Scope::new(source.ranges()).covers_all(ranges) {
         Ok(())

@@ -1,5 +1,4 @@
-//! Runs a stream of the service on a thread of its own: it reads the source, which blocks, and waits for its reader, which may
-//! take long.
+//! Runs each stream on a dedicated thread, because reading the source blocks and the reader may be slow.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,10 +12,10 @@ use tonic::Status;
 use super::metrics;
 use super::rate::ByteRate;
 
-/// Messages between a stream's thread and its connection.
+/// Capacity of the channel between a stream's thread and its connection.
 const MESSAGES_MAX: usize = 1;
 
-/// The stream has ended: nobody reads it, or it was said why.
+/// The stream has ended. Either the reader is gone, or the reason has already been sent to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gone;
 
@@ -29,26 +28,26 @@ pub(super) struct Sink<T> {
     runtime: Handle,
     stopping: watch::Receiver<bool>,
     rate: Option<Arc<ByteRate>>,
-    /// A reader that takes nothing for this long is left; without it, it may take forever.
+    /// Abort the stream if the reader stalls for this long. `None` waits forever.
     stall_max: Option<Duration>,
     kind: &'static str,
     _permit: OwnedSemaphorePermit,
 }
 
-/// How a stream is served.
+/// Settings and resources for one stream.
 pub(super) struct Serving {
     pub(super) kind: &'static str,
-    /// When it is not as urgent as the threads of the write plane.
+    /// Set if the thread should run at a lower priority than the write plane.
     pub(super) background: Option<Background>,
     pub(super) permit: OwnedSemaphorePermit,
-    /// Let go of last.
+    /// Tracks the thread. Must be dropped last.
     pub(super) thread: TaskTrackerToken,
     pub(super) stopping: watch::Receiver<bool>,
     pub(super) rate: Option<Arc<ByteRate>>,
     pub(super) stall_max: Option<Duration>,
 }
 
-/// Runs `serve` on a thread of its own; its messages are the stream.
+/// Runs `serve` on a new thread and returns the stream of messages that it sends.
 pub(super) fn spawn<T: Send + 'static>(
     serving: Serving,
     serve: impl FnOnce(&mut Sink<T>) -> Result<(), Gone> + Send + 'static,
@@ -60,7 +59,7 @@ pub(super) fn spawn<T: Send + 'static>(
         background.into_iter().for_each(Background::lower_this_thread);
         let streams = ::metrics::gauge!(metrics::STREAMS, "kind" => kind);
         streams.increment(1.0);
-        // An end without a word is the reader's.
+        // There is nothing to report: the reader is gone or has already been sent the error.
         let _ = serve(&mut sink);
         streams.decrement(1.0);
         drop(sink);
@@ -79,7 +78,7 @@ impl<T: Send> Sink<T> {
         self.wait_for_room().map(drop)
     }
 
-    /// Waits for a turn, unless the stream ends.
+    /// Waits for a permit from `turns`, or until the stream ends.
     pub(super) fn turn<'a>(&mut self, turns: &'a Semaphore) -> Result<SemaphorePermit<'a>, Gone> {
         let Self { messages, runtime, stopping, .. } = self;
         runtime.block_on(async {
@@ -91,13 +90,13 @@ impl<T: Send> Sink<T> {
         })
     }
 
-    /// Waits for room and hands a message over.
+    /// Waits for room and sends a message.
     pub(super) fn send(&mut self, message: T) -> Result<(), Gone> {
         self.wait_for_room()?.send(Ok(message));
         Ok(())
     }
 
-    /// Like [`Sink::send`], and counts `bytes` of rows, at the stream's rate.
+    /// Like [`Sink::send`], but counts `bytes` of rows and applies the stream's rate limit.
     pub(super) fn send_rows(&mut self, message: T, bytes: usize) -> Result<(), Gone> {
         let wait = self.rate.as_ref().map_or(Duration::ZERO, |rate| rate.take(bytes, Instant::now()));
         self.sleep(wait)?;
@@ -105,16 +104,16 @@ impl<T: Send> Sink<T> {
         self.send(message)
     }
 
-    /// Ends the stream with a reason.
+    /// Ends the stream with an error.
     pub(super) fn fail(&mut self, status: Status) -> Gone {
-        // A reader that is gone needs none.
+        // Skip the error if the reader is gone.
         if let Ok(room) = self.wait_for_room() {
             room.send(Err(status));
         }
         Gone
     }
 
-    /// Waits, unless the stream ends.
+    /// Sleeps, but returns early if the stream ends.
     pub(super) fn sleep(&mut self, wait: Duration) -> Result<(), Gone> {
         if wait.is_zero() {
             return Ok(());
@@ -147,7 +146,7 @@ impl<T: Send> Sink<T> {
                 }
                 room = messages.reserve() => room.map_err(|_| Gone),
                 () = stalled => {
-                    tracing::warn!(kind, "a reader takes nothing; leaving it");
+                    tracing::warn!(kind, "disconnecting a stalled reader");
                     Err(Gone)
                 }
             }
@@ -155,17 +154,17 @@ impl<T: Send> Sink<T> {
     }
 }
 
-/// Resolves when the service stops, or is gone.
+/// Resolves when the service is stopped or dropped.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     drop(stopping.wait_for(|stopping| *stopping).await);
 }
 
-/// Bytes of rows.
+/// Returns the total size of the rows.
 pub(super) fn bytes_of(rows: &[bytes::Bytes]) -> usize {
     rows.iter().map(bytes::Bytes::len).sum()
 }
 
-/// The ranges of a transfer that are left behind `after`, in order.
+/// Returns the sorted ranges that remain to be transferred once the key `after` has been sent.
 pub(super) fn ranges_left(ranges: &[KeyRange], after: Option<&bytes::Bytes>) -> Vec<KeyRange> {
     let mut ranges = if ranges.is_empty() { vec![KeyRange::all()] } else { ranges.to_vec() };
     ranges.sort_unstable_by(|a, b| a.start().cmp(b.start()));
@@ -173,12 +172,12 @@ pub(super) fn ranges_left(ranges: &[KeyRange], after: Option<&bytes::Bytes>) -> 
     ranges
 }
 
-/// Whether a transferred row may come next: live keys in order.
+/// Whether a transferred row may come next. Rows must be live keys in ascending order.
 pub(super) fn is_next_row(event: &Event, after: Option<&[u8]>) -> bool {
     event.kind() == EventKind::Put && after.is_none_or(|after| after < event.key())
 }
 
-/// Where a reader is behind these frames.
+/// Returns the reader's cursor after these frames.
 pub(super) fn behind(cursor: Cursor, frames: &[Arc<tailwater_eventlog::Frame>]) -> Cursor {
     frames.iter().fold(cursor, |cursor, frame| cursor.after(frame))
 }

@@ -23,7 +23,7 @@ fn config(path: &Path) -> EventLogConfig {
     EventLogConfig { path: path.join("state"), memtable_bytes: 256 << 10, block_cache_bytes: 1 << 20 }
 }
 
-/// An apply thread in small.
+/// A minimal stand-in for the apply thread.
 struct Writer {
     log: EventLog,
     index: KeyIndex,
@@ -40,7 +40,7 @@ impl Writer {
         Self { log, index, tail, _dir: dir }
     }
 
-    /// Writes one record; a `None` deletes a key that must be there.
+    /// Writes one record. A `None` value deletes the key, which must exist.
     fn write(&mut self, changes: &[(&str, Option<&[u8]>)]) {
         let mut state = self.log.state();
         state.history = HISTORY;
@@ -76,7 +76,7 @@ impl Writer {
         Event::put(envelope, key, value)
     }
 
-    /// `count` records over 40 keys.
+    /// Writes `count` records spread over 40 keys.
     fn fill(&mut self, count: usize, value_bytes: usize) {
         for _ in 0..count {
             let number = self.log.state().revision.0;
@@ -116,7 +116,7 @@ impl Node {
         Self::start_with(writer, config, || CoreWord { path: vec![1], age: Duration::ZERO, ..Default::default() })
     }
 
-    /// One that hears of the core as `word` tells.
+    /// Starts a node whose cell status comes from `word`.
     fn start_with(
         writer: &Writer,
         config: TailServiceConfig,
@@ -147,8 +147,8 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.service.stop();
         if let Some(runtime) = self.runtime.take() {
-            // Elsewhere, since a test may be a task itself. Whatever holds the log has let go of it then: RocksDB must not be
-            // closed while the process exits.
+            // Shut down on another thread, because the test itself may be async. Afterwards all tasks have released the
+            // log. That matters because RocksDB must not be closed while the process exits.
             let ended = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(30))).join();
             assert!(ended.is_ok() || std::thread::panicking());
         }

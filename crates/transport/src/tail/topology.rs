@@ -8,7 +8,7 @@ use tailwater_eventlog::{Cursor, MemberId};
 
 use super::description::NodeDescription;
 
-/// The readers of one node; clones share it. As many as streams are served, so it needs no bound of its own.
+/// The readers of one node. Clones share state. There is one entry per stream, so the stream limit bounds its size.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
     inner: Arc<Mutex<Inner>>,
@@ -21,7 +21,7 @@ struct Inner {
 }
 
 impl Topology {
-    /// A reader has come; it is known until the answer is dropped.
+    /// Registers a reader until the returned guard is dropped.
     #[must_use]
     pub fn enter(&self, reader: NodeDescription) -> Reader {
         let mut inner = self.inner.lock();
@@ -32,8 +32,8 @@ impl Topology {
         Reader { topology: self.clone(), number, id }
     }
 
-    /// The readers now, in the order of their ids. One that reads again before its earlier stream was found broken is
-    /// there once, as it came last.
+    /// Returns the current readers, sorted by ID. A reader that reconnects before its old stream is closed is listed
+    /// once, with its latest description.
     #[must_use]
     pub fn readers(&self) -> Vec<NodeDescription> {
         let inner = self.inner.lock();
@@ -42,7 +42,7 @@ impl Topology {
     }
 }
 
-/// A reader that is here.
+/// A guard that keeps a reader registered.
 #[derive(Debug)]
 pub struct Reader {
     topology: Topology,
@@ -51,13 +51,13 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The ID of the node that reads.
+    /// Returns the reader's node ID.
     #[must_use]
     pub fn id(&self) -> MemberId {
         self.id
     }
 
-    /// Everything up to here was sent to it.
+    /// Records that everything up to `cursor` has been sent to the reader.
     pub fn reached(&self, cursor: Cursor) {
         if let Some(reader) = self.topology.inner.lock().readers.get_mut(&self.number) {
             reader.reached = cursor;
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_is_known_while_it_reads() {
+    fn a_reader_is_listed_until_dropped() {
         let topology = Topology::default();
         let one = topology.enter(node(2, "one"));
         let other = topology.enter(node(1, "other"));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_came_back_is_there_once() {
+    fn a_reconnected_reader_is_listed_once() {
         let topology = Topology::default();
         let old = topology.enter(node(1, "old"));
         let new = topology.enter(node(1, "new"));

@@ -1,4 +1,4 @@
-//! The connection to one of several sources, kept up by a task.
+//! The connection to one of several sources, maintained by a background task.
 
 use std::time::{Duration, Instant};
 
@@ -16,39 +16,39 @@ use super::metrics;
 use crate::endpoint::{Received, connect_counting};
 use crate::{Backoff, LinkConfig};
 
-/// A source that was good for this long is tried again without the pauses of the failures before.
+/// A connection that lasts this long resets the backoff.
 const STABLE: Duration = Duration::from_secs(5);
 
-/// Between two log lines about sources that can't be reached.
+/// Minimum interval between warnings about unreachable sources.
 const TELL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Between two looks at the others while a better source is wanted.
+/// Delay between rounds of searching for a better source.
 const SEEK_PAUSE: Duration = Duration::from_millis(500);
 
-/// A connection that is up.
+/// An established connection.
 #[derive(Clone)]
 pub(super) struct Connected {
-    /// Grows with each connection.
+    /// The connection's sequence number.
     pub(super) number: u64,
     pub(super) url: String,
     pub(super) client: TailClient<Channel>,
-    /// Bytes received on it, for all calls together.
+    /// Bytes received on the connection, across all calls.
     pub(super) received: Received,
-    /// The format level of the group, as the source told when it was connected; 0: not told.
+    /// The cluster's format level as reported by the source on connecting; 0 if not reported.
     pub(super) format_level: u32,
 }
 
-/// A source that can be asked.
+/// A source that accepted a connection.
 struct Found {
     client: TailClient<Channel>,
     received: Received,
     format_level: u32,
 }
 
-/// Ends with the last reference.
+/// Handle to the task that maintains the connection. Dropping it stops the task.
 pub(super) struct Uplink {
     connected: watch::Sender<Option<Connected>>,
-    /// Number of the connection that a better one is looked for; 0: none is.
+    /// Sequence number of the connection that should be replaced by a better one; 0 if none.
     unloved: watch::Sender<u64>,
     sources: usize,
     task: AbortHandle,
@@ -71,38 +71,38 @@ impl Uplink {
         Self { connected, unloved, sources, task }
     }
 
-    /// Whether there is another source to go to.
+    /// Whether more than one source is configured.
     pub(super) fn has_others(&self) -> bool {
         self.sources > 1
     }
 
-    /// The connection, as soon as there is one. Cancel safe.
+    /// Waits for a connection. Cancel safe.
     pub(super) async fn connected(&self) -> Connected {
         let mut connected = self.connected.subscribe();
         match connected.wait_for(Option::is_some).await {
             Ok(connected) => connected.clone().expect("it was waited for"),
-            // The sender is a part of this.
+            // Can't happen, because `self` owns the sender.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// The connection, if it comes about within `timeout`.
+    /// Waits up to `timeout` for a connection.
     pub(super) async fn connected_within(&self, timeout: Duration) -> Option<Connected> {
         tokio::time::timeout(timeout, self.connected()).await.ok()
     }
 
-    /// The format level of the group, as the source of now told when it was connected; 0: not known.
+    /// Returns the cluster's format level as reported by the current source on connecting, or 0 if unknown.
     pub(super) fn format_level(&self) -> u32 {
         self.connected.borrow().as_ref().map_or(0, |connected| connected.format_level)
     }
 
-    /// Whether this connection is the one of now.
+    /// Whether this is the current connection.
     pub(super) fn is_current(&self, connected: &Connected) -> bool {
         self.connected.borrow().as_ref().is_some_and(|current| current.number == connected.number)
     }
 
-    /// Whether another source would be better than that of this connection. As long as it would, others are looked at,
-    /// and one that is better becomes the one of now. Until then there is this one, which is better than none.
+    /// Starts searching for a better source, or stops searching if `reason` is `None`. This connection stays in use
+    /// until a better source replaces it.
     pub(super) fn seek(&self, connected: &Connected, reason: Option<&str>) {
         let wanted = reason.map_or(0, |_| connected.number);
         let is_new = self.unloved.send_if_modified(|unloved| std::mem::replace(unloved, wanted) != wanted);
@@ -111,7 +111,7 @@ impl Uplink {
         }
     }
 
-    /// Goes to the next source, unless this connection was left already.
+    /// Switches to the next source, unless this connection is no longer the current one.
     pub(super) fn leave(&self, left: &Connected, reason: &str) {
         let is_left = self.connected.send_if_modified(|connected| {
             let is_current = connected.as_ref().is_some_and(|current| current.number == left.number);
@@ -138,17 +138,17 @@ pub(super) fn client(channel: Channel) -> TailClient<Channel> {
     TailClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
 }
 
-/// The reader, and what its sources must be able to do.
+/// The reader's identity and its requirements for a source.
 #[derive(Clone)]
 pub(super) struct Wishes {
-    /// A source whose path to the core leads through this node only knows what this node knows.
+    /// Used to detect loops. A source whose path to the cell goes through this node has nothing new to offer.
     pub(super) reader_id: MemberId,
     pub(super) cluster_id: u64,
-    /// None: every key.
+    /// The ranges that a source must hold. Empty means all keys.
     pub(super) ranges: Vec<KeyRange>,
-    /// A source that heard of the core longer ago is taken when there is no other.
+    /// A source that has had no contact with the cell for this long is only used as a last resort.
     pub(super) core_age_max: Duration,
-    /// A source that does not say what it is for this long is judged when it is followed.
+    /// Timeout for a source's description. A source that misses it is accepted, and evaluated while it is followed.
     pub(super) answer_max: Duration,
 }
 
@@ -156,13 +156,14 @@ pub(super) struct Wishes {
 #[derive(Debug, PartialEq, Eq)]
 enum Worth {
     Good,
-    /// When there is no other.
+    /// Only usable as a last resort.
     Last(&'static str),
     Never(&'static str),
 }
 
 impl Wishes {
-    /// Asked before anything else: a transfer is long, and the leader has others to serve. Returns the format level, too.
+    /// Rates a source and returns its format level. This comes first, because a transfer is long and the leader is
+    /// busy.
     async fn judge(&self, mut client: TailClient<Channel>) -> (Worth, u32) {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id: self.cluster_id };
         match tokio::time::timeout(self.answer_max, client.describe(request)).await {
@@ -170,7 +171,7 @@ impl Wishes {
                 let source = Description::from_wire(answer.into_inner());
                 (self.worth(&source), source.node.format_level)
             }
-            // It may be able to serve all the same.
+            // The source may still be able to serve the tail.
             _ => (Worth::Good, 0),
         }
     }
@@ -178,9 +179,9 @@ impl Wishes {
     fn worth(&self, source: &Description) -> Worth {
         let Description { node, leader, .. } = source;
         if node.path.contains(&self.reader_id.0) {
-            Worth::Never("its path to the core leads through this node")
+            Worth::Never("it is downstream of this node")
         } else if !Scope::new(&node.ranges).covers_all(&self.ranges) {
-            Worth::Never("it does not hold what is wanted here")
+            Worth::Never("it does not hold the required key ranges")
         } else if !node.ready || node.path.is_empty() || node.core_age > self.core_age_max {
             Worth::Last("it is not up to date")
         } else if leader.is_none() {
@@ -193,15 +194,14 @@ impl Wishes {
     }
 }
 
-/// Connects to one source after the other. What is worth less than others may be is passed over, until all others were
-/// tried.
+/// Connects to the sources in turn. Skips last-resort sources until all others have been tried.
 struct Keeper {
     urls: Vec<String>,
     config: LinkConfig,
     wishes: Wishes,
     connected: watch::Sender<Option<Connected>>,
     unloved: watch::Receiver<u64>,
-    /// Which of the urls is next.
+    /// Index of the next URL to try.
     at: usize,
     /// The number of the newest connection.
     number: u64,
@@ -211,7 +211,7 @@ impl Keeper {
     async fn run(mut self) {
         let mut backoff = Backoff::new(self.config.backoff.0, self.config.backoff.1);
         let mut told = None;
-        // How many of the urls were tried since one was good.
+        // Number of URLs tried since a source was last accepted.
         let mut tried = 0;
         loop {
             let url = self.urls[self.at].clone();
@@ -228,7 +228,7 @@ impl Keeper {
                         }
                         Worth::Never(reason) => {
                             tracing::debug!(source = url, reason, "passing over a source of the tail");
-                            // One by one they are as fast as connections are made.
+                            // Without a pause, this would loop as fast as connections can be opened.
                             tokio::time::sleep(backoff.pause()).await;
                             continue;
                         }
@@ -250,17 +250,17 @@ impl Keeper {
         }
     }
 
-    /// Until the source is left. While a better one is wanted, the others are looked at.
+    /// Keeps a connection until the reader gives up on it. Searches for a better source on request.
     async fn hold(&mut self, mut url: String, found: Found) {
         self.give_out(&url, found);
         let mut left = self.connected.subscribe();
-        // The sender is held by this task, so it does not end.
+        // This task holds a sender, so the channel can't close.
         let mut is_left = std::pin::pin!(async move { drop(left.wait_for(Option::is_none).await) });
         loop {
             let number = self.number;
             let mut unloved = self.unloved.clone();
             let better = async {
-                // An error means that nobody reads any more; then this task ends with the uplink.
+                // An error means that the uplink was dropped, which also aborts this task.
                 if unloved.wait_for(|unloved| *unloved == number).await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -291,7 +291,7 @@ impl Keeper {
         self.connected.send_replace(Some(Connected { number, url, client, received, format_level }));
     }
 
-    /// The first of the others that is good.
+    /// Returns the first good source other than `url`.
     async fn better_than(&self, url: &str) -> Option<(usize, Found)> {
         for (at, other) in self.urls.iter().enumerate().filter(|(_, other)| *other != url) {
             let Ok((channel, received)) = connect_counting(other, &self.config).await else { continue };

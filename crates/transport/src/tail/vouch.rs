@@ -1,4 +1,4 @@
-//! Asking a node that has the secrets of auth who a client is.
+//! Delegates client authentication to a node that has the auth secrets.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use super::hash::HashFailed;
 use super::uplink;
 use crate::{LinkConfig, connect};
 
-/// Asks the node at a peer URL who a client is, by its state at `at` or later. `None` if it is nobody, or the password is
-/// wrong.
+/// Asks the node at a peer URL to authenticate a client against its state at `at` or later. Returns `None` if the user
+/// is unknown or the credentials are wrong.
 ///
 /// # Errors
-/// The node can't be reached, can't tell, or doesn't answer in time.
+/// The node is unreachable, can't check the credentials, or doesn't respond in time.
 pub async fn fetch_vouched(
     url: &str,
     cluster_id: u64,
@@ -52,7 +52,7 @@ pub(super) fn vouched_out(vouched: Option<Vouched>) -> wire::VouchResponse {
     vouched.map(answer).unwrap_or_default()
 }
 
-/// `None`: the request shows nothing, or something of a newer version.
+/// Returns `None` if the request has no credentials, or a kind that only a newer version knows.
 pub(super) fn shown_in(shown: Option<Wire>) -> Option<Shown> {
     Some(match shown? {
         Wire::Login(wire::Login { name, password }) => Shown::Password { name, password },

@@ -1,5 +1,5 @@
-//! Barriers of one node share what is asked of a leader elsewhere: one question at a time, and anyone who comes while it is
-//! under way waits for the next, since a read joins only a confirmation that starts after it arrived.
+//! Lets a node's barriers share requests to a remote leader. One request is in flight at a time. Barriers that arrive
+//! meanwhile wait for the next one, because a read may only use a confirmation that started after the read arrived.
 
 use parking_lot::Mutex;
 use tailwater_consensus::ProposeError;
@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 
 use super::codec::{self, Failed};
 
-/// Barriers that may wait at once.
+/// Maximum number of waiting barriers.
 const WAITERS_MAX: usize = 1 << 16;
 
 /// Receives the answer to one barrier.
 pub(super) type BarrierWaiter = oneshot::Sender<Result<Position, ProposeError>>;
 
-/// Those who wait for the next question.
+/// The barriers that are waiting for the next request.
 #[derive(Default)]
 pub(super) struct Barriers {
     state: Mutex<State>,
@@ -27,7 +27,7 @@ struct State {
 }
 
 impl Barriers {
-    /// Joins the next question: the answer to come, and whether the caller must see to it that questions are asked.
+    /// Joins the next request. Returns a receiver for the result, and whether the caller must start the request loop.
     ///
     /// # Errors
     /// `TooManyRequests`.
@@ -41,7 +41,7 @@ impl Barriers {
         Ok((answer, !std::mem::replace(&mut state.is_asking, true)))
     }
 
-    /// Those whose question is asked now; `None` when nobody waits, and with that the asking ends.
+    /// Takes the waiters for the next request. Returns `None` if there are none, which ends the request loop.
     pub(super) fn next(&self) -> Option<Vec<BarrierWaiter>> {
         let mut state = self.state.lock();
         state.gathering.retain(|waiter| !waiter.is_closed());
@@ -50,7 +50,7 @@ impl Barriers {
     }
 }
 
-/// Tells all the same.
+/// Sends the same result to all waiters.
 pub(super) fn answer_all(waiters: Vec<BarrierWaiter>, answer: Result<Position, ProposeError>) {
     let answer = answer.map_err(|error| codec::encode_error(&error));
     for waiter in waiters {
@@ -58,7 +58,7 @@ pub(super) fn answer_all(waiters: Vec<BarrierWaiter>, answer: Result<Position, P
             Failed::Error(error) => error,
             Failed::NotLeader(_) | Failed::UnknownRequest => ProposeError::NoLeader,
         });
-        // Who is gone needs no answer.
+        // The waiter may have given up already.
         drop(waiter.send(answer));
     }
 }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_comes_while_it_is_asked_waits_for_the_next() {
+    fn a_barrier_arriving_during_a_request_waits_for_the_next() {
         let barriers = Barriers::default();
         let (mut first, must_ask) = barriers.join().expect("room");
         assert!(must_ask);

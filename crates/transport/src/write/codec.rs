@@ -1,39 +1,39 @@
-//! Answers and errors on the wire: every variant there and back without loss.
+//! Lossless conversion of results and errors to and from their wire format.
 
 use tailwater_api::tail;
 use tailwater_api::write::{self as pb, FailureCode, applied, write_response};
 use tailwater_consensus::{Answer, Applied, ApplyError, AuthError, LeaseInfo, ProposeError};
 use tailwater_eventlog::{LeaseId, Member, MemberId, Position, Revision, StorageError};
 
-/// The failure that a leader answered, or another member in its place.
+/// A failure returned by the leader, or by a member that was mistaken for the leader.
 #[derive(Debug)]
 pub(super) enum Failed {
-    /// Nothing happened; this one leads, as far as that member knows.
+    /// The request had no effect. Holds the leader known to the responding member.
     NotLeader(MemberId),
-    /// Nothing happened: the member is older than the request.
+    /// The request had no effect, because the member's version doesn't support it.
     UnknownRequest,
-    /// The error of the leader's replica.
+    /// An error from the leader's replica.
     Error(ProposeError),
 }
 
-/// The answer to a request that failed.
+/// Builds the response to a failed request.
 pub(super) fn failure(error: &ProposeError) -> write_response::Response {
     write_response::Response::Failure(encode_error(error))
 }
 
-/// The answer of a member that does not lead.
+/// Builds the response of a member that is not the leader.
 pub(super) fn not_leader(leader: MemberId) -> write_response::Response {
     let code = FailureCode::NotLeader as i32;
     write_response::Response::Failure(pb::Failure { code, leader: leader.0, ..Default::default() })
 }
 
-/// The answer to a request that this version does not know.
+/// Builds the response to a request that this version does not know.
 pub(super) fn unknown_request() -> write_response::Response {
     let code = FailureCode::UnknownRequest as i32;
     write_response::Response::Failure(pb::Failure { code, ..Default::default() })
 }
 
-/// An error as a message.
+/// Encodes an error.
 pub(super) fn encode_error(error: &ProposeError) -> pb::Failure {
     let mut failure = pb::Failure::default();
     let code = match error {
@@ -99,7 +99,7 @@ fn storage_failure(error: &StorageError, failure: &mut pb::Failure) -> FailureCo
             failure.text.clone_from(text);
             FailureCode::StorageEngine
         }
-        // The reason of a row travels as text: nobody elsewhere acts on it.
+        // A row error is sent as text, because no other node acts on its details.
         StorageError::Row { place, source } => {
             failure.text = format!("{place}: {source}");
             FailureCode::StorageRow
@@ -116,8 +116,7 @@ fn storage_failure(error: &StorageError, failure: &mut pb::Failure) -> FailureCo
     }
 }
 
-/// The error in a message. A code that this version does not know says nothing about the outcome, so it counts as
-/// unknown.
+/// Decodes an error. An unrecognized code is treated as an unknown outcome.
 pub(super) fn decode_failure(failure: pb::Failure) -> Failed {
     let refused = |error: ApplyError| ProposeError::Refused(error);
     Failed::Error(match failure.code() {
@@ -170,7 +169,7 @@ pub(super) fn decode_failure(failure: pb::Failure) -> Failed {
     })
 }
 
-/// An answer as a message.
+/// Encodes a command's result.
 pub(super) fn encode_applied(applied: Applied) -> pb::Applied {
     let answer = match applied.answer {
         Answer::Put(response) => applied::Answer::Put(response),
@@ -190,7 +189,7 @@ pub(super) fn encode_applied(applied: Applied) -> pb::Applied {
     pb::Applied { position: applied.position.0, answer: Some(answer) }
 }
 
-/// The answer in a message; `None` when it comes from a newer version.
+/// Decodes a command's result. Returns `None` for a kind that only a newer version knows.
 pub(super) fn decode_applied(applied: pb::Applied) -> Option<Applied> {
     let answer = match applied.answer? {
         applied::Answer::Put(response) => Answer::Put(response),
@@ -219,13 +218,13 @@ fn decode_member(member: tail::Member) -> Member {
     Member { id: MemberId(id), name, peer_urls, client_urls, is_learner }
 }
 
-/// A lease as a message.
+/// Encodes a lease.
 pub(super) fn encode_lease(lease: LeaseInfo) -> pb::LeaseInfo {
     let LeaseInfo { id, granted_ttl, remaining_ttl, keys } = lease;
     pb::LeaseInfo { id: id.0, granted_ttl_seconds: granted_ttl, remaining_ttl_seconds: remaining_ttl, keys }
 }
 
-/// The lease in a message.
+/// Decodes a lease.
 pub(super) fn decode_lease(lease: pb::LeaseInfo) -> LeaseInfo {
     let pb::LeaseInfo { id, granted_ttl_seconds, remaining_ttl_seconds, keys } = lease;
     LeaseInfo { id: LeaseId(id), granted_ttl: granted_ttl_seconds, remaining_ttl: remaining_ttl_seconds, keys }

@@ -1,4 +1,4 @@
-//! Checks that must hold for messages of the write plane, whatever bytes come.
+//! Checks that must hold when arbitrary bytes are decoded as write plane messages.
 
 use prost::Message as _;
 use tailwater_api::write::{self as pb, write_response::Response};
@@ -7,10 +7,10 @@ use super::codec::{
     Failed, decode_applied, decode_failure, decode_lease, encode_applied, encode_error, encode_lease, failure,
 };
 
-/// The answer to a request of the write plane.
+/// Decodes a write plane response.
 ///
 /// # Panics
-/// It is another when it is sent on.
+/// If the response changes in an encode/decode round trip.
 #[must_use]
 pub fn write_answer(data: &[u8]) -> bool {
     let Ok(message) = pb::WriteResponse::decode(data) else { return false };

@@ -1,7 +1,7 @@
-//! The stream to one leader: requests that wait, requests that were sent, and who waits for their answers.
+//! The stream to one leader. Tracks queued and sent requests, and the callers that are waiting for them.
 //!
-//! A request is *sent* once the stream has taken it; before that it can be withdrawn, and nothing happened. The stream
-//! takes none before the other side has accepted it.
+//! A request counts as *sent* once the stream has dequeued it. Until then it can be withdrawn without any effect.
+//! Nothing is dequeued before the leader has accepted the stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -32,15 +32,15 @@ use crate::{Greeter, LinkConfig};
 /// The outcome of a request.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// The answer.
+    /// A response arrived.
     Answered(write_response::Response),
-    /// It never left.
+    /// The request was never sent.
     Unsent,
-    /// It left, and the stream broke: it may have been carried out.
+    /// The stream broke after the request was sent, so the request may have been executed.
     Broken,
 }
 
-/// How a stream is kept.
+/// Settings for the stream to a leader.
 #[derive(Clone)]
 pub(super) struct StreamConfig {
     pub(super) greeter: Greeter,
@@ -48,7 +48,7 @@ pub(super) struct StreamConfig {
     pub(super) batch_bytes_max: usize,
 }
 
-/// The stream to one leader. Dropping it breaks it.
+/// The stream to one leader. Closed on drop.
 pub(super) struct LeaderStream {
     shared: Arc<Shared>,
     task: AbortHandle,
@@ -67,11 +67,11 @@ struct State {
     last_id: u64,
     waiting: VecDeque<Waiting>,
     sent: BTreeMap<u64, Sent>,
-    /// The session that takes; an older one gets nothing any more.
+    /// The current session number. Older sessions get no more requests.
     session: u64,
     is_open: bool,
     waker: Option<Waker>,
-    /// Messages that were sent.
+    /// Number of batches sent.
     batches: usize,
 }
 
@@ -81,7 +81,7 @@ struct Waiting {
     sent: Sent,
 }
 
-/// A request that was sent: its waiting caller, and its room.
+/// The reply channel and permit of a sent request.
 struct Sent {
     reply: oneshot::Sender<Outcome>,
     _permit: Permit,
@@ -107,7 +107,7 @@ impl LeaderStream {
         Self { shared, task }
     }
 
-    /// Queues a request; its number, and its outcome to come.
+    /// Queues a request. Returns its ID and a receiver for its outcome.
     pub(super) fn ask(&self, request: write_request::Request, permit: Permit) -> (u64, oneshot::Receiver<Outcome>) {
         let (reply, outcome) = oneshot::channel();
         let (id, waker) = {
@@ -124,7 +124,7 @@ impl LeaderStream {
         (id, outcome)
     }
 
-    /// Takes back a request; `false` when it was sent already.
+    /// Withdraws a request. Returns `false` if it was already sent.
     pub(super) fn withdraw(&self, id: u64) -> bool {
         let mut state = self.shared.state.lock();
         match state.waiting.binary_search_by_key(&id, |waiting| waiting.id) {
@@ -133,7 +133,7 @@ impl LeaderStream {
         }
     }
 
-    /// Whether nobody waits for anything.
+    /// Whether no request is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.shared.state.lock();
         state.waiting.is_empty() && state.sent.is_empty()
@@ -175,7 +175,7 @@ impl Shared {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Tells all who wait what became of their requests; whether any had been sent.
+    /// Ends the session and fails all pending requests. Returns whether any of them had been sent.
     fn end_session(&self) -> bool {
         let (waiting, sent, waker) = {
             let mut state = self.state.lock();
@@ -185,7 +185,7 @@ impl Shared {
         };
         waker.into_iter().for_each(Waker::wake);
         let any_sent = !sent.is_empty();
-        // Who is gone needs no answer.
+        // Callers may have given up already.
         for waiting in waiting {
             drop(waiting.sent.reply.send(Outcome::Unsent));
         }
@@ -199,14 +199,14 @@ impl Shared {
         let mut state = self.state.lock();
         for WriteResponse { request_id, response } in responses {
             let Some(sent) = state.sent.remove(&request_id) else { continue };
-            // An answer of a kind that this version does not know tells nothing.
+            // If this version doesn't know the kind of response, the outcome is unknown.
             let outcome = response.map_or(Outcome::Broken, Outcome::Answered);
             drop(sent.reply.send(outcome));
         }
     }
 }
 
-/// The output of one session. It is pulled: HTTP/2 asks for the next batch when its windows have room.
+/// The outgoing stream of one session. HTTP/2 polls for the next batch when flow control allows.
 struct Outgoing {
     shared: Arc<Shared>,
     session: u64,
@@ -237,7 +237,7 @@ impl Stream for Outgoing {
 }
 
 impl State {
-    /// Takes up to `bytes_max` of requests, at least one if one waits; nobody waits for what was given up.
+    /// Dequeues up to `bytes_max` of requests, and at least one if available. Skips requests whose caller has given up.
     fn take(&mut self, bytes_max: usize) -> Vec<WriteRequest> {
         let mut requests = Vec::new();
         let mut bytes = 0;
@@ -256,23 +256,23 @@ impl State {
     }
 }
 
-/// A way to the leader.
+/// A route to the leader.
 enum Way {
-    /// A connection of the stream's own, to this URL.
+    /// A dedicated connection to this URL.
     Url(String),
-    /// A connection that is open already.
+    /// An existing, shared connection.
     Open(Channel),
 }
 
-/// All ways to the leader. The last one is the connection that carries raft messages: once certificates have expired, every new
-/// connection is refused.
+/// Returns all routes to the leader. The last is the connection that carries raft messages, which still works when
+/// expired certificates prevent new connections.
 fn ways(shared: &Shared) -> Vec<Way> {
     let directory = shared.config.greeter.directory();
     let urls = directory.peer_urls(shared.leader).into_iter().map(Way::Url);
     urls.chain(directory.connection(shared.leader).map(Way::Open)).collect()
 }
 
-/// Keeps a session while there is something to ask. A way that served is kept; after one that did not, the next is tried.
+/// Maintains a session while there are requests. Reuses a route that worked, and otherwise tries the next one.
 async fn run(shared: Arc<Shared>) {
     let (first, longest) = shared.config.link.backoff;
     let mut backoff = Backoff::new(first, longest);
@@ -316,10 +316,10 @@ fn report(shared: &Shared, broken: &Broken, was_up: bool) {
 
 enum Never {}
 
-/// One stream, from the hello until it breaks.
+/// Runs one stream, from the hello until it fails.
 async fn session(shared: &Arc<Shared>, way: Way, is_up: &mut bool) -> Result<Never, Broken> {
     let config = &shared.config;
-    // The guard cuts the stream's own connection however the session ends.
+    // The guard closes a dedicated connection no matter how the session ends.
     let (channel, _cut) = match way {
         Way::Url(url) => {
             let (channel, cut) = connect_for_session(&url, &config.link).await?;
@@ -330,7 +330,7 @@ async fn session(shared: &Arc<Shared>, way: Way, is_up: &mut bool) -> Result<Nev
     let outgoing = shared.begin(config.greeter.hello(shared.leader));
     let mut client = WritePlaneClient::new(channel)
         .max_encoding_message_size(usize::MAX)
-        // Answers are as large as what was asked for.
+        // A response can be as large as the requested data.
         .max_decoding_message_size(usize::MAX);
     let hello_timeout = config.link.keepalive_interval + config.link.keepalive_timeout;
     let answer = tokio::time::timeout(hello_timeout, client.exchange(outgoing)).await;

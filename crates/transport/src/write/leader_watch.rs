@@ -1,4 +1,4 @@
-//! Follows who leads, as far as this node knows.
+//! Tracks this node's view of the current leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// How often the local replica is looked at. Who waits for a leader waits no longer than this after it is known.
+/// How often the local replica is polled. Waiters learn of a new leader within this time.
 const PERIOD: Duration = Duration::from_millis(10);
 
-/// The leader as the local replica knows it, else as others told.
+/// The leader according to the local replica or, if there is no replica, according to other nodes.
 pub(super) struct LeaderWatch {
     replica: Option<Arc<dyn WritePlane>>,
     leader: watch::Sender<MemberId>,
@@ -26,42 +26,42 @@ impl LeaderWatch {
         Self { replica, leader, task }
     }
 
-    /// The leader now; 0: none is known.
+    /// Returns the current leader, or 0 if none is known.
     pub(super) fn now(&self) -> MemberId {
         if let Some(replica) = &self.replica {
-            // Shown to those who wait as well, so that nobody compares it with an older view.
+            // Publish the value to waiters too, so that it is never compared with an older view.
             set(&self.leader, replica.status().leader);
         }
         *self.leader.borrow()
     }
 
-    /// Takes another node's word for the leader, unless there is a replica here, which knows better.
+    /// Records the leader reported by another node. Ignored if there is a local replica, which is more reliable.
     pub(super) fn hint(&self, leader: MemberId) {
         if self.replica.is_none() {
             set(&self.leader, leader);
         }
     }
 
-    /// This one did not answer as a leader.
+    /// Forgets `leader` after it failed to respond. Ignored if there is a local replica.
     pub(super) fn lost(&self, leader: MemberId) {
         if self.replica.is_none() && *self.leader.borrow() == leader {
             set(&self.leader, MemberId(0));
         }
     }
 
-    /// Resolves when the leader is known to be another than this one.
+    /// Resolves when the known leader is no longer `leader`.
     pub(super) async fn changed_from(&self, leader: MemberId) {
         // The sender lives in `self`.
         drop(self.leader.subscribe().wait_for(|now| *now != leader).await);
     }
 
-    /// Resolves when more is known than `known` was, and by that the leader is not the one that was asked. Who asked
-    /// without knowing a leader has learned nothing while none is known.
+    /// Resolves when the known leader is neither `known` (its value when the request was made) nor `asked`. So a
+    /// request made without a known leader keeps waiting while there is still none.
     pub(super) async fn is_elsewhere(&self, asked: MemberId, known: MemberId) {
         drop(self.leader.subscribe().wait_for(|now| *now != known && *now != asked).await);
     }
 
-    /// Resolves when it is known who leads, and it is another than this one.
+    /// Resolves when a successor to `leader` is known.
     pub(super) async fn succeeded(&self, leader: MemberId) {
         drop(self.leader.subscribe().wait_for(|now| *now != leader && *now != MemberId(0)).await);
     }

@@ -1,4 +1,4 @@
-//! How much of a node's requests may wait for a leader elsewhere.
+//! Limits the requests of a node that may wait for a remote leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,10 +7,10 @@ use metrics::{Gauge, gauge};
 
 use crate::metrics::ROUTED_PENDING;
 
-/// Memory that a request takes besides its bytes.
+/// Memory overhead per request.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 
-/// Counts requests and their bytes against two bounds.
+/// Limits the number and the total size of requests.
 #[derive(Clone)]
 pub(super) struct Permits {
     shared: Arc<Shared>,
@@ -24,7 +24,7 @@ struct Shared {
     pending: Gauge,
 }
 
-/// Room for one request, until its last clone is dropped.
+/// Reserves capacity for one request until the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Permit {
     _held: Arc<Held>,
@@ -42,13 +42,13 @@ impl Permits {
         Self { shared: Arc::new(Shared { count, bytes, count_max, bytes_max, pending }) }
     }
 
-    /// Room for a request of `bytes`; `None` when there is none.
+    /// Reserves capacity for a request of `bytes`. Returns `None` if that would exceed a limit.
     pub(super) fn take(&self, bytes: usize) -> Option<Permit> {
         let shared = &self.shared;
         let cost = bytes + REQUEST_OVERHEAD_BYTES;
         let count = shared.count.fetch_add(1, Ordering::Relaxed) + 1;
         let total = shared.bytes.fetch_add(cost, Ordering::Relaxed) + cost;
-        // Dropped at once where it is refused.
+        // If the request is rejected, dropping this undoes the additions.
         let held = Held { shared: shared.clone(), cost };
         if count > shared.count_max || total > shared.bytes_max {
             return None;
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_given_back_with_the_last_clone() {
+    fn capacity_is_released_with_the_last_clone() {
         let permits = Permits::new(2, 10_000);
         let first = permits.take(1000).expect("room");
         let copy = first.clone();

@@ -1,4 +1,4 @@
-//! The write plane as a gateway reaches it, wherever the leader is.
+//! Routes a gateway's write plane requests to the current leader.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,30 +24,30 @@ use super::permit::{Permit, Permits};
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
 use crate::{Greeter, LinkConfig};
 
-/// After "not me" the same member is asked again only then, unless it is known before who leads.
+/// Delay before retrying after a "not leader" response, unless a new leader becomes known first.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
-/// How long one that led is waited for after another is known to lead: it may be cut off, and its word never come.
+/// How long to wait for a former leader once its successor is known. It may be partitioned and never respond.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Renewals of one stream of a client that are on their way together: many streams share [`RouterConfig::requests_max`].
+/// Maximum lease renewals in flight per client stream, because many streams share [`RouterConfig::requests_max`].
 const RENEWALS_MAX: usize = 32;
 
-/// How requests reach a leader elsewhere.
+/// Settings for requests to a remote leader.
 #[derive(Clone, Debug)]
 pub struct RouterConfig {
-    /// Connections.
+    /// Connection settings.
     pub link: LinkConfig,
-    /// A request that has no answer after this fails. The same as the replica's: 5 s + 2 × election timeout.
+    /// Timeout for a request. The same as the replica's: 5 s + 2 × election timeout.
     pub request_timeout: Duration,
-    /// Requests that may wait. Default 65,536.
+    /// Maximum number of pending requests. Default 65,536.
     pub requests_max: usize,
-    /// The same in bytes. Default 256 MiB.
+    /// Maximum total size of pending requests. Default 256 MiB.
     pub request_bytes_max: usize,
-    /// Requests that leave together, in bytes. Default 1 MiB.
+    /// Size limit for a batch of requests, in bytes. Default 1 MiB.
     pub batch_bytes_max: usize,
 }
 
 impl RouterConfig {
-    /// With the defaults.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(request_timeout: Duration) -> Self {
         Self {
@@ -60,12 +60,12 @@ impl RouterConfig {
     }
 }
 
-/// Sends each request to the leader: the local replica while that leads, else the member that does, over one stream
-/// that is kept while it leads. While no leader is known a request waits for one. Clones share it.
+/// Sends each request to the leader, which is either the local replica or a remote member. One stream to a remote
+/// leader stays open while it leads. Requests wait while no leader is known. Clones share state.
 ///
-/// A command is handed to a leader at most once. What was not sent, or was refused by a member that does not lead, had
-/// no effect and is routed anew; a stream that breaks fails the commands that it carried with `LeaderChanged`. Barriers
-/// and lease reads may be asked twice, so they are asked anew until they time out.
+/// A command reaches a leader at most once. If it was never sent, or was rejected by a non-leader, it had no effect and
+/// is routed again. If a stream breaks, its in-flight commands fail with `LeaderChanged`. Barriers and lease reads are
+/// safe to repeat, so they are retried until they time out.
 #[derive(Clone)]
 pub struct Router {
     inner: Arc<Inner>,
@@ -79,7 +79,7 @@ struct Inner {
     permits: Permits,
     streams: Mutex<HashMap<MemberId, Arc<LeaderStream>>>,
     barriers: Barriers,
-    /// The member to ask when no leader is known; only without a replica.
+    /// Round-robin counter that picks a member when no leader is known. Only used without a replica.
     turn: AtomicUsize,
     handle: Handle,
 }
@@ -91,25 +91,25 @@ enum Repeat {
     Harmless,
 }
 
-/// The step after an outcome.
+/// What to do after an attempt.
 enum Next<T> {
     Done(Result<T, ProposeError>),
-    /// It had no effect, or may be asked twice; the member is not to be asked again at once.
+    /// Retry after a pause. The request had no effect or is safe to repeat.
     Again(ProposeError),
 }
 
-/// One request, in the two forms in which it is asked.
+/// One request, in both its local and its remote form.
 struct Question<'a, T> {
     remote: &'a (dyn Fn() -> Request + Send + Sync),
     repeat: Repeat,
     local: &'a (dyn for<'b> Fn(&'b dyn WritePlane) -> Reply<'b, T> + Send + Sync),
-    /// `None`: an answer of another kind, or of a newer version.
+    /// Returns `None` for a response of the wrong kind or from a newer version.
     decode: fn(Response) -> Option<T>,
 }
 
 impl Router {
-    /// Asks `replica` while that leads, and other members as `greeter` names them. Streams run on `handle`. Without a
-    /// replica the members are asked in turn until one knows the leader.
+    /// Creates a router that uses `replica` while it leads, and otherwise the members in the directory of `greeter`.
+    /// Streams run on `handle`. Without a replica, it tries the members in turn until one knows the leader.
     #[must_use]
     pub fn new(replica: Option<Arc<dyn WritePlane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
         for name in [ROUTED_REQUESTS, ROUTED_BATCHES, ROUTED_BREAKS] {
@@ -129,7 +129,7 @@ impl Router {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Sets the leader that a node without a replica hears of in its tail.
+    /// Sets the leader on a node without a replica, which learns it from the tail.
     pub fn set_leader(&self, leader: MemberId) {
         self.inner.leader.hint(leader);
     }
@@ -182,7 +182,7 @@ impl WritePlane for Router {
                     answered => return answered,
                 }
             }
-            // They share messages to the leader, which confirms its leadership once for all that wait there.
+            // Concurrent renewals are batched, and the leader confirms its leadership once for all that are waiting.
             let mut renewed = Vec::with_capacity(ids.len());
             for together in ids.chunks(RENEWALS_MAX) {
                 renewed.extend(try_join_all(together.iter().map(|id| self.lease_keep_alive(*id))).await?);
@@ -260,7 +260,8 @@ impl WritePlane for Router {
 }
 
 impl Inner {
-    /// Refuses what doesn't fit into this process's own storage, as etcd's members do: the leader may have more space.
+    /// Proposes a command. As in etcd, it is rejected if it doesn't fit in local storage, even if the leader has more
+    /// space.
     async fn propose(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
         let alarm = self.replica.as_ref().and_then(|replica| replica.alarm_instead_of(&command));
         let Some(alarm) = alarm else { return self.hand_over(caller, command).await };
@@ -270,7 +271,7 @@ impl Inner {
         Err(ApplyError::NoSpace.into())
     }
 
-    /// Hands a command to the leader.
+    /// Sends a command to the leader.
     async fn hand_over(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
         let question = Question {
             remote: &|| {
@@ -289,7 +290,7 @@ impl Inner {
 
     async fn barrier(self: &Arc<Self>) -> Result<Position, ProposeError> {
         if let Some(replica) = self.leading_replica() {
-            // The replica lets barriers share by the same rule.
+            // The replica batches barriers by the same rule.
             match replica.barrier().await {
                 Err(ProposeError::NoLeader | ProposeError::LeaderChanged) => {}
                 answered => return answered,
@@ -306,12 +307,12 @@ impl Inner {
         }
     }
 
-    /// The local replica while that leads.
+    /// Returns the local replica if it is the leader.
     fn leading_replica(&self) -> Option<&Arc<dyn WritePlane>> {
         self.replica.as_ref().filter(|_| self.leader.now() == self.greeter.member_id())
     }
 
-    /// Asks the leader, until there is an answer or no time left.
+    /// Sends a request to the leader, retrying until it gets a response or times out.
     async fn ask<T>(&self, question: Question<'_, T>) -> Result<T, ProposeError> {
         let deadline = Instant::now() + self.config.request_timeout;
         let mut permit = None;
@@ -345,7 +346,7 @@ impl Inner {
         self.permits.take(request.encoded_len()).ok_or(ProposeError::TooManyRequests)
     }
 
-    /// Until something else is known of the leader than before, or a while has passed.
+    /// Waits until the known leader changes or it is time to retry.
     async fn pause(&self, known: MemberId, deadline: Instant) {
         let end = deadline.min(match known {
             MemberId(0) if self.replica.is_some() => deadline,
@@ -354,7 +355,7 @@ impl Inner {
         drop(timeout_at(end, self.leader.changed_from(known)).await);
     }
 
-    /// Chooses the member to ask. 0 means none, until a leader is known.
+    /// Chooses the member to send to. Returns 0 if the request must wait for a leader.
     fn choose(&self, leader: MemberId) -> MemberId {
         if leader != MemberId(0) || self.replica.is_some() {
             return leader;
@@ -392,7 +393,7 @@ impl Inner {
                     if stream.withdraw(id) || question.repeat == Repeat::Harmless {
                         return Next::Again(ProposeError::LeaderChanged);
                     }
-                    // Who led may still say what became of it.
+                    // The former leader may still report the outcome.
                     is_sent = true;
                 }
                 () = self.leader.succeeded(leader), if is_sent && end == deadline => {
@@ -436,7 +437,7 @@ impl Inner {
                 Next::Done(Err(StorageError::Inconsistent(text.into()).into()))
             }
             Failed::Error(ProposeError::NoLeader) => Next::Again(ProposeError::NoLeader),
-            // It is the leader that stops, not this node.
+            // `Stopped` refers to the leader, not to this node.
             Failed::Error(ProposeError::LeaderChanged | ProposeError::Stopped) => {
                 self.unknown(question, ProposeError::LeaderChanged)
             }
@@ -444,7 +445,7 @@ impl Inner {
         }
     }
 
-    /// The request may have been carried out.
+    /// Handles a request that may or may not have been executed.
     fn unknown<T>(&self, question: &Question<'_, T>, error: ProposeError) -> Next<T> {
         match question.repeat {
             Repeat::Never => Next::Done(Err(error)),
@@ -452,7 +453,7 @@ impl Inner {
         }
     }
 
-    /// The stream to a leader; those to earlier ones end once they are idle.
+    /// Returns the stream to a leader, and closes idle streams to former leaders.
     fn stream(&self, leader: MemberId) -> Arc<LeaderStream> {
         let mut streams = self.streams.lock();
         if streams.len() > 1 {
@@ -470,7 +471,7 @@ impl Inner {
     }
 }
 
-/// Asks for those who gather, again and again, until nobody waits.
+/// Sends one request per batch of waiting barriers, until none are left.
 async fn ask_barriers(inner: Arc<Inner>) {
     while let Some(waiters) = inner.barriers.next() {
         let question = Question {

@@ -1,4 +1,4 @@
-//! The leader's side of the write plane: answers requests of other nodes while this member leads.
+//! The leader's side of the write plane: handles requests from other nodes while this member leads.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,19 +20,19 @@ use tonic::{Request, Response, Status, Streaming};
 use super::codec;
 use crate::{Greeter, Router};
 
-/// How long a stream may take until its hello is there.
+/// How long to wait for a stream's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much one stream may ask at once.
+/// Per-stream limits of the write service.
 #[derive(Clone, Debug)]
 pub struct WriteServiceConfig {
-    /// Requests without an answer; what comes beyond it waits in the sender. Default 65,536.
+    /// Maximum number of pending requests. Further requests wait at the sender. Default 65,536.
     pub requests_max: usize,
-    /// The same in bytes. Default 256 MiB.
+    /// Maximum total size of pending requests. Default 256 MiB.
     pub request_bytes_max: usize,
-    /// Answers that leave together, in bytes. Default 1 MiB.
+    /// Size limit for a batch of responses, in bytes. Default 1 MiB.
     pub batch_bytes_max: usize,
-    /// A larger message is refused; above what a batch or one request may hold. Default 256 MiB.
+    /// Maximum size of an incoming message. Must exceed the largest batch or request. Default 256 MiB.
     pub message_bytes_max: usize,
 }
 
@@ -47,8 +47,8 @@ impl Default for WriteServiceConfig {
     }
 }
 
-/// Serves `tailwater.write.v1.WritePlane`: on every member, where who does not lead says so, per request; and on relays,
-/// which hand everything on.
+/// Serves `tailwater.write.v1.WritePlane` on members and relays. A member that is not the leader rejects each request
+/// with "not leader". A relay forwards all requests.
 #[derive(Clone)]
 pub struct WriteService {
     shared: Arc<Shared>,
@@ -58,19 +58,19 @@ struct Shared {
     replica: Arc<dyn WritePlane>,
     greeter: Greeter,
     config: WriteServiceConfig,
-    /// Whether it hands on what others must answer.
+    /// Whether requests are forwarded to the leader.
     forwards: bool,
     stopping: watch::Sender<bool>,
 }
 
 impl WriteService {
-    /// Asks this member's own replica.
+    /// Creates a service backed by this member's replica.
     #[must_use]
     pub fn new(replica: Arc<dyn WritePlane>, greeter: Greeter, config: WriteServiceConfig) -> Self {
         Self::serving(replica, greeter, config, false)
     }
 
-    /// Hands requests on to wherever `router` finds the leader. Who asks here sees one node that answers everything.
+    /// Creates a service that forwards requests to the leader through `router`. Forwarding is transparent to callers.
     #[must_use]
     pub fn forwarding(router: Router, greeter: Greeter, config: WriteServiceConfig) -> Self {
         Self::serving(Arc::new(router), greeter, config, true)
@@ -120,16 +120,16 @@ impl WritePlaneRpc for WriteService {
     }
 }
 
-/// A request's answer to come, with what the request held.
+/// A pending response, together with the size of its request.
 type Answering = Pin<Box<dyn Future<Output = (usize, WriteResponse)> + Send>>;
 
-/// One stream. It is pulled by HTTP/2: a node that does not read its answers is not read either.
+/// One stream, polled by HTTP/2. If a node stops reading its responses, its requests are no longer read either.
 struct Exchange {
     shared: Arc<Shared>,
     requests: Streaming<WriteRequests>,
     is_closed: bool,
     answers: FuturesUnordered<Answering>,
-    /// Bytes of requests without an answer.
+    /// Total size of pending requests.
     bytes: usize,
 }
 
@@ -148,7 +148,7 @@ impl Exchange {
         self.answers.len() < config.requests_max && self.bytes < config.request_bytes_max
     }
 
-    /// Takes requests while there are some and there is room for their answers.
+    /// Reads the available requests, up to the limits on pending requests.
     fn poll_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         while !self.is_closed && self.has_room() {
             match self.requests.poll_next_unpin(context) {
@@ -160,7 +160,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Answers that are there, up to the size of a batch.
+    /// Collects the responses that are ready, up to the batch size.
     fn poll_answers(&mut self, context: &mut Context<'_>) -> Vec<WriteResponse> {
         let mut responses = Vec::new();
         let mut bytes = 0;
@@ -188,13 +188,13 @@ impl Stream for Exchange {
         }
         match self.is_closed && self.answers.is_empty() {
             true => Poll::Ready(None),
-            // Without an answer there is no more room than before: the awaited answer wakes us.
+            // No response completed, so no capacity was freed. The next response will wake this task.
             false => Poll::Pending,
         }
     }
 }
 
-/// Answers one request, if this member leads or hands it on.
+/// Handles one request. Responds with "not leader" unless this node is the leader or forwards requests.
 async fn answer(shared: &Shared, request: WriteRequest) -> WriteResponse {
     let leader = shared.replica.status().leader;
     let response = if shared.forwards || leader == shared.greeter.member_id() {

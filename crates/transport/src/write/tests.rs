@@ -30,17 +30,17 @@ const CLUSTER: u64 = 0xc1;
 const PATIENCE: Duration = Duration::from_secs(20);
 const GATEWAY: MemberId = MemberId(1);
 
-/// A replica that answers as a test wants it, and counts.
+/// A mock replica that records its calls.
 #[derive(Default)]
 struct Replica {
     leader: AtomicU64,
     proposals: Mutex<Vec<Bytes>>,
     barriers: AtomicUsize,
-    /// While set, nothing is answered.
+    /// While set, all responses are held back.
     holds: watch::Sender<bool>,
-    /// Answers "not me" in spite of what it says of the leader.
+    /// While set, requests fail with `NoLeader`, regardless of `leader`.
     refuses: AtomicBool,
-    /// Its storage is full.
+    /// Simulates full storage.
     is_full: AtomicBool,
 }
 
@@ -130,7 +130,7 @@ fn member_at(id: u64, url: String) -> Member {
     Member { id: MemberId(id), peer_urls: vec![url], ..Default::default() }
 }
 
-/// A member whose write plane is served.
+/// A member that serves the write plane.
 struct Served {
     service: WriteService,
     server: PortServer,
@@ -159,7 +159,7 @@ impl Served {
         Self { service, server, member }
     }
 
-    /// One that hands on what it is asked.
+    /// Starts a relay, which forwards all requests.
     fn relay(id: u64, router: Router) -> Self {
         Self::serve(CLUSTER, id, |greeter| WriteService::forwarding(router, greeter, WriteServiceConfig::default()))
     }
@@ -213,7 +213,7 @@ fn revision(applied: &Applied) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_elsewhere_answers_everything() {
+async fn a_remote_leader_handles_writes_barriers_and_leases() {
     let dir = tempfile::tempdir().expect("a directory");
     let consensus = group_of_one(dir.path(), 2);
     let leader = Served::start(2, Arc::new(consensus.clone()));
@@ -246,7 +246,7 @@ async fn a_leader_elsewhere_answers_everything() {
     tokio::task::spawn_blocking(move || consensus.stop()).await.expect("stopped");
 }
 
-/// Its quota may be smaller than the leader's.
+/// A member's quota may be smaller than the leader's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_storage_is_full_refuses_writes_and_raises_the_alarm_at_the_leader() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -268,7 +268,7 @@ async fn a_member_whose_storage_is_full_refuses_writes_and_raises_the_alarm_at_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_relay_hands_on_what_its_readers_ask_and_each_command_leads_to_one() {
+async fn a_relay_forwards_each_command_exactly_once() {
     let replica = Replica::with_leader(2);
     let leader = Served::start(2, replica.clone());
     let successor = Replica::with_leader(3);
@@ -282,7 +282,7 @@ async fn a_relay_hands_on_what_its_readers_ask_and_each_command_leads_to_one() {
     assert_eq!(replica.keys(), ["a", "b", "c"]);
     assert!(router.barrier().await.expect("passed") >= Position(1));
     assert_eq!(router.leases().await.expect("answered"), [LeaseId(5)]);
-    // Who leads is the relay's to find out.
+    // The relay is responsible for finding the new leader.
     replica.set_leader(3);
     router.propose(put("d")).await.expect("answered");
     assert_eq!((replica.keys().len(), successor.keys()), (3, vec![Bytes::from("d")]));
@@ -291,7 +291,7 @@ async fn a_relay_hands_on_what_its_readers_ask_and_each_command_leads_to_one() {
     }
 }
 
-/// On one thread, so that what shares a message does not depend on how fast the sender is beside the proposers.
+/// Runs on one thread, so that batching does not depend on the relative speed of the sender and the proposers.
 #[tokio::test]
 async fn a_thousand_proposals_share_few_messages_and_each_is_applied_once() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -329,7 +329,7 @@ async fn a_broken_stream_fails_what_was_sent_and_nothing_else() {
     };
     let sent: Vec<_> = (0..10).map(|i| propose(format!("sent-{i}"))).collect();
     until("the leader has them all", || two.keys().len() == 10).await;
-    // A barrier may be asked twice, so it does not fail with them.
+    // A barrier can be retried, so it does not fail along with the proposals.
     let barrier = tokio::spawn({
         let router = router.clone();
         async move { router.barrier().await }
@@ -340,7 +340,7 @@ async fn a_broken_stream_fails_what_was_sent_and_nothing_else() {
         let error = outcome.expect("no panic").expect_err("its outcome is unknown");
         assert!(matches!(error, ProposeError::LeaderChanged), "{error:?}");
     }
-    // Nobody is there, so these are not sent, and wait for the next leader.
+    // The leader is down, so these proposals are not sent and wait for the next leader.
     let unsent: Vec<_> = (0..10).map(|i| propose(format!("unsent-{i}"))).collect();
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(unsent.iter().all(|proposal| !proposal.is_finished()));
@@ -358,8 +358,8 @@ async fn a_broken_stream_fails_what_was_sent_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_leader_never_took_goes_to_the_next() {
-    // It accepts connections and says nothing: requests wait for its word and are not sent.
+async fn unsent_requests_go_to_the_next_leader() {
+    // This leader accepts connections but never answers the hello, so no request is sent.
     let deaf = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", deaf.local_addr().expect("bound"));
     let three = Replica::with_leader(3);
@@ -386,7 +386,7 @@ async fn what_a_leader_never_took_goes_to_the_next() {
 
 /// Once the certificates between members have expired, every new connection is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_refuses_new_connections_is_asked_over_one_that_is_open() {
+async fn falls_back_to_an_open_connection_if_the_leader_refuses_new_ones() {
     let two = Replica::with_leader(2);
     let served = Served::start(2, two.clone());
     let router = router(Some(Replica::with_leader(2)), &[&served], |_| {});
@@ -398,7 +398,7 @@ async fn a_leader_that_refuses_new_connections_is_asked_over_one_that_is_open() 
     router.propose(put("a")).await.expect("answered");
     router.barrier().await.expect("passed");
     assert_eq!(two.keys(), ["a"]);
-    // The next connection is there before this one is given up.
+    // A new connection is shared before the old one is released.
     let next = directory.share(MemberId(2), open);
     drop(shared);
     assert!(directory.connection(MemberId(2)).is_some());
@@ -409,10 +409,10 @@ async fn a_leader_that_refuses_new_connections_is_asked_over_one_that_is_open() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_does_not_lead_says_so_and_nothing_happens() {
+async fn a_non_leader_rejects_requests_without_effect() {
     let (two, three) = (Replica::with_leader(3), Replica::with_leader(3));
     let served = [Served::start(2, two.clone()), Served::start(3, three.clone())];
-    // The gateway's replica is behind: it still believes in 2.
+    // The gateway's replica is stale and still considers member 2 the leader.
     let local = Replica::with_leader(2);
     let with_replica = router(Some(local.clone()), &[&served[0], &served[1]], |_| {});
     let proposal = tokio::spawn({
@@ -423,7 +423,7 @@ async fn a_member_that_does_not_lead_says_so_and_nothing_happens() {
     assert!(!proposal.is_finished());
     local.set_leader(3);
     proposal.await.expect("no panic").expect("answered");
-    // Without a replica the refusal itself says who leads.
+    // Without a replica, the router learns the leader from the rejection.
     let without = router(None, &[&served[0], &served[1]], |_| {});
     without.propose(put("b")).await.expect("answered");
     assert_eq!(without.status().leader, MemberId(3));
@@ -436,16 +436,17 @@ async fn a_member_that_does_not_lead_says_so_and_nothing_happens() {
     }
 }
 
-/// Each question is left with the member that got it until that has answered: on one thread nothing is sent before the asker waits.
+/// The router must wait for each member's response before trying the next. On one thread, nothing is sent until it
+/// waits.
 #[tokio::test]
-async fn without_a_word_of_a_leader_members_are_asked_one_after_the_other() {
+async fn members_are_tried_in_turn_while_no_leader_is_known() {
     let (two, three) = (Replica::with_leader(0), Replica::with_leader(3));
     let served = [Served::start(2, two.clone()), Served::start(3, three.clone())];
     let router = router(None, &[&served[0], &served[1]], |_| {});
     router.propose(put("a")).await.expect("answered");
     assert_eq!(three.keys(), ["a"]);
     assert!(router.turns() <= 2, "asked {} times", router.turns());
-    // The leader is forgotten: both are asked again.
+    // Once the leader is forgotten, both members are tried again.
     router.set_leader(MemberId(0));
     three.set_leader(0);
     two.set_leader(2);
@@ -465,7 +466,7 @@ async fn the_local_replica_is_asked_while_it_leads() {
     router.propose(put("a")).await.expect("answered");
     router.barrier().await.expect("passed");
     assert_eq!((local.keys().len(), local.barriers.load(Ordering::SeqCst)), (1, 1));
-    // It has lost its leadership before it says so; what it refuses goes to who leads.
+    // The replica has lost leadership but doesn't report that yet. Requests that it rejects go to the new leader.
     local.refuses.store(true, Ordering::SeqCst);
     let proposal = tokio::spawn({
         let router = router.clone();
@@ -491,7 +492,7 @@ async fn without_a_leader_requests_wait_and_then_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_does_not_answer_is_waited_for_so_long_and_no_longer() {
+async fn requests_to_an_unresponsive_leader_time_out() {
     let two = Replica::with_leader(2);
     two.holds.send_replace(true);
     let served = Served::start(2, two.clone());
@@ -509,7 +510,7 @@ async fn a_leader_that_does_not_answer_is_waited_for_so_long_and_no_longer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_led_is_not_waited_for_until_the_end() {
+async fn requests_to_a_former_leader_fail_before_the_timeout() {
     let two = Replica::with_leader(2);
     two.holds.send_replace(true);
     let served = Served::start(2, two.clone());
@@ -520,12 +521,12 @@ async fn one_that_led_is_not_waited_for_until_the_end() {
         async move { router.propose(put("a")).await }
     });
     until("it was sent", || two.keys().len() == 1).await;
-    // As long as nobody else leads, it may be the one who answers.
+    // Until there is a new leader, the old one may still respond.
     local.set_leader(0);
     tokio::time::sleep(Duration::from_millis(1200)).await;
     assert!(!proposal.is_finished());
     local.set_leader(3);
-    // Its connection lives, its word does not come.
+    // The old leader stays connected but never responds.
     let start = Instant::now();
     let error = proposal.await.expect("no panic").expect_err("its outcome is unknown");
     assert!(matches!(error, ProposeError::LeaderChanged), "{error:?}");
@@ -534,7 +535,7 @@ async fn one_that_led_is_not_waited_for_until_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn barriers_share_questions_but_never_join_one_that_began_before_them() {
+async fn barriers_share_requests_but_never_join_one_in_flight() {
     let two = Replica::with_leader(2);
     let served = Served::start(2, two.clone());
     let router = router(Some(Replica::with_leader(2)), &[&served], |_| {});

@@ -1,4 +1,4 @@
-//! Members whose programs support other format levels.
+//! Tests with members that support different format levels.
 
 use tailwater_api::peer::peer_client::PeerClient;
 use tailwater_consensus::FORMAT_LEVEL;
@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::*;
 use crate::hello::RefusalReason;
 
-/// A stream of member 2, whose program supports this level, to another member.
+/// Opens a stream as member 2, announcing the given format level.
 async fn open(to: &Node, format_level: u32) -> Result<(mpsc::Sender<PeerBatch>, Streaming<PeerAck>), Status> {
     let hello = Hello { protocol_version: 1, cluster_id: CLUSTER, from: 2, to: 1, format_level, ..Default::default() };
     let (batches, sent) = mpsc::channel(1);
@@ -19,7 +19,7 @@ async fn open(to: &Node, format_level: u32) -> Result<(mpsc::Sender<PeerBatch>, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_supports_less_than_the_group_is_told_to_be_replaced() {
+async fn a_member_below_the_format_level_is_told_to_upgrade() {
     let one = Node::start(1, CLUSTER);
     assert!(open(&one, 0).await.is_ok(), "the group still has level 1");
     one.sink.level.store(2, Ordering::SeqCst);
@@ -28,7 +28,7 @@ async fn a_program_that_supports_less_than_the_group_is_told_to_be_replaced() {
         let text =
             "this cluster has format level 2, and the refused member's program supports level 1: start the new release";
         assert!(refusal.message().starts_with(text), "{refusal}");
-        // The first release shows no text with a reason that it doesn't know, and ends for good if it was removed.
+        // The first release hides the text of an unknown reason, and stops permanently if the reason is "removed".
         assert_eq!(RefusalReason::of(&refusal), None);
     }
     assert!(open(&one, 2).await.is_ok());
@@ -36,7 +36,7 @@ async fn a_program_that_supports_less_than_the_group_is_told_to_be_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_member_announces_ends_with_its_newest_connection() {
+async fn the_announced_level_comes_from_the_newest_open_connection() {
     let (one, two) = (Node::start(1, CLUSTER), Node::start(2, CLUSTER));
     let announced = || one.peers.format_level(MemberId(2));
     assert_eq!(announced(), 1);

@@ -1,4 +1,4 @@
-//! The stream of frames of a remote source. Every wait may be given up and taken up again by the next call.
+//! The frame stream from a remote source. Every wait can be cancelled, and the next call resumes it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,15 +16,15 @@ use crate::tail::pieces::Assembly;
 use crate::tail::server::CoreWord;
 use crate::tail::uplink::Connected;
 
-/// A source is not silent while at least this many bytes come within its time: they are part of a large message. Pings and
-/// other calls on the same connection are far less.
+/// If at least this many bytes arrive within the silence timeout, the source is sending a large message and doesn't
+/// count as silent. Pings and other calls on the same connection are much smaller.
 const PART_BYTES_MIN: u64 = 64 << 10;
 
-/// The state between two calls.
+/// State kept between calls.
 #[derive(Default)]
 pub(super) struct Following {
     stage: Stage,
-    /// The newest term that any source told.
+    /// The highest term that any source has reported.
     term: Term,
 }
 
@@ -53,27 +53,27 @@ struct Open {
     stream: Streaming<wire::FollowResponse>,
     assembly: Assembly,
     heard: Instant,
-    /// Bytes received on the connection by then.
+    /// Bytes received on the connection as of `heard`.
     received: u64,
-    /// When the reader asked last.
+    /// When the reader last polled.
     asked: Instant,
-    /// Since when the source has known no leader.
+    /// When the source started reporting that it has no leader.
     leaderless: Option<Instant>,
-    /// Heartbeats since the last frame: with the second the source has nothing more.
+    /// Heartbeats since the last frame. Two in a row mean that the source has nothing more to send.
     quiet: u32,
 }
 
-/// A message, as the reader takes it.
+/// The result of reading one message.
 enum Told {
     Frames(Vec<Arc<Frame>>),
-    /// The reader can't go on there.
+    /// The source can't resume from the reader's cursor.
     Resync(Reason),
-    /// This source is no good.
+    /// The reader should disconnect from this source, for the given reason.
     Leave(String),
 }
 
 impl Following {
-    /// Leaves a source that has given out everything that it has, when that is not up to `position`.
+    /// Disconnects from a source that has sent everything it has without reaching `position`.
     pub(super) fn leave_if_behind(&mut self, shared: &Shared, position: Position) {
         if let Stage::Open(open) = &self.stage
             && open.quiet >= 2
@@ -84,7 +84,7 @@ impl Following {
         }
     }
 
-    /// Frames behind `cursor`, when there are some.
+    /// Waits for frames after `cursor`.
     pub(super) async fn frames(&mut self, shared: &Shared, cursor: Cursor) -> Result<Vec<Arc<Frame>>, TailError> {
         loop {
             match &mut self.stage {
@@ -100,7 +100,7 @@ impl Following {
                             self.stage = Stage::Idle;
                             return Err(match reason {
                                 Reason::OtherHistory => {
-                                    // The terms there may be lower.
+                                    // The other history may have lower terms.
                                     self.term = Term(0);
                                     TailError::OtherHistory
                                 }
@@ -131,11 +131,11 @@ impl Following {
                             shared.uplink.leave(&source, status.message());
                             Stage::Idle
                         }
-                        // It was not aborted here, so the runtime is ending.
+                        // We didn't abort the task, so the runtime is shutting down.
                         Err(_) => Stage::Idle,
                     };
                 }
-                // Also when the reader has gone elsewhere.
+                // There is no stream, or the reader has moved to a different cursor.
                 _ => {
                     let source = shared.uplink.connected().await;
                     self.stage = Stage::Opening(Box::new(open(shared, source, cursor)));
@@ -145,7 +145,7 @@ impl Following {
     }
 }
 
-/// Opens a stream in a task of its own: on a long way it takes longer than one call waits.
+/// Opens a stream in a separate task, because on a high-latency link this can outlast the timeout of one call.
 fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
     let announced = NodeDescription {
         id: shared.config.reader_id,
@@ -173,9 +173,9 @@ fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
 }
 
 impl Open {
-    /// The next message. Cancel safe.
+    /// Reads the next message. Cancel safe.
     async fn next(&mut self, shared: &Shared) -> Told {
-        // While the reader was busy elsewhere, nobody listened.
+        // Time that the reader spent on other work doesn't count as silence.
         if self.asked.elapsed() > shared.config.silence_max / 2 {
             self.hear();
         }
@@ -205,7 +205,7 @@ impl Open {
                 Told::Frames(frames)
             }
             Err(error) => {
-                tracing::error!(source = self.source.url, %error, "a source sends what it must not");
+                tracing::error!(source = self.source.url, %error, "a source sent invalid data");
                 Told::Leave(error.to_string())
             }
         }
@@ -226,13 +226,13 @@ impl Open {
         }
     }
 
-    /// Why this source should be left, if it should.
+    /// Processes a heartbeat. Returns a reason if the reader should disconnect from this source.
     fn judge(&self, shared: &Shared, heartbeat: wire::Heartbeat) -> Option<String> {
         let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, .. } = heartbeat;
         let age = Duration::from_millis(core_age_ms);
         let word = CoreWord { path, age, store_bytes: (store_bytes, store_bytes_in_use) };
         if word.path.contains(&shared.config.reader_id.0) {
-            return Some("its path to the core leads through this node".into());
+            return Some("it is downstream of this node".into());
         }
         let age_max = shared.config.core_age_max;
         let is_old = word.age > age_max;
@@ -244,7 +244,7 @@ impl Open {
                 (false, true) => Some("it has known no leader for long"),
                 (false, false) => None,
             };
-            // Without a better one to go to, an old word is better than none.
+            // Stay connected until a better source is found. A stale source is better than none.
             shared.uplink.seek(&self.source, reason);
         }
         None

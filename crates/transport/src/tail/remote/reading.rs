@@ -1,4 +1,4 @@
-//! Reading history at remote sources.
+//! Reads history from remote sources.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::Shared;
 use crate::tail::codec::{CodecError, PROTOCOL_VERSION, event_in, range_out};
 use crate::tail::uplink::Connected;
 
-/// Between two attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Read<'a> {
@@ -45,17 +45,17 @@ impl From<CodecError> for Failed {
     }
 }
 
-/// Events.
+/// Reads a chunk of events.
 pub(super) async fn read(shared: &Shared, read: &Read<'_>) -> Result<HistoryChunk, HistoryError> {
     ask_around(shared, async |source| ask(shared, source, read).await).await
 }
 
-/// Reads what was live at a revision.
+/// Reads the keys that were live at a revision.
 pub(super) async fn state_at(shared: &Shared, query: &StateQuery) -> Result<StateChunk, HistoryError> {
     ask_around(shared, async |source| ask_state(shared, source, query).await).await
 }
 
-/// Asks one source after the other, for as long as a source may be silent: who waits for this would have to go elsewhere.
+/// Tries the sources in turn for up to `silence_max`, because a failure forces the waiting client to try another node.
 async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<T, Failed>) -> Result<T, HistoryError> {
     let mut reason = "no source can be reached".to_owned();
     let until = Instant::now() + shared.config.silence_max;
@@ -63,7 +63,7 @@ async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<
         match ask(&source).await {
             Ok(chunk) => return Ok(chunk),
             Err(Failed::Compacted(at)) => return Err(HistoryError::Compacted(at)),
-            // It is only behind.
+            // The source is only lagging, so stay connected and retry.
             Err(Failed::Status(status)) if status.code() == Code::OutOfRange => {
                 status.message().clone_into(&mut reason);
             }
@@ -114,7 +114,7 @@ async fn ask(shared: &Shared, source: &Connected, read: &Read<'_>) -> Result<His
         chunk.compacted = compacted;
         chunk.next = (end.next != 0).then_some(HistoryPoint { revision: Revision(end.next), sub: end.next_sub });
         return match chunk.next {
-            // A reader that is sent back would never come to an end.
+            // The reader would loop forever if the resume point didn't advance.
             Some(next) if next <= read.from => Err(CodecError::Order(format!("history goes on at {next:?}")).into()),
             _ => Ok(chunk),
         };
@@ -154,7 +154,7 @@ async fn ask_state(shared: &Shared, source: &Connected, query: &StateQuery) -> R
         }
         chunk.rest = usize::try_from(end.rest).map_err(|_| CodecError::Unknown("rest", end.rest))?;
         chunk.resume_after = Some(end.resume_after).filter(|after| !after.is_empty());
-        // A reader that is sent back would never come to an end.
+        // The reader would loop forever if the resume key didn't advance.
         let last = chunk.events.last().map(|event| event.key());
         return match &chunk.resume_after {
             Some(after) if last.is_some_and(|last| last != after.as_ref()) => {

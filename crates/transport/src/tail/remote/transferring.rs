@@ -1,4 +1,4 @@
-//! A transfer from remote sources: begun at one, resumed at that or another by key when a stream breaks.
+//! A state transfer from remote sources. If a stream breaks, the transfer resumes after the last key, at any source.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,25 +16,25 @@ use crate::tail::metrics;
 use crate::tail::serving::{bytes_of, is_next_row};
 use crate::tail::uplink::Connected;
 
-/// How long one call waits; then its caller looks whether it still wants to.
+/// Timeout for one call, which lets the caller decide whether to keep waiting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The state between two calls.
+/// State kept between calls.
 #[derive(Default)]
 pub(super) struct Transferring {
     stream: Option<Stream>,
-    /// B, once a transfer has begun.
+    /// The transfer's starting cursor (B), once it has started.
     begin: Option<Cursor>,
-    /// The highest that any source had reached when it sent rows.
+    /// The highest revision that any source had reached when it sent rows.
     reached: Revision,
 }
 
 struct Stream {
     source: Connected,
-    /// The range that was asked for.
+    /// The requested range.
     range: KeyRange,
     messages: Streaming<wire::TransferResponse>,
-    /// The last key that was handed out.
+    /// The last key returned to the caller.
     last: Option<Bytes>,
     heard: Instant,
 }
@@ -48,13 +48,13 @@ impl Transferring {
         self.reached
     }
 
-    /// Begins anew, whatever was before.
+    /// Starts a new transfer and discards any previous one.
     pub(super) async fn begin(&mut self, shared: &Shared) -> Result<(Cursor, Vec<Fact>), SourceError> {
         *self = Self::default();
         shared.transferred_rows.store(0, Ordering::Relaxed);
         shared.transferred_bytes.store(0, Ordering::Relaxed);
         note(shared);
-        // What its reader asks for first, as a rule.
+        // The reader usually requests this range first.
         let range = shared.config.ranges.first().cloned().unwrap_or_else(KeyRange::all);
         let (stream, first) = open(shared, None, &range, None).await?;
         let at = first.at.as_ref().map(cursor_in).ok_or_else(|| broken(shared, &stream, CodecError::Missing("at")))?;
@@ -64,7 +64,7 @@ impl Transferring {
         Ok((at, facts))
     }
 
-    /// The next rows behind `after` that lie in `range`.
+    /// Returns the next rows in `range` whose keys are greater than `after`.
     pub(super) async fn chunk(
         &mut self,
         shared: &Shared,
@@ -72,7 +72,7 @@ impl Transferring {
         after: Option<&Bytes>,
     ) -> Result<LiveChunk, SourceError> {
         let begin = self.begin.ok_or_else(|| SourceError::Restart("no transfer has begun".into()))?;
-        // What a failure leaves behind does not go on.
+        // Take the stream out, so that it isn't reused after a failure.
         let goes_on = |stream: &Stream| stream.range == *range && stream.last.as_ref() == after;
         let mut stream = match self.stream.take().filter(goes_on) {
             Some(stream) => stream,
@@ -81,11 +81,11 @@ impl Transferring {
         loop {
             let message = match tokio::time::timeout(CALL_TIMEOUT, stream.messages.message()).await {
                 Ok(Ok(Some(message))) => message,
-                Ok(Ok(None)) => return Err(left(shared, &stream, "the transfer has broken off")),
+                Ok(Ok(None)) => return Err(left(shared, &stream, "the transfer was interrupted")),
                 Ok(Err(status)) => return Err(left(shared, &stream, status.message())),
                 Err(_) if stream.heard.elapsed() < shared.config.bulk_silence_max => {
                     self.stream = Some(stream);
-                    return Err(unavailable("the source takes its time"));
+                    return Err(unavailable("still waiting for the source"));
                 }
                 Err(_) => return Err(left(shared, &stream, "the source is silent")),
             };
@@ -115,7 +115,7 @@ impl Transferring {
     }
 }
 
-/// Counts rows that have come.
+/// Counts received rows.
 fn count(shared: &Shared, rows: &[Bytes]) {
     let bytes = bytes_of(rows);
     shared.transferred_rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
@@ -129,7 +129,7 @@ fn note(shared: &Shared) {
     ::metrics::gauge!(metrics::TRANSFERRED_BYTES).set(shared.transferred_bytes.load(Ordering::Relaxed) as f64);
 }
 
-/// Opens a stream and takes its first message.
+/// Opens a stream and reads its first message.
 async fn open(
     shared: &Shared,
     resume_at: Option<Cursor>,
@@ -141,7 +141,7 @@ async fn open(
     let request = wire::TransferRequest {
         protocol_version: PROTOCOL_VERSION,
         reader_id: shared.config.reader_id.0,
-        // Not a range at all is what a source is asked for that knows of none.
+        // Request all keys with an empty list, which also works for a source that doesn't know about ranges.
         ranges: Some(range).filter(|range| **range != KeyRange::all()).map(range_out).into_iter().collect(),
         resume_at: resume_at.map(cursor_out),
         resume_after: after.cloned().unwrap_or_default(),
@@ -163,7 +163,7 @@ async fn open(
     if let Some(resync) = first.resync {
         return Err(SourceError::Restart(match resync.reason() {
             Reason::OtherHistory => "the source has another history".into(),
-            Reason::Compacted | Reason::Unknown => "the source has no log any more where it began".into(),
+            Reason::Compacted | Reason::Unknown => "the source has no log left at the start of the transfer".into(),
         }));
     }
     let stream = Stream { source, range: range.clone(), messages, last: after.cloned(), heard: Instant::now() };
@@ -180,6 +180,6 @@ fn left_source(shared: &Shared, source: &Connected, reason: &str) -> SourceError
 }
 
 fn broken(shared: &Shared, stream: &Stream, error: CodecError) -> SourceError {
-    tracing::error!(source = stream.source.url, %error, "a source sends what it must not");
+    tracing::error!(source = stream.source.url, %error, "a source sent invalid data");
     left(shared, stream, &error.to_string())
 }

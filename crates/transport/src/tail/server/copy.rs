@@ -1,4 +1,4 @@
-//! One member's copy: base at the fold point, the log above it, and the machine's own state at the end.
+//! Serves a member copy: the base at the fold point, then the log after it, and finally the state machine's own rows.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use crate::tail::codec::{numbers_out, point_in, point_out};
 use crate::tail::pieces::PIECE_BYTES;
 use crate::tail::serving::{Gone, Sink, bytes_of};
 
-/// Between two looks for new log rows when the copy has all that there are.
+/// Polling interval for new log rows once the copy has caught up.
 const LOG_PAUSE: Duration = Duration::from_millis(20);
-/// A source that is behind the position that is asked, and applies nothing for this long, is not the right one.
+/// The copy fails if this source has not reached the requested position and applies nothing for this long.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
-/// A reader that waits hears from its source so often.
+/// Interval between keepalive messages to a waiting reader.
 const WORD_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn serve(
@@ -41,7 +41,7 @@ pub(super) fn serve(
         resumed = goes_on,
         "a member copies the state"
     );
-    // Also for a copy that goes on: its reader has just been told this point.
+    // A resumed copy uses the current point too, because it was just sent to the reader.
     let mut copy = Copy { log, hold, point: here, sink };
     let after = match step {
         CopyStep::Base { after } => copy.base(after)?,
@@ -57,7 +57,7 @@ pub(super) fn serve(
     sink.send(wire::CopyResponse { done: true, ..Default::default() })
 }
 
-/// Where the reader is.
+/// Extracts the reader's progress from its request.
 fn wanted(request: &wire::CopyRequest) -> (CopyPoint, CopyStep) {
     let own = request.point.as_ref().map(point_in).unwrap_or_default();
     let step = if request.base_done {
@@ -76,14 +76,14 @@ struct Copy<'a> {
 }
 
 impl Copy<'_> {
-    /// Sends base; returns where the log begins.
+    /// Sends the base and returns the point at which the log starts.
     fn base(&mut self, mut after: Option<Bytes>) -> Result<(Revision, u32), Gone> {
         loop {
             let rows =
                 self.log.copy_base(self.point, after.as_ref(), PIECE_BYTES).map_err(|error| self.failed(&error))?;
             let is_end = rows.is_empty();
             if let Some(last) = rows.last() {
-                // It was checked when it was read.
+                // The row was already validated when it was read.
                 let last = Event::from_row(last.clone()).map_err(|_| Gone)?;
                 after = Some(Bytes::copy_from_slice(last.key()));
             }
@@ -97,7 +97,7 @@ impl Copy<'_> {
         }
     }
 
-    /// Sends the log until `is_enough`, asked with the revision up to which records are whole; returns its last place.
+    /// Sends the log until `is_enough` returns true for the last complete revision. Returns the last point sent.
     fn log(
         &mut self,
         mut after: (Revision, u32),
@@ -114,7 +114,7 @@ impl Copy<'_> {
                 after = (last.revision(), sub);
             }
             let news = (copied.complete, Instant::now());
-            // Now and then also without news, so that the reader knows that this source lives.
+            // Send a message periodically even without progress, so that the reader knows this source is alive.
             let is_news = told.is_none_or(|(complete, at)| complete < news.0 || at + WORD_INTERVAL < news.1);
             if is_news || !copied.rows.is_empty() {
                 told = Some(news);
@@ -134,20 +134,18 @@ impl Copy<'_> {
             if applied > moved.0 {
                 moved = (applied, Instant::now());
             } else if moved.1.elapsed() > BEHIND_MAX {
-                return Err(self
-                    .sink
-                    .fail(Status::unavailable("this source is behind what is asked, and stands still")));
+                return Err(self.sink.fail(Status::unavailable("this source is stuck below the requested position")));
             }
             self.sink.sleep(LOG_PAUSE)?;
         }
     }
 
-    /// Sends the machine's own state; returns the revision that belongs to it.
+    /// Sends the state machine's own rows and returns the revision that they correspond to.
     fn state(&mut self) -> Result<Revision, Gone> {
         let (log, sink, hold) = (self.log, &mut *self.sink, &self.hold);
         let mut sent: Result<Option<LogState>, Gone> = Ok(None);
         let read = log.copy_state(PIECE_BYTES, |state, rows| {
-            // The numbers go with the first piece.
+            // Only the first piece carries the numbers.
             let numbers = matches!(sent, Ok(None)).then(|| numbers_out(state));
             let bytes = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
             let state_rows = rows.into_iter().map(|row| wire::StateRow { key: row.key, value: row.value }).collect();
@@ -164,7 +162,7 @@ impl Copy<'_> {
 
     fn failed(&mut self, error: &CopyError) -> Gone {
         self.sink.fail(match error {
-            // The reader asks again, and starts over.
+            // The reader will retry and start over.
             CopyError::Moved(_) => Status::aborted(error.to_string()),
             CopyError::Storage(_) => Status::internal(error.to_string()),
         })

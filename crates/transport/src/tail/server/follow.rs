@@ -1,4 +1,4 @@
-//! One follower: frames after its cursor, and heartbeats where there are none.
+//! Serves one follower: sends the frames after its cursor, and periodic heartbeats.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::tail::pieces::{PIECE_BYTES, Pieces};
 use crate::tail::serving::{Gone, Sink, behind, bytes_of};
 use crate::tail::topology::Reader;
 
-/// Until the reader goes, or can't be served.
+/// Runs until the reader disconnects or can no longer be served.
 pub(super) fn serve(
     inner: &Inner,
     reader: &Reader,
@@ -27,21 +27,21 @@ pub(super) fn serve(
     let id = format!("{:x}", reader.id().0);
     tracing::info!(reader = id, revision = cursor.revision.0, "serving the tail to a reader");
     covers(&*source, &ranges).map_err(|status| sink.fail(status))?;
-    // A relay that has no state yet could only let its reader wait.
+    // Fail early on a relay that has no state yet, rather than keep the reader waiting.
     let begin = source.transfer_begin().map_err(|error| sink.fail(Status::unavailable(error.to_string())))?;
     let newest = begin.0.position;
-    // After a restart a member applies its log again, and its readers are further. They don't get what it tells until it has
-    // passed them.
+    // A restarted member replays its log, so its readers may be ahead of it. They miss everything that it publishes
+    // until it has overtaken them.
     let mut is_behind = newest < cursor.position;
     sink.send(greeting(inner, begin, cursor))?;
     let mut heartbeat = Instant::now();
     loop {
-        // What comes behind that is in memory.
+        // Later frames are in memory, so the hold is no longer needed.
         hold.take_if(|_| cursor.position >= newest);
         if let Some(hold) = &hold {
             hold.renew();
         }
-        // First: a reader that does not take what it has gets nothing read for it.
+        // Wait for room first, so that nothing is read for a stalled reader.
         sink.ready()?;
         let frames = match source.follow(cursor, PIECE_BYTES, inner.config.heartbeat_interval) {
             Ok(frames) => frames,
@@ -62,7 +62,8 @@ pub(super) fn serve(
             let now = source.transfer_begin().map_err(|error| sink.fail(Status::unavailable(error.to_string())))?;
             sink.send(greeting(inner, now, cursor))?;
         }
-        // Also while frames come: they do not tell how old the core's last word is.
+        // Send heartbeats on a busy stream too, because frames don't carry the time since the last contact with the
+        // cell.
         if frames.is_empty() || heartbeat.elapsed() >= inner.config.heartbeat_interval {
             heartbeat = Instant::now();
             let heartbeat = Some(word(inner, cursor));
@@ -71,8 +72,9 @@ pub(super) fn serve(
     }
 }
 
-/// The first message to a reader, sent again once a source has caught up with it: the word of the core, and the leader as this source knows it. Another source may have
-/// told the reader of a leader at a position that it has passed.
+/// Builds the first message to a reader, with a heartbeat and the leader known to this source. It is sent again once a
+/// lagging source has caught up with the reader. The reader needs it because its leader may have come from another
+/// source, at a position that it has already passed.
 fn greeting(inner: &Inner, (at, facts): (Cursor, Vec<Fact>), cursor: Cursor) -> wire::FollowResponse {
     let facts = if at.history == cursor.history { facts } else { Vec::new() };
     let facts: Vec<_> = facts.iter().filter(|fact| matches!(fact, Fact::Leader(..))).map(fact_out).collect();

@@ -1,4 +1,4 @@
-//! One read of history.
+//! Serves one history read.
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
@@ -12,7 +12,7 @@ use crate::tail::codec::range_in;
 use crate::tail::pieces::PIECE_BYTES;
 use crate::tail::serving::{Gone, Sink, bytes_of};
 
-/// A reader that wants more asks again: this much is in memory at a time for each.
+/// Maximum bytes in memory per read. A reader that wants more sends another request.
 const READ_BYTES_MAX: u64 = 8 << 20;
 
 pub(super) fn serve(
@@ -25,12 +25,12 @@ pub(super) fn serve(
     covers(&*source, &ranges).map_err(|status| sink.fail(status))?;
     let from = HistoryPoint { revision: Revision(request.from), sub: request.from_sub };
     let to = Revision(request.to);
-    // What this source does not have yet would be missing without a word.
+    // Otherwise, events that this source doesn't have yet would be silently omitted.
     if source.transfer_end() < to {
         return Err(sink.fail(Status::out_of_range("this source has not reached the end of what is asked")));
     }
     let bytes_max = usize::try_from(request.bytes_max.min(READ_BYTES_MAX)).unwrap_or(usize::MAX);
-    // Given back before the reader is waited for.
+    // The permit is released before waiting for the reader.
     let turn = sink.turn(&inner.history_turns)?;
     let sent = match request.state {
         Some(part) => match ranges.as_slice() {
@@ -38,7 +38,7 @@ pub(super) fn serve(
                 drop(turn);
                 send_state(chunk, sink)
             }),
-            _ => return Err(sink.fail(Status::invalid_argument("a state is read of one range"))),
+            _ => return Err(sink.fail(Status::invalid_argument("a state read needs exactly one range"))),
         },
         None => source.read(&ranges, from, to, request.with_prev, bytes_max).map(|chunk| {
             drop(turn);

@@ -1,5 +1,5 @@
-//! Keeping log and base for who reads them: while a copy or a transfer is under way, and from the end of a transfer until its
-//! reader has caught up with the tail. Compactions that wait until history is gone wait for that.
+//! Retains the log and base for readers during a copy or transfer, and after a transfer until its reader has caught up
+//! with the tail. This delays compactions that wait for history to be physically removed.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use tailwater_eventlog::{CopyPoint, Cursor, EventLog, FoldHold};
 
 use super::TailServiceConfig;
 
-/// Keeps what a reader needs as long as it comes on, and not for ever.
+/// Retains the data that a reader needs while the reader makes progress, up to a time limit.
 pub(super) struct Hold {
     hold: FoldHold,
     until: Instant,
@@ -16,7 +16,7 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// From now on; between two renewals lies at most a stalled message.
+    /// Takes a hold. Its lifetime allows for one stalled message between renewals.
     pub(super) fn take(log: &EventLog, config: &TailServiceConfig) -> Self {
         let lifetime = config.stall_max * 2;
         Self { hold: log.copy_begin(lifetime), until: Instant::now() + config.hold_max, lifetime }
@@ -33,17 +33,17 @@ impl Hold {
     }
 }
 
-/// Holds that wait for their readers.
+/// Holds from finished transfers whose readers have not started following yet.
 #[derive(Default)]
 pub(super) struct Handovers {
     waiting: Mutex<Vec<Waiting>>,
 }
 
 struct Waiting {
-    /// Where the transfer began, and its reader will follow.
+    /// The transfer's starting cursor, from which its reader will follow.
     at: Cursor,
     hold: Hold,
-    /// The hold ends by itself then.
+    /// When the hold expires.
     until: Instant,
 }
 
@@ -56,7 +56,7 @@ impl Handovers {
         waiting.push(Waiting { at, until: now + hold.lifetime, hold });
     }
 
-    /// For a reader that follows from there.
+    /// Removes and returns the hold for a reader that starts following at `at`.
     pub(super) fn take(&self, at: Cursor) -> Option<Hold> {
         let mut waiting = self.waiting.lock();
         let place = waiting.iter().position(|waiting| waiting.at == at)?;

@@ -1,7 +1,7 @@
-//! Which readers get the secrets of auth: password hashes, and the secret that signs tokens.
+//! Decides which readers get the auth secrets: the password hashes and the secret that signs tokens.
 //!
-//! Relays get them, since they check logins for the fanouts below them. Fanouts of the first release get them, too, because they
-//! can't work without. All others get marks ([`Auth::without_secrets`]).
+//! Relays get them because they check logins for downstream fanouts. Fanouts of the first release can't work without
+//! them, so they get them too. All other readers get marks ([`Auth::without_secrets`]).
 
 use std::sync::Arc;
 
@@ -11,15 +11,16 @@ use tailwater_eventlog::{Fact, Frame};
 
 use super::Inner;
 
-/// From this format level on no member returns to the first release, which can't check logins for others.
+/// At this format level and above, no member can be downgraded to the first release, which can't check logins for
+/// others.
 const MARKS_LEVEL: u32 = 2;
 
-/// The secrets that a reader needs.
+/// The request fields that determine whether a reader gets the secrets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Needs {
-    /// 0: it doesn't know, and so is no node of the cluster.
+    /// 0 if the reader doesn't know the cluster ID, which means that it is not part of the cluster.
     pub(super) cluster_id: u64,
-    /// It asks others who a client is.
+    /// Whether the reader delegates client authentication to other nodes.
     pub(super) without_secrets: bool,
 }
 
@@ -29,12 +30,12 @@ impl Inner {
         needs.cluster_id != 0 && (!needs.without_secrets || level() < MARKS_LEVEL)
     }
 
-    /// These facts as the reader may have them.
+    /// Replaces the secrets in these facts with marks, unless the reader may have them.
     pub(super) fn facts_for(&self, needs: Needs, facts: Vec<Fact>) -> Vec<Fact> {
         if self.gives_secrets(needs) { facts } else { without_secrets(facts) }
     }
 
-    /// These frames as the reader may have them. Few have facts.
+    /// Replaces the secrets in these frames with marks, unless the reader may have them. Few frames contain facts.
     pub(super) fn frames_for(&self, needs: Needs, frames: Vec<Arc<Frame>>) -> Vec<Arc<Frame>> {
         let has_auth = |frame: &Frame| frame.facts.iter().any(|fact| matches!(fact, Fact::Auth(_)));
         if !frames.iter().any(|frame| has_auth(frame)) || self.gives_secrets(needs) {
@@ -44,7 +45,8 @@ impl Inner {
     }
 }
 
-/// The newest frame with auth state, and the same with marks: most readers want it, and it has all users.
+/// Caches the latest frame with auth state and its marked version. Most readers need that frame, and it lists all
+/// users.
 #[derive(Default)]
 pub(super) struct Marked(Mutex<Option<(Arc<Frame>, Arc<Frame>)>>);
 

@@ -1,4 +1,4 @@
-//! One transfer: the live keys in key order.
+//! Serves one transfer: sends the live keys in key order.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::tail::codec::{cursor_in, cursor_out, fact_out, range_in};
 use crate::tail::pieces::PIECE_BYTES;
 use crate::tail::serving::{Gone, Sink, bytes_of, ranges_left};
 
-/// Between two looks whether a source has come to where a resumed transfer began, and how many.
+/// Interval and number of checks while waiting for this source to reach the starting cursor of a resumed transfer.
 const BEHIND_PAUSE: Duration = Duration::from_millis(50);
 const BEHIND_LOOKS: u32 = 40;
 
@@ -40,7 +40,7 @@ pub(super) fn serve(
             let chunk = source.transfer(&range, after.as_ref(), PIECE_BYTES).map_err(|error| failed(error, sink))?;
             let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
             let rows: Vec<Bytes> = chunk.events.iter().map(|event| event.to_row().into()).collect();
-            // Asked after the rows were read.
+            // Must be read after the rows.
             let reached = source.transfer_end().0;
             let bytes = bytes_of(&rows);
             sink.send_rows(wire::TransferResponse { rows, reached, ..Default::default() }, bytes)?;
@@ -56,7 +56,7 @@ pub(super) fn serve(
     }
     let reached = source.transfer_end().0;
     if let Some(hold) = hold {
-        // First: its reader may follow as soon as it knows.
+        // Store the hold first, because the reader may start following as soon as it gets the last message.
         inner.holds.leave(at, hold);
     }
     sink.send(wire::TransferResponse { reached, done: true, ..Default::default() })
@@ -73,8 +73,8 @@ fn begin(
     Ok((at, wire::TransferResponse { at: Some(cursor_out(at)), facts, ..Default::default() }))
 }
 
-/// A transfer that began elsewhere goes on here only when this source is not behind where it began, so that no row is
-/// older than that, and still has the log from there on.
+/// Checks that a transfer can be resumed here. This source must have reached the starting cursor, so that no row is
+/// older than the cursor, and must still have the log from that point on.
 fn resumed(
     inner: &Inner,
     source: &dyn Source,

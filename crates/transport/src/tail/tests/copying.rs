@@ -1,4 +1,4 @@
-//! A member's copy over the network.
+//! Tests for copying a member's state over the network.
 
 use tailwater_eventlog::{CopyPoint, KeyRange, MemberId};
 
@@ -32,7 +32,7 @@ fn assert_equal(copy: &EventLog, index: &KeyIndex, writer: &Writer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_beside_writes_reaches_the_position_that_is_asked() {
+async fn a_copy_during_writes_reaches_the_requested_position() {
     let mut writer = Writer::new();
     writer.fill(800, 3000);
     writer.compact(600);
@@ -55,7 +55,7 @@ async fn a_copy_beside_writes_reaches_the_position_that_is_asked() {
     assert!(staged.state().applied >= wanted);
     let index = target.replace(staged).unwrap();
     assert_equal(&target, &index, &writer);
-    // Folding goes on as soon as the copy is through.
+    // Folding resumes as soon as the copy is complete.
     let folded = writer.log.state().revision.0 - 1;
     writer.compact(folded);
     wait_until("the source folds", || writer.log.fold_step(1000).unwrap() == tailwater_eventlog::FoldProgress::Done);
@@ -63,11 +63,11 @@ async fn a_copy_beside_writes_reaches_the_position_that_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_whose_source_dies_goes_on_at_another_and_one_that_is_dropped_later() {
+async fn a_cancelled_copy_resumes_at_another_source_after_the_first_dies() {
     let mut writer = Writer::new();
     writer.fill(1500, 5000);
     writer.compact(700);
-    // So slow that it dies on the way.
+    // Slow enough that the source dies before the copy completes.
     let slow = TailServiceConfig { transfer_bytes_per_second: 4 << 20, ..TailServiceConfig::default() };
     let first = Node::start(&writer, slow);
     let (target, _dir) = receiver();
@@ -80,7 +80,7 @@ async fn a_copy_whose_source_dies_goes_on_at_another_and_one_that_is_dropped_lat
         let copying = copy_member_state(&urls, staging, Position(1), &config);
         assert!(tokio::time::timeout(Duration::from_millis(800), copying).await.is_err(), "given up on the way");
     }
-    // What a thread was writing is let go a moment later.
+    // A blocking task may still be writing, and releases the copy a moment later.
     let mut reopened = None;
     wait_until("the copy is free", || {
         reopened = target.staging().ok();
@@ -99,7 +99,7 @@ async fn a_copy_whose_source_dies_goes_on_at_another_and_one_that_is_dropped_lat
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_that_folded_on_meanwhile_makes_the_copy_start_over() {
+async fn a_copy_restarts_if_the_source_has_folded_further() {
     let mut writer = Writer::new();
     writer.fill(300, 1000);
     writer.compact(100);
@@ -120,14 +120,14 @@ async fn a_source_that_folded_on_meanwhile_makes_the_copy_start_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_source_the_copy_says_why() {
+async fn a_copy_without_a_source_reports_the_cause() {
     let (target, _dir) = receiver();
     let config = CopyConfig { attempts_max: 3, ..copy_config() };
     let staging = target.staging().unwrap();
     let failed = copy_member_state(&["http://127.0.0.1:1".to_owned()], staging, Position(1), &config).await;
     let failed = failed.err().unwrap().to_string();
     assert!(failed.contains("http://127.0.0.1:1"), "{failed}");
-    // A member that holds nothing itself is no source.
+    // A member without any data can't serve as a source.
     let empty = Writer::new();
     let node = Node::start(&empty, TailServiceConfig::default());
     let staging = target.staging().unwrap();
@@ -136,7 +136,7 @@ async fn without_a_source_the_copy_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_that_stands_still_below_the_position_is_left_for_one_that_has_it() {
+async fn a_copy_switches_from_a_source_stuck_below_the_position() {
     let (mut behind, mut ahead) = (Writer::new(), Writer::new());
     behind.fill(100, 100);
     ahead.fill(200, 100);
@@ -151,7 +151,7 @@ async fn a_source_that_stands_still_below_the_position_is_left_for_one_that_has_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_copies_values_that_are_larger_than_a_released_version_reads() {
+async fn a_member_copies_values_above_the_old_message_limit() {
     let mut writer = Writer::new();
     writer.fill(3, 10);
     writer.write(&[("large", Some(&vec![7; 65 << 20]))]);

@@ -1,4 +1,4 @@
-//! A remote source against a local one, over loopback.
+//! Compares a remote source with a local one, over loopback.
 
 use std::io::{Read as _, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +20,7 @@ fn remote(nodes: &[&Node]) -> RemoteSource {
     RemoteSource::new(config).unwrap()
 }
 
-/// Asks until the source can be reached.
+/// Retries until the source is reachable.
 fn ask<T>(mut ask: impl FnMut() -> Result<T, SourceError>) -> T {
     let begin = Instant::now();
     loop {
@@ -49,7 +49,7 @@ fn begin() -> Cursor {
 }
 
 #[test]
-fn a_record_far_larger_than_a_message_comes_whole_and_small_ones_in_order() {
+fn large_and_small_records_arrive_complete_and_in_order() {
     let mut writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());
     let remote = remote(&[&node]);
@@ -62,14 +62,14 @@ fn a_record_far_larger_than_a_message_comes_whole_and_small_ones_in_order() {
     assert_eq!(cursor, writer.tail.end());
     let (_, local) = follow_to(&writer.source(), begin(), writer.tail.end());
     assert!(events == local && events.len() == 3100, "{} events", events.len());
-    // What comes now comes at once.
+    // New writes arrive immediately.
     writer.fill(1, 10);
     assert_eq!(follow_to(&remote, cursor, writer.tail.end()).1.len(), 1);
     assert!(remote.core_word().is_some_and(|word| word.path == [1, 50]));
 }
 
 #[test]
-fn a_source_with_an_old_word_is_kept_until_there_is_a_better_one() {
+fn a_stale_source_is_kept_until_there_is_a_better_one() {
     let mut writer = Writer::new();
     writer.fill(10, 10);
     let old = Node::start_with(&writer, TailServiceConfig::default(), || CoreWord {
@@ -107,7 +107,7 @@ fn a_source_with_an_old_word_is_kept_until_there_is_a_better_one() {
 }
 
 #[test]
-fn members_that_go_on_having_a_leader_are_found() {
+fn finds_members_that_still_have_a_leader() {
     let writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());
     let leader = Arc::new(AtomicU64::new(3));
@@ -117,7 +117,7 @@ fn members_that_go_on_having_a_leader_are_found() {
         Description { node: NodeDescription { id: MemberId(2), ..Default::default() }, leader, ..Default::default() }
     }));
     let member = |id, url: String| Member { id: MemberId(id), peer_urls: vec![url], ..Default::default() };
-    // The last one's address belongs to another member now.
+    // The last member's address now belongs to a different member.
     let members = [member(1, node.url()), member(2, node.url()), member(4, node.url())];
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let find = |patience| {
@@ -149,7 +149,7 @@ fn a_transfer_is_resumed_by_key_at_another_source() {
         calls += 1;
         if calls == 2 {
             first.take();
-            // Newer than B, and above what the first source had reached.
+            // This write is newer than both the starting cursor and the first source's last revision.
             writer.write(&[("key/0599", Some(b"newer"))]);
         }
         after = chunk.resume_after;
@@ -193,7 +193,7 @@ fn history_is_folded_as_soon_as_the_reader_of_a_transfer_follows() {
 }
 
 #[test]
-fn a_transfer_that_nobody_can_go_on_with_says_so() {
+fn a_transfer_that_no_source_can_resume_must_restart() {
     let mut writer = Writer::new();
     for n in 0..400 {
         writer.write(&[(&format!("key/{n:04}"), Some(&[7; 10_000]))]);
@@ -205,7 +205,7 @@ fn a_transfer_that_nobody_can_go_on_with_says_so() {
     let chunk = ask(|| remote.transfer(&KeyRange::all(), None, 1 << 20));
     drop(nodes.remove(0));
     writer.fill(50, 10);
-    // The holds of the first source's transfer go with its thread.
+    // The first source releases its hold when the transfer's thread exits.
     wait_until("the log is folded", || {
         writer.compact(440);
         writer.log.state().fold_point == Revision(439)
@@ -227,7 +227,7 @@ fn a_transfer_that_nobody_can_go_on_with_says_so() {
 }
 
 #[test]
-fn history_is_the_same_and_refused_where_it_is_not_whole() {
+fn remote_history_matches_local_and_is_refused_if_incomplete() {
     let mut writer = Writer::new();
     writer.fill(300, 500);
     writer.compact(100);
@@ -258,7 +258,7 @@ fn history_is_the_same_and_refused_where_it_is_not_whole() {
 }
 
 #[test]
-fn an_older_state_is_the_same_and_refused_where_it_is_gone() {
+fn an_older_remote_state_matches_local_and_is_refused_if_compacted() {
     let mut writer = Writer::new();
     writer.fill(300, 500);
     writer.compact(100);
@@ -295,7 +295,7 @@ fn an_older_state_is_the_same_and_refused_where_it_is_gone() {
 }
 
 #[test]
-fn a_reader_of_ranges_is_told_how_far_the_log_is_when_nothing_matches() {
+fn a_filtered_reader_gets_progress_when_nothing_matches() {
     let mut writer = Writer::new();
     writer.fill(100, 10);
     let node = Node::start(&writer, TailServiceConfig::default());
@@ -328,7 +328,7 @@ async fn a_reader_that_does_not_read_costs_its_source_one_message() {
     };
     let stalled = client.follow(request).await.unwrap().into_inner();
     let written = tokio::task::spawn_blocking(move || {
-        // Each frame is a megabyte; what the source holds of them shows in references to their events.
+        // Each frame is a megabyte. The events' reference counts show which frames the source still holds.
         let value = vec![1; 1 << 20];
         let mut weak = Vec::new();
         for n in 0..40 {
@@ -342,12 +342,12 @@ async fn a_reader_that_does_not_read_costs_its_source_one_message() {
         }
         std::thread::sleep(Duration::from_millis(200));
         let held = weak.iter().filter(|weak| weak.strong_count() > 0).count();
-        // The hot end keeps the newest; the stream may hold the frame that it hands over.
+        // The in-memory tail keeps the newest frame, and the stream may hold the frame that it is sending.
         assert!(held <= 3, "{held} frames are held");
         writer
     });
     let writer = written.await.unwrap();
-    // It wakes up, and has missed nothing.
+    // The reader resumes and has missed nothing.
     let mut stream = stalled;
     let mut assembly = crate::tail::pieces::Assembly::new(begin(), true, tailwater_eventlog::Term(0));
     let mut events = 0;
@@ -360,7 +360,7 @@ async fn a_reader_that_does_not_read_costs_its_source_one_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn readers_beyond_the_bound_and_of_another_version_are_refused() {
+async fn excess_and_incompatible_readers_are_refused() {
     let writer = Writer::new();
     let config = TailServiceConfig { followers_max: 1, cluster_id: 5, ..TailServiceConfig::default() };
     let node = Node::start(&writer, config);
@@ -400,7 +400,7 @@ async fn readers_beyond_the_bound_and_of_another_version_are_refused() {
     assert_eq!(ended, tonic::Code::Unavailable);
 }
 
-/// Beyond the limit of released versions, which such a row stopped for good.
+/// Exceeds the message limit of released versions, which got permanently stuck on such a row.
 const LARGE_BYTES: usize = 65 << 20;
 
 #[test]
@@ -447,9 +447,10 @@ fn users_and_roles_are_followed_however_large_they_are() {
     assert!(facts.iter().any(is_whole));
 }
 
-/// The first release can't work without secrets, and relays hand them on. Anyone who doesn't know the cluster is no node of it.
+/// The first release needs the secrets, and relays forward them. A reader without the cluster ID is not part of the
+/// cluster.
 #[test]
-fn only_nodes_that_need_the_secrets_of_auth_get_them() {
+fn only_nodes_that_need_auth_secrets_get_them() {
     let writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());
     let level = Arc::new(AtomicU64::new(2));
@@ -496,7 +497,7 @@ fn only_nodes_that_need_the_secrets_of_auth_get_them() {
     }
 }
 
-/// Passes connections on to `node`; what the node sends comes at 4 MiB a second.
+/// Proxies connections to `node` and throttles its responses to 4 MiB/s.
 fn slow_way(node: &Node) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, to) = (format!("http://{}", listener.local_addr().unwrap()), node.address);
@@ -519,18 +520,18 @@ fn slow_way(node: &Node) -> String {
 }
 
 #[test]
-fn a_source_is_not_silent_while_a_large_message_comes() {
+fn a_source_does_not_time_out_while_sending_a_large_message() {
     let mut writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());
     let mut config = RemoteSourceConfig::new(vec![slow_way(&node)], MemberId(50));
-    // The value takes twice as long.
+    // Sending the value takes twice this long.
     config.silence_max = Duration::from_secs(1);
     let remote = RemoteSource::new(config).unwrap();
     writer.write(&[("large", Some(&vec![7; 8 << 20]))]);
     assert_eq!(follow_to(&remote, begin(), writer.tail.end()).1.len(), 1);
 }
 
-/// A member that restarts applies its log again, and hears of the leader before it has reached its readers.
+/// A restarted member replays its log, and learns of the leader before it has caught up with its readers.
 #[test]
 fn a_reader_ahead_of_its_source_learns_who_leads() {
     let mut writer = Writer::new();
@@ -538,7 +539,7 @@ fn a_reader_ahead_of_its_source_learns_who_leads() {
     let node = Node::start(&writer, TailServiceConfig::default());
     let remote = remote(&[&node]);
     let mut cursor = Cursor { revision: Revision(9), position: Position(8), ..begin() };
-    // It connects only while it is asked.
+    // The stream only opens while the reader is polling.
     wait_until("the reader is served", || {
         assert_eq!(remote.follow(cursor, 1 << 20, Duration::from_millis(20)).unwrap().len(), 0);
         node.service.streams() == 1
@@ -546,7 +547,7 @@ fn a_reader_ahead_of_its_source_learns_who_leads() {
     let leader = Fact::Leader(Some(MemberId(2)), tailwater_eventlog::Term(7));
     let Cursor { position, revision, .. } = writer.tail.end();
     writer.tail.publish(vec![Arc::new(Frame { position, revision, facts: vec![leader.clone()], ..Frame::default() })]);
-    // Its reader has looked in between.
+    // Give the serving thread time to poll between the two steps.
     std::thread::sleep(Duration::from_millis(50));
     writer.fill(5, 10);
     let mut facts = Vec::new();

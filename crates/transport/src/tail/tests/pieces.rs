@@ -47,7 +47,8 @@ fn fact() -> impl Strategy<Value = Fact> {
     ]
 }
 
-/// Frames of one history from revision 2 on, as a source gives them: sizes of values by record and event.
+/// Builds the frames of one history, starting at revision 2. `records` holds the value size of each event in each
+/// record.
 fn frames(records: &[Vec<u16>], facts: &[Fact]) -> Vec<Arc<Frame>> {
     let mut revision = Revision(1);
     let frame = |(position, sizes): (usize, &Vec<u16>)| {
@@ -91,14 +92,14 @@ fn begin() -> Cursor {
 
 proptest! {
     #[test]
-    fn facts_come_back_as_they_were(fact in fact()) {
+    fn facts_round_trip(fact in fact()) {
         let encoded = codec::fact_out(&fact).encode_to_vec();
         let decoded = wire::Fact::decode(&encoded[..]).unwrap();
         prop_assert_eq!(codec::fact_in(decoded).unwrap(), fact);
     }
 
     #[test]
-    fn ranges_hold_the_same_keys_afterwards(
+    fn ranges_contain_the_same_keys_after_a_round_trip(
         start in bytes(3), end in bytes(3), kind in 0..3, keys in prop::collection::vec(bytes(4), 1..40),
     ) {
         let range = match kind {
@@ -113,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn numbers_come_back_as_they_were(n in any::<[u64; 4]>(), r in any::<[i64; 3]>()) {
+    fn cursors_copy_points_and_log_states_round_trip(n in any::<[u64; 4]>(), r in any::<[i64; 3]>()) {
         let cursor = Cursor { history: HistoryId(n[0]), revision: Revision(r[0]), position: Position(n[1]), term: Term(n[2]) };
         prop_assert_eq!(codec::cursor_in(&codec::cursor_out(cursor)), cursor);
         let point = CopyPoint { history: HistoryId(n[0]), fold_point: Revision(r[1]), compacted: Revision(r[2]) };
@@ -130,7 +131,7 @@ proptest! {
     }
 
     #[test]
-    fn frames_in_pieces_are_put_together(
+    fn split_frames_are_reassembled(
         records in prop::collection::vec(prop::collection::vec(0u16..600, 0..12), 0..20),
         facts in prop::collection::vec(fact(), 0..20),
         piece_bytes in 1usize..3000,
@@ -143,14 +144,14 @@ proptest! {
         let mut assembly = Assembly::new(begin(), !filtered, Term(0));
         let mut received = Vec::new();
         for message in Pieces::new(&frames, &ranges, piece_bytes) {
-            // No larger than it must be.
+            // Only the last row may exceed the size limit.
             let sizes: Vec<_> = message.iter().flat_map(|frame| frame.rows.iter().map(Bytes::len)).collect();
             let all_but_last: usize = sizes.iter().rev().skip(1).sum();
             prop_assert!(all_but_last <= piece_bytes, "{:?} in {}", sizes, piece_bytes);
             let encoded = wire::FollowResponse { frames: message, ..Default::default() }.encode_to_vec();
             let there = wire::FollowResponse::decode(&encoded[..]).unwrap();
             for frame in assembly.add(there.frames).unwrap() {
-                // Whole, or not there.
+                // Only complete frames are returned.
                 let original = frames.iter().find(|original| original.position == frame.position).unwrap();
                 let wanted = original.events.iter().filter(|e| !filtered || range.contains(e.key())).count();
                 prop_assert_eq!(frame.events.len(), wanted);
@@ -197,7 +198,7 @@ proptest! {
 }
 
 #[test]
-fn what_does_not_follow_is_refused() {
+fn gaps_and_out_of_order_frames_are_refused() {
     let all = frames(&[vec![1], vec![2, 3], vec![4]], &[]);
     let wire: Vec<_> = Pieces::new(&all, &[], 1).flatten().collect();
     let refused = |frames: &[wire::Frame]| {
@@ -217,7 +218,7 @@ fn what_does_not_follow_is_refused() {
 }
 
 #[test]
-fn an_older_term_of_another_source_is_not_told() {
+fn a_leader_fact_with_an_older_term_is_dropped() {
     let leader = |leader, term| codec::fact_out(&Fact::Leader(leader, Term(term)));
     let frame = |facts| codec::sealed(wire::Frame { position: 0, revision: 1, facts, ..Default::default() });
     let mut assembly = Assembly::new(begin(), true, Term(5));

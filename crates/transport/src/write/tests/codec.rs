@@ -1,4 +1,4 @@
-//! Every answer and error there and back; noise.
+//! Round-trip tests for every result and error, and tests with random input.
 
 use proptest::prelude::*;
 use prost::Message as _;
@@ -45,7 +45,7 @@ fn answers() -> Vec<Answer> {
 }
 
 #[test]
-fn every_answer_survives() {
+fn every_answer_round_trips() {
     for answer in answers() {
         let applied = Applied { position: Position(u64::MAX), answer };
         let Response::Applied(message) = over_the_wire(Response::Applied(encode_applied(applied.clone()))) else {
@@ -57,7 +57,7 @@ fn every_answer_survives() {
     assert_eq!(decode_lease(encode_lease(lease.clone())), lease);
 }
 
-/// Adding a variant without a line here is an error of the compiler in `encode_error`, and a test that counts.
+/// Lists every error variant. A new variant causes a compile error in `encode_error` and must be added here too.
 fn errors() -> Vec<ProposeError> {
     let refusals = [
         ApplyError::KeyNotFound,
@@ -110,7 +110,7 @@ fn errors() -> Vec<ProposeError> {
 }
 
 #[test]
-fn every_error_survives() {
+fn every_error_round_trips() {
     let mut codes = std::collections::BTreeSet::new();
     for error in errors() {
         let Response::Failure(message) = over_the_wire(failure(&error)) else { panic!("an error stays one") };
@@ -125,14 +125,14 @@ fn every_error_survives() {
     assert!(matches!(decode_failure(message), Failed::NotLeader(MemberId(7))));
     let Response::Failure(message) = over_the_wire(unknown_request()) else { panic!("a failure") };
     assert!(matches!(decode_failure(message), Failed::UnknownRequest));
-    // From a version that knows more: nothing is known of the outcome.
+    // A code from a newer version means that the outcome is unknown.
     let newer = pb::Failure { code: 9999, ..Default::default() };
     assert!(matches!(decode_failure(newer), Failed::Error(ProposeError::LeaderChanged)));
 }
 
 proptest! {
     #[test]
-    fn noise_is_refused_or_read_but_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn decoding_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         if let Ok(message) = pb::Failure::decode(bytes.as_slice()) {
             drop(decode_failure(message));
         }
