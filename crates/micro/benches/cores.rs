@@ -1,4 +1,4 @@
-//! Times of the cores.
+//! Timing benchmarks for the cores (the logic without IO).
 
 use criterion::Criterion;
 

@@ -10,14 +10,14 @@ use tailwater_consensus::measuring::Applying;
 use tailwater_eventlog::{Envelope, Event, EventKind, KeyIndex, KeyRange, LeaseId, Revision};
 use tailwater_fanout::measuring::{Matching, put_head};
 
-/// Keys of a store.
+/// Number of keys in the store.
 const KEYS: u64 = 10_000;
 const VALUE_BYTES: usize = 256;
 
-/// A piece of work; it is told how often it was done before.
+/// One round of a benchmark. The argument is the number of previous rounds.
 pub type Work = Box<dyn FnMut(u64)>;
 
-/// Its name, and how it is prepared.
+/// A benchmark's name and setup function.
 pub type Core = (&'static str, fn() -> Work);
 
 /// The cores to measure.
@@ -33,9 +33,9 @@ pub const CORES: [Core; 8] = [
 ];
 
 fn key(number: u64) -> Bytes {
-    // A prime that does not divide the number of keys visits each once before any twice.
+    // Stepping by a prime that does not divide the key count visits every key before repeating any.
     let mut number = number.wrapping_mul(7_919) % KEYS;
-    // By hand: how formatting is compiled changes with code that has nothing to do with what is counted.
+    // Avoid `format!`, whose instruction count varies with changes to unrelated code.
     let mut key = *b"/registry/pods/default/pod-00000000";
     for digit in key.iter_mut().rev().take(8) {
         *digit = b'0' + (number % 10) as u8;
@@ -58,7 +58,7 @@ fn event(number: u64) -> Event {
     Event::put(envelope, &key(number), &[b'v'; VALUE_BYTES])
 }
 
-/// A put of a key that is there: the command's way through the state machine.
+/// Applies a put to an existing key in the state machine.
 fn apply() -> Work {
     let mut applying = Applying::default();
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
@@ -82,7 +82,7 @@ fn index_get() -> Work {
     Box::new(move |number| drop(black_box(index.latest(&key(number)))))
 }
 
-/// One event among this many watchers of disjoint ranges.
+/// Matches one event against this many watchers with disjoint ranges.
 fn matching(watchers: u64) -> Work {
     let mut matching = Matching::default();
     for watcher in 0..watchers {

@@ -1,9 +1,9 @@
-//! `tailwater-micro NAME ROUNDS`: does one piece of work so often, in [`counted`]; without arguments it lists the names.
+//! `tailwater-micro NAME ROUNDS` runs one benchmark ROUNDS times, in [`counted`]. Without arguments it lists the names.
 
 use anyhow::Context;
 use tailwater_micro::{CORES, Work};
 
-/// The work that an instruction counter watches; by this name.
+/// Runs the measured work. The instruction counter selects this function by name.
 #[inline(never)]
 fn counted(work: &mut Work, rounds: u64) {
     (0..rounds).for_each(work);

@@ -1,25 +1,26 @@
-//! A whole cluster of production cores on one thread, from one seed.
+//! A deterministic simulator that runs a whole cluster of production cores on one thread, from one seed.
 //!
-//! A *world* holds the members of a group, their disks and the network between them, clients that write, read and watch,
-//! and an oracle that judges every answer. Nothing in it knows the time: each step of each thread of each member is taken
-//! from one queue in the order of virtual time, and every choice comes from one generator. So a seed is a whole history,
-//! and running it again shows the same history, byte for byte.
+//! A *world* contains the members of a cell, their disks, the network, clients that write, read and watch, and an
+//! oracle that checks every response. Nothing depends on real time. Every step of every thread comes from one queue,
+//! ordered by virtual time, and every random choice comes from one generator. So a seed determines the whole history,
+//! and running it again reproduces that history byte for byte.
 //!
 //! # What is real and what is not
 //!
-//! Real: raft-rs and the replica's core, the rule by which an empty member begins, the comparison of members' pasts, the raft log (its bytes, its recovery), the apply machine, the event log with its
-//! RocksDB, the tail, the fanout with its store, registry and delivery, and the handle through which gateways reach the
-//! write plane. Their threads are not started: [`tailwater_consensus::Parts`] and [`tailwater_fanout::FanoutParts`] take a
-//! turn of each when the world says so. What waits by tokio's time waits on a clock that the world moves.
+//! Real: raft-rs and the replica's core, the first-start logic, the comparison of members' pasts, the raft log (its
+//! format and recovery), the apply machine, the event log with RocksDB, the tail, the fanout (store, registry and
+//! delivery), and the gateways' handle to the write plane. Their threads are not started. Instead, the world runs one
+//! *turn* of a thread at a time through [`tailwater_consensus::Parts`] and [`tailwater_fanout::FanoutParts`]. Tokio
+//! timers use a clock that the world advances.
 //!
-//! Simulated: the network ([`tailwater_consensus::PeerTransport`]), the disk of the raft log (a directory in memory that
-//! loses and tears what was not synced), the operating system's scheduling, the clocks, and the gateway's routing. A crash
-//! drops a member without a flush: RocksDB has no log of its own, so its state falls back to the last flush.
+//! Simulated: the network ([`tailwater_consensus::PeerTransport`]), the raft log's disk (an in-memory directory that
+//! loses or tears unsynced writes), OS scheduling, clocks, and the gateway's routing. A crash drops a member without
+//! flushing. RocksDB runs without a write-ahead log, so its state reverts to the last flush.
 //!
 //! # Running it
 //!
-//! `make sim SEED=7` replays a seed with a readable trace, `make sim SEEDS=1..1000` runs a range. The library's entry is
-//! [`run`]; [`Report::violation`] says what did not hold.
+//! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range. The library's
+//! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any.
 
 mod link;
 mod member;
@@ -38,12 +39,12 @@ pub use trace::Sink;
 pub use violation::{Guarantee, Violation};
 pub use world::Report;
 
-/// Runs a world from its seed to its end. `sink` takes the lines of a readable trace.
+/// Runs a world to completion. `sink` receives the lines of a readable trace.
 ///
-/// A panic of the production code is a violation like any other.
+/// A panic in the production code is reported as a violation.
 ///
 /// # Errors
-/// No directory could be made.
+/// The temporary directory could not be created.
 pub fn run(config: WorldConfig, sink: Option<Sink>) -> std::io::Result<Report> {
     let world = world::World::new(config, sink)?;
     let run = std::panic::AssertUnwindSafe(|| world.run());

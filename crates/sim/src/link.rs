@@ -1,8 +1,9 @@
-//! The source that a fanout in a process of its own follows: that of another process, over a connection that carries frames in
-//! order and late, and that breaks. As over the network, one process's source is told of nothing that it does not hold.
+//! The simulated connection from a standalone fanout to its source. It delivers frames in order after a delay, and it
+//! can break. As on a real network, the fanout only receives events for the ranges that it holds.
 //!
-//! A question and its answer take no time here, but the turns of a fanout's threads lie apart, and each asks but once.
-//! Frames come by the world's events: [`Link::feed`] takes them at one end, [`Link::arrive`] hands them over at the other.
+//! Requests complete instantly, but time passes between the turns of a fanout's threads, and a turn makes only one
+//! request. Frames are delivered by world events: [`Link::feed`] reads them from the source, and [`Link::arrive`]
+//! passes them to the fanout.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,51 +16,51 @@ use tailwater_eventlog::{
     Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
 };
 
-/// Bytes of frames that leave together.
+/// Size limit for a batch of frames, in bytes.
 const FEED_BYTES: usize = 4 << 10;
 
-/// Frames that leave together, or the reason why no more do.
+/// A batch of frames, or the error that ends the stream.
 pub(crate) type Parcel = Result<Vec<Arc<Frame>>, TailError>;
 
-/// One fanout's end; clones share it.
+/// One fanout's end of the connection. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Link {
     scope: Scope,
-    /// Bytes of one piece of a transfer.
+    /// Size of one transfer chunk, in bytes.
     rows_bytes: usize,
-    /// The planted bug: nobody is told the term of a cursor.
+    /// Planted bug: cursors are sent without their term.
     without_terms: bool,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The source that is reached now; a new one for each connection.
+    /// The connected source. Each connection gets a new instance.
     upstream: Option<Arc<dyn Source>>,
-    /// Counts connections, and whatever else makes what is on its way useless.
+    /// Incremented on each new connection, and whenever else the frames in flight become invalid.
     epoch: u64,
     arrived: VecDeque<Parcel>,
-    /// Where the reader will go on: behind what it was given last.
+    /// The reader's cursor after the last frames that it received.
     cursor: Option<Cursor>,
-    /// Where the next frame that leaves begins.
+    /// The cursor after the last frames that were sent.
     sent: Option<Cursor>,
-    /// Nothing more leaves until the reader begins anew.
+    /// Set after an error. Nothing more is sent until the reader restarts the stream.
     ended: bool,
     transfer: Option<Transfer>,
-    /// Whether reads wait for a position.
+    /// Whether reads are waiting for a position.
     awaited: bool,
 }
 
 struct Transfer {
     begun: Cursor,
-    /// The connection on which it goes on.
+    /// The epoch of the connection that the transfer is using.
     epoch: u64,
     /// The newest revision of any source that sent rows.
     reached: Revision,
 }
 
 impl State {
-    /// Whatever is on its way is not wanted any more.
+    /// Discards all frames in flight.
     fn forget(&mut self) {
         self.epoch += 1;
         self.arrived.clear();
@@ -76,18 +77,18 @@ impl Link {
         Self { scope, rows_bytes, without_terms, state: Arc::default() }
     }
 
-    /// Another connection, or none: what was on its way is lost.
+    /// Connects to another source, or disconnects. Frames in flight are lost.
     pub(crate) fn connect(&self, upstream: Option<Arc<dyn Source>>) {
         let mut state = self.state.lock();
         state.forget();
         state.awaited = false;
         let before = std::mem::replace(&mut state.upstream, upstream);
         drop(state);
-        // It may hold a store that is to be closed now.
+        // Dropping the old source may close its store.
         drop(before);
     }
 
-    /// Whether reads of this fanout wait for what its source does not have.
+    /// Whether reads on this fanout are waiting for a position that its source has not reached.
     pub(crate) fn is_awaited(&self) -> bool {
         self.state.lock().awaited
     }
@@ -96,7 +97,7 @@ impl Link {
         !self.state.lock().arrived.is_empty()
     }
 
-    /// Returns the frames that leave at the other end now, and the epoch in which they are of use.
+    /// Reads the next batch from the source. Returns it with the epoch in which it is valid.
     pub(crate) fn feed(&self, lose: bool) -> Option<(u64, Parcel)> {
         let (upstream, from, epoch) = {
             let state = self.state.lock();
@@ -106,7 +107,7 @@ impl Link {
         let term = if self.without_terms { Term(0) } else { from.term };
         let parcel = upstream.follow(Cursor { term, ..from }, FEED_BYTES, Duration::ZERO);
         if matches!(parcel, Err(TailError::Closed)) {
-            // The process at the other end is about to go.
+            // The source's process is shutting down.
             return None;
         }
         let mut state = self.state.lock();
@@ -119,13 +120,13 @@ impl Link {
             }
             Err(_) => state.ended = true,
         }
-        // The planted bug: what left with the first frame does not come.
+        // Planted bug: the first frame of the batch is lost.
         let skip = usize::from(lose);
         let parcel = parcel.map(|frames| frames.iter().skip(skip).map(|frame| self.scoped(frame)).collect());
         Some((epoch, parcel))
     }
 
-    /// The frame as this link's reader asked for it: only its ranges, and what was reached all the same.
+    /// Filters a frame's events by the reader's ranges. Its position and revision are kept.
     fn scoped(&self, frame: &Arc<Frame>) -> Arc<Frame> {
         if self.scope.is_all() {
             return Arc::clone(frame);
@@ -134,7 +135,7 @@ impl Link {
         Arc::new(Frame { events, ..Frame::clone(frame) })
     }
 
-    /// It is there, if it is still wanted.
+    /// Delivers a batch, unless its epoch is stale.
     pub(crate) fn arrive(&self, epoch: u64, parcel: Parcel) {
         let mut state = self.state.lock();
         if state.epoch == epoch {
@@ -146,7 +147,7 @@ impl Link {
         self.state.lock().reached().ok_or_else(|| SourceError::Unavailable("no connection".into()))
     }
 
-    /// A source that reaches up to `to`; another would leave out, without a word, what it does not have yet.
+    /// Returns the source if it has reached `to`. A lagging source would silently omit events.
     fn history(&self, to: Revision) -> Result<Arc<dyn Source>, HistoryError> {
         let upstream = self.state.lock().reached().filter(|upstream| upstream.transfer_end() >= to);
         upstream.ok_or_else(|| HistoryError::Unavailable("no connection to a source that has it".into()))
@@ -192,7 +193,7 @@ impl Source for Link {
         self.state.lock().transfer.as_ref().map_or(Revision(0), |transfer| transfer.reached)
     }
 
-    /// One that began on another connection goes on where the source is not behind where it began.
+    /// A transfer resumes on a new connection only if the source has reached its starting cursor.
     fn transfer(
         &self,
         range: &KeyRange,

@@ -1,4 +1,4 @@
-//! Runs seeds: one with a readable trace, or a range with a line of progress.
+//! Runs one seed with a readable trace, or a range of seeds with a progress line.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N] 
 
 struct Arguments {
     first: u64,
-    /// One above the last seed.
+    /// The end of the seed range, exclusive.
     end: u64,
     operations: u64,
     bug: Option<Bug>,
@@ -43,7 +43,7 @@ fn arguments() -> Option<Arguments> {
     Some(arguments)
 }
 
-/// The sums over a range of seeds.
+/// Totals for a range of seeds.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -119,6 +119,6 @@ fn progress(total: &Total, began: Instant) {
         "\r{seeds} seeds, {per_second:.1}/s, {answered} answered, {crashes} crashes, {setbacks} disks put back, {emptied} emptied, {events} events watched, {failed} failed "
     );
     let mut terminal = std::io::stderr();
-    // A terminal that is gone needs no progress.
+    // Ignore errors from a closed terminal.
     drop(terminal.write_all(line.as_bytes()).and_then(|()| terminal.flush()));
 }

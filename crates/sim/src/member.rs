@@ -1,4 +1,4 @@
-//! One member: what a crash leaves of it, and what runs.
+//! A simulated member: its persistent state and its running process.
 
 mod disks;
 
@@ -22,11 +22,11 @@ use crate::plan::Plan;
 use crate::world::{Asking, Copy};
 pub(crate) use disks::SavedDisk;
 
-/// Duration of a tick by a clock without drift, microseconds.
+/// Duration of a tick without clock drift, in microseconds.
 pub(crate) const TICK: u64 = 100_000;
 /// Ticks without a leader before an election.
 pub(crate) const ELECTION_TICKS: usize = 10;
-/// After this the write plane gives a request up.
+/// Timeout for write plane requests.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The threads of a member.
@@ -45,19 +45,19 @@ impl Thread {
     pub(crate) const COUNT: usize = 7;
 }
 
-/// A member and the one run of it that something belongs to.
+/// Identifies one run of a member, from a start to the next crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct At {
     pub(crate) member: usize,
     pub(crate) run: u64,
 }
 
-/// Virtual time for what asks for an [`Instant`].
+/// A virtual clock for code that needs an [`Instant`].
 #[derive(Clone)]
 pub(crate) struct Clock {
-    /// Only differences count.
+    /// An arbitrary origin. Only differences matter.
     origin: Instant,
-    /// Microseconds.
+    /// The virtual time, in microseconds.
     now: Arc<AtomicU64>,
 }
 
@@ -75,12 +75,12 @@ impl Clock {
     }
 }
 
-/// An answer to come; polled by hand.
+/// A pending result, polled manually.
 pub(crate) type Waiting<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// A request that this member serves as the leader, or as what took itself for it.
+/// A request that this member is handling as the presumed leader.
 pub(crate) struct Served {
-    /// The operation that asked.
+    /// The ID of the operation that sent the request.
     pub(crate) operation: u64,
     pub(crate) gateway: At,
     pub(crate) reply: Waiting<Reply>,
@@ -91,48 +91,48 @@ pub(crate) struct Member {
     pub(crate) id: MemberId,
     pub(crate) disk: SimDisk,
     dir: PathBuf,
-    /// Counts starts.
+    /// Number of times that the member has started.
     pub(crate) run: u64,
     pub(crate) running: Option<Running>,
-    /// It gets no turn until then.
+    /// The member is paused until this time.
     pub(crate) paused_until: u64,
-    /// Its disk is slow until then.
+    /// The disk is slow until this time.
     pub(crate) slow_until: u64,
-    /// Microseconds that each sync of a slow disk takes at most.
+    /// Maximum duration of a sync while the disk is slow, in microseconds.
     pub(crate) slow_sync: u64,
-    /// Its disk writes nothing until then.
+    /// The disk hangs until this time.
     pub(crate) hung_until: u64,
-    /// Microseconds of one of its ticks.
+    /// Duration of this member's ticks, in microseconds.
     pub(crate) tick: u64,
-    /// Ticks processed, of all runs.
+    /// Ticks processed across all runs.
     pub(crate) ticks: u64,
-    /// It is not in the group any more, and has stopped.
+    /// Whether the member was removed from the cell and has stopped.
     pub(crate) gone: bool,
-    /// Its name and URLs, as its flags have them.
+    /// The name and URLs from the member's flags.
     pub(crate) listed: Listed,
-    /// Whether its flags say that the group exists already.
+    /// Whether the member's flags tell it to join an existing cell.
     pub(crate) joins: bool,
-    /// A process that has found an empty directory, and asks how it may begin.
+    /// Set while a process with an empty directory is querying its peers to decide how to start.
     pub(crate) asking: Option<Asking>,
-    /// Its promises to others before its group began, and how it began: files in its directory.
+    /// The first-start files in the data directory: what the member promised its peers, and how it started.
     pub(crate) told: Told,
     pub(crate) begun: Option<Beginning>,
-    /// It has another past than those that go on.
+    /// Whether the member's past has diverged from that of the active members.
     pub(crate) strayed: bool,
-    /// Somebody is replacing it, since its disk was lost.
+    /// Whether an operator is replacing the member because its disk was lost.
     pub(crate) is_replaced: bool,
-    /// Its disks at an earlier crash.
+    /// A copy of the member's disks from an earlier crash.
     pub(crate) saved: Option<SavedDisk>,
-    /// Its disk was put back, and it doesn't yet have this entry again, the last that it had.
+    /// After a disk rollback, the index of the last entry that the member had before. Cleared once it has caught up.
     pub(crate) lacks: Option<u64>,
-    /// A disk as it was some time ago, for a planted bug.
+    /// An earlier copy of the disk, for a planted bug.
     old_disk: Option<(u64, SimDisk)>,
 }
 
 /// A running process.
 pub(crate) struct Running {
     pub(crate) served: Vec<Served>,
-    /// The state that it copies from another, and the answer to having taken one over.
+    /// The state copy in progress, and the pending result of installing a finished copy.
     pub(crate) copy: Option<Copy>,
     pub(crate) installing: Option<Waiting<Result<(), InstallError>>>,
     pub(crate) parts: Parts,
@@ -140,18 +140,19 @@ pub(crate) struct Running {
     pub(crate) source: Option<LocalSource>,
     pub(crate) fanout: Option<(Fanout, FanoutParts)>,
     pub(crate) consensus: Consensus,
-    /// The first commit index that it knew.
+    /// The first commit index that this process saw.
     pub(crate) first_commit: Option<u64>,
-    /// The part of its tail that the oracle has seen.
+    /// How far the oracle has read this member's tail.
     pub(crate) observed: Cursor,
-    /// Turns that wait in the world's queue.
+    /// For each thread, whether a turn is already scheduled.
     pub(crate) due: [bool; Thread::COUNT],
-    /// The newest revision that its reads have shown.
+    /// The highest revision that a read on this process has returned.
     pub(crate) shown: Revision,
 }
 
 impl Member {
-    /// The group lists a founding member without client URLs, as it does one that was added.
+    /// Creates a member and gives it client URLs. The member list starts without them, for founders as for added
+    /// members.
     pub(crate) fn new(index: usize, root: &Path, listed: Listed, joins: bool) -> Self {
         Self {
             id: listed.id,
@@ -179,28 +180,28 @@ impl Member {
         }
     }
 
-    /// Whether it runs and has everything that it ever acknowledged.
+    /// Whether the member is running and has every entry that it ever acknowledged.
     pub(crate) fn is_sure(&self) -> bool {
         self.running.is_some() && !self.is_doubtful() && self.lacks.is_none()
     }
 
-    /// The last entry that it knows to be committed; 0 while it is down.
+    /// Returns the member's commit index, or 0 while it is down.
     pub(crate) fn committed(&self) -> u64 {
         self.running.as_ref().map_or(0, |running| running.consensus.status().committed)
     }
 
-    /// Returns its flags about the group, which has these members now.
+    /// Returns the flags that describe the initial cluster, given the current member list.
     pub(crate) fn founding(&self, group: Vec<Listed>) -> Founding {
         Founding { members: group, identity: Identity { member_id: self.id.0, cluster_id: 1 }, joins: self.joins }
     }
 
-    /// Returns its flags about itself.
+    /// Returns the flags that describe the member itself.
     pub(crate) fn flags(&self) -> Own {
         let Listed { name, peer_urls, client_urls, .. } = self.listed.clone();
         Own { name, peer_urls, client_urls, data_dir: "/data".into() }
     }
 
-    /// Starts a process on what the disk holds. `chosen` comes with the time, in seconds since 1970.
+    /// Starts a process from the data on disk. `now` is in seconds since 1970.
     pub(crate) fn start(
         &mut self,
         index: usize,
@@ -231,8 +232,9 @@ impl Member {
         Ok(())
     }
 
-    /// Ends the process at once. `cut`: the power goes, and the disk keeps what was synced and what the seed says of the
-    /// rest; else the process is killed and the disk keeps everything. The state is not flushed in either case.
+    /// Ends the process immediately, without flushing its state. With `cut`, this simulates a power failure: synced
+    /// data survives, and the given seed decides what happens to the rest. Otherwise the process is killed and the disk
+    /// keeps everything.
     pub(crate) fn crash(&mut self, cut: Option<u64>) {
         self.asking = None;
         let Some(running) = self.running.take() else { return };
@@ -247,7 +249,7 @@ impl Member {
     }
 }
 
-/// How the group lists a member.
+/// Builds the member list entry for an ID.
 pub(crate) fn listed(id: u64) -> Listed {
     Listed {
         id: MemberId(id),
@@ -265,11 +267,11 @@ fn config(dir: &Path, member_id: MemberId, plan: &Plan) -> ConsensusConfig {
         batch_bytes_max: 64 << 10,
         proposal_queue_bytes_max: 1 << 20,
         request_timeout: REQUEST_TIMEOUT,
-        // Out of reach: RocksDB's own count of them depends on its threads. The world flushes.
+        // Too large to ever fill up, because RocksDB's accounting depends on its threads. The world flushes instead.
         memtable_bytes: 64 << 20,
         block_cache_bytes: 1 << 20,
         raft_log_bytes: plan.raft_log_bytes,
-        // Where others come in between reads of the log's files, there are many.
+        // Busy worlds interleave other threads with log file reads, so disable the cache to get many such reads.
         raft_recent_bytes_max: if plan.busy { 0 } else { 64 << 20 },
         tail_hot_bytes_max: plan.tail_hot_bytes_max,
         ..ConsensusConfig::new(dir.to_owned(), member_id, 1, Vec::new())
@@ -277,7 +279,7 @@ fn config(dir: &Path, member_id: MemberId, plan: &Plan) -> ConsensusConfig {
 }
 
 impl Running {
-    /// Whether the fanout stands where the member's tail ends.
+    /// Whether the fanout has yet to reach the end of the member's tail.
     pub(crate) fn fanout_is_behind(&self) -> bool {
         match (&self.source, &self.fanout) {
             (Some(source), Some((fanout, _))) => fanout.snapshot().cursor != source.tail.end(),
@@ -298,7 +300,8 @@ impl Running {
         true
     }
 
-    /// Frames that the oracle has not seen. The newest is always in memory, and it looks after each turn.
+    /// Returns the frames that the oracle has not seen. It checks after every turn, and the newest frame is always in
+    /// memory.
     pub(crate) fn new_frames(&self) -> Result<Vec<Arc<tailwater_eventlog::Frame>>, TailError> {
         self.source.as_ref().map_or(Ok(Vec::new()), |source| source.tail.read(self.observed, usize::MAX))
     }

@@ -1,4 +1,4 @@
-//! The network between members: delays, loss, repetition, and links that are cut.
+//! The simulated network between members, with delay, loss, duplication and partitions.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use tailwater_eventlog::{Member, MemberId};
 
 use crate::random::Random;
 
-/// A message that a member gave out.
+/// A message sent by a member.
 pub(crate) struct Sent {
     pub(crate) from: usize,
     pub(crate) to: MemberId,
     pub(crate) message: Bytes,
 }
 
-/// Messages that members have sent and the world has not yet taken.
+/// Messages that members have sent and the world has not yet routed.
 pub(crate) type Outbox = Arc<Mutex<Vec<Sent>>>;
 
 /// One member's end of the network.
@@ -35,13 +35,13 @@ impl PeerTransport for Wire {
     fn set_members(&self, _members: &[Member]) {}
 }
 
-/// Whether a leader tells another member to take over.
+/// Whether this message transfers leadership to another member.
 pub(crate) fn hands_over(message: &[u8]) -> bool {
     let mut parsed = Message::default();
     parsed.merge_from_bytes(message).is_ok() && parsed.msg_type() == MessageType::MsgTimeoutNow
 }
 
-/// The planted bug: a heartbeat that doesn't say what its receiver had acknowledged.
+/// Planted bug: clears a heartbeat's commit index, which would remind the receiver of what it had acknowledged.
 pub(crate) fn without_commit(message: Bytes) -> Bytes {
     let mut heartbeat = Message::default();
     let is_heartbeat =
@@ -56,16 +56,16 @@ pub(crate) fn without_commit(message: Bytes) -> Bytes {
 /// How the links behave.
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// Microseconds.
+    /// Minimum and maximum delay, in microseconds.
     pub(crate) delay: (u64, u64),
-    /// Lost and repeated messages, per thousand.
+    /// Lost and duplicated messages, per thousand.
     pub(crate) lost: u32,
     pub(crate) repeated: u32,
-    /// So many take up to 30 times as long, and so are overtaken.
+    /// Messages per thousand that take up to 30 times as long, and so arrive out of order.
     pub(crate) late: u32,
-    /// Appends without the term of the entry before, per thousand.
+    /// Appends that lack the previous entry's term, per thousand.
     pub(crate) termless: u32,
-    /// By sender and receiver.
+    /// Whether a link is cut, indexed by sender and receiver.
     cut: Vec<Vec<bool>>,
 }
 
@@ -89,7 +89,7 @@ impl Network {
         }
     }
 
-    /// When copies of a message arrive, microseconds from now: none, one or two.
+    /// Returns the delay in microseconds for each copy of a message that arrives. There can be zero, one or two.
     pub(crate) fn route(&self, from: usize, to: usize, random: &mut Random) -> Vec<u64> {
         if self.is_cut(from, to) || random.chance(self.lost) {
             return Vec::new();
@@ -98,13 +98,14 @@ impl Network {
         (0..copies).map(|_| self.delay(random)).collect()
     }
 
-    /// Every link works. Messages are still lost now and then.
+    /// Restores all links. Random message loss continues.
     pub(crate) fn mend(&mut self) {
         self.cut.iter_mut().for_each(|row| row.fill(false));
     }
 
-    /// A message as it is sent; `None` if it is an append without the term of the entry before, which no member may send.
-    /// A leader of an earlier release did when its log was trimmed while it read from it, so some are made such here.
+    /// Returns the message to deliver, or `None` for an append that lacks the previous entry's term, which no member
+    /// may send. Leaders of an earlier release did send those if the log was trimmed during a read, so this also
+    /// injects some.
     pub(crate) fn sent(&self, message: Bytes, random: &mut Random) -> Option<Bytes> {
         let mut append = Message::default();
         let is_append = append.merge_from_bytes(&message).is_ok() && append.msg_type() == MessageType::MsgAppend;
@@ -121,7 +122,7 @@ impl Network {
         append.write_to_bytes().ok().map(Bytes::from)
     }
 
-    /// How long a message takes.
+    /// Picks a random delay for a message.
     pub(crate) fn delay(&self, random: &mut Random) -> u64 {
         let delay = random.between(self.delay.0, self.delay.1);
         if random.chance(self.late) { delay * random.between(2, 30) } else { delay }
@@ -135,13 +136,13 @@ impl Network {
         self.cut[from][to] = cut;
     }
 
-    /// Every link works, and nothing is lost from now on.
+    /// Restores all links and ends all message faults.
     pub(crate) fn heal(&mut self) {
         self.mend();
         (self.lost, self.repeated, self.late, self.termless) = (0, 0, 0, 0);
     }
 
-    /// A new member's links.
+    /// Adds links for a new member.
     pub(crate) fn grow(&mut self) {
         self.cut.iter_mut().for_each(|row| row.push(false));
         self.cut.push(vec![false; self.cut.len() + 1]);

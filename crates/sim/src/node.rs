@@ -1,4 +1,5 @@
-//! A fanout in a process of its own: it keeps nothing, follows members or other such fanouts, and may feed some.
+//! A standalone fanout, running in its own process. It persists nothing, follows a member or another standalone fanout,
+//! and may act as a relay.
 
 use std::sync::Arc;
 
@@ -11,37 +12,37 @@ use crate::operation::Operation;
 use crate::plan::{Bug, Plan};
 use crate::random::Random;
 
-/// Ids of these fanouts begin here, above those of members.
+/// The first ID for standalone fanouts, above all member IDs.
 const NODE_ID: u64 = 1 << 20;
 
-/// A process that clients read from and watch, and the one run of it that something belongs to.
+/// Identifies one run of a process that serves reads and watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spot {
     pub(crate) place: Place,
     pub(crate) run: u64,
 }
 
-/// Where a fanout is.
+/// Where a fanout runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// In a member's process.
     Member(usize),
-    /// In a process of its own.
+    /// In a standalone process.
     Node(usize),
 }
 
-/// A fanout in a process of its own.
+/// A standalone fanout.
 pub(crate) struct Node {
     pub(crate) scope: Scope,
-    /// Whether others follow it.
+    /// Whether other fanouts may follow this node.
     pub(crate) relays: bool,
     relay_bytes: usize,
     rows_bytes: usize,
-    /// Counts starts.
+    /// Number of times that the node has started.
     pub(crate) run: u64,
-    /// It gets no turn until then.
+    /// The node is paused until this time.
     pub(crate) paused_until: u64,
-    /// It reaches nobody until then.
+    /// The node is cut off from the network until this time.
     pub(crate) cut_until: u64,
     pub(crate) running: Option<RunningNode>,
 }
@@ -52,22 +53,22 @@ pub(crate) struct RunningNode {
     pub(crate) parts: FanoutParts,
     pub(crate) link: Link,
     pub(crate) upstream: Option<Spot>,
-    /// Turns that wait in the world's queue.
+    /// For each thread, whether a turn is already scheduled.
     pub(crate) due: [bool; Thread::COUNT],
-    /// Whether a look at what its source has waits there.
+    /// Whether a poll of the source is already scheduled.
     pub(crate) feed_due: bool,
-    /// When the last frames arrive that have left: a stream does not overtake itself.
+    /// Arrival time of the last batch sent. Later batches must not arrive before it.
     pub(crate) arrival: u64,
     pub(crate) reads: Vec<NodeRead>,
-    /// The newest revision that its reads have shown.
+    /// The highest revision that a read on this process has returned.
     pub(crate) shown: Revision,
 }
 
-/// A read that is under way.
+/// A pending read.
 pub(crate) struct NodeRead {
     pub(crate) operation: Operation,
     pub(crate) since: u64,
-    /// The position that must be reached; `None` while the leader has not named it.
+    /// The position that the node must reach first; `None` until the leader has responded.
     pub(crate) position: Option<Position>,
 }
 
@@ -85,7 +86,7 @@ impl Node {
         }
     }
 
-    /// Starts a process, which knows nothing.
+    /// Starts a process with empty state.
     pub(crate) fn start(&mut self, index: usize, plan: &Plan, bug: Option<Bug>, clock: &Clock) {
         self.run += 1;
         let link = Link::new(self.scope.clone(), self.rows_bytes, bug == Some(Bug::CursorWithoutTerm));

@@ -1,4 +1,4 @@
-//! The operations of clients, and their answers.
+//! Client operations and their responses.
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
@@ -6,7 +6,7 @@ use tailwater_api::write::command::Command;
 use tailwater_consensus::{Applied, ProposeError};
 use tailwater_eventlog::{KeyRange, LeaseId, MemberId, Position, Revision};
 
-/// One request of a client.
+/// The type and arguments of a client request.
 #[derive(Clone, Debug)]
 pub(crate) enum Kind {
     Put {
@@ -18,7 +18,7 @@ pub(crate) enum Kind {
         range: KeyRange,
         prev_kv: bool,
     },
-    /// Puts the key if it still has this mod revision, else reads it.
+    /// Puts the key if it still has this mod revision, and otherwise reads it.
     Swap {
         key: Bytes,
         seen: Revision,
@@ -50,19 +50,19 @@ pub(crate) enum Kind {
     },
 }
 
-/// A request under way.
+/// A request in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
-    /// Unique in the world; values are made of it.
+    /// A unique ID, which is also embedded in the values that the operation writes.
     pub(crate) id: u64,
     pub(crate) kind: Kind,
-    /// The newest revision that any client had been told when it was asked.
+    /// The highest revision that any client had seen when the operation started.
     pub(crate) floor: Revision,
-    /// The newest compaction that had been answered then.
+    /// The highest acknowledged compaction when the operation started.
     pub(crate) compacted: Revision,
 }
 
-/// A question to the leader.
+/// A request to the leader.
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
     Propose(Command),
@@ -71,7 +71,7 @@ pub(crate) enum Ask {
     MoveLeader(MemberId),
 }
 
-/// The leader's answer.
+/// The leader's response.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Proposed(Result<Applied, ProposeError>),
@@ -80,7 +80,7 @@ pub(crate) enum Reply {
     MoveLeader,
 }
 
-/// The value that an operation writes: its id, which of its puts, and some bytes.
+/// Builds the value that an operation writes: the operation ID, the index of the put, and padding.
 pub(crate) fn value(id: u64, put: usize) -> Bytes {
     let mut value = format!("{id}.{put}.").into_bytes();
     let len = value.len() + usize::try_from(id * 37 % 150).expect("small") * if id.is_multiple_of(17) { 20 } else { 1 };
@@ -88,13 +88,13 @@ pub(crate) fn value(id: u64, put: usize) -> Bytes {
     value.into()
 }
 
-/// The operation that wrote a value.
+/// Returns the ID of the operation that wrote a value.
 pub(crate) fn writer(value: &[u8]) -> Option<u64> {
     let digits = value.split(|byte| *byte == b'.').next()?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// etcd's pair for a range.
+/// Converts a range to etcd's `key` and `range_end`.
 pub(crate) fn pair(range: &KeyRange) -> (Bytes, Bytes) {
     match range {
         KeyRange::Key(key) => (key.clone(), Bytes::new()),
@@ -112,7 +112,7 @@ fn op(request: pb::request_op::Request) -> pb::RequestOp {
 }
 
 impl Operation {
-    /// Returns the question that the leader must answer first.
+    /// Returns the request to send to the leader, if the operation needs one.
     pub(crate) fn ask(&self) -> Option<Ask> {
         use pb::request_op::Request;
         let command = match &self.kind {
@@ -161,7 +161,7 @@ impl Operation {
         Some(Ask::Propose(command))
     }
 
-    /// Values that it may write.
+    /// Whether the operation may write values.
     pub(crate) fn writes(&self) -> bool {
         matches!(self.kind, Kind::Put { .. } | Kind::Swap { .. } | Kind::Together { .. })
     }

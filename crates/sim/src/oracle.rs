@@ -1,21 +1,21 @@
-//! The judge of a world: it checks what must always hold.
+//! The oracle checks a world's invariants.
 //!
-//! # Why the check of linearizability is sound
+//! # Why the linearizability check is sound
 //!
-//! The log orders all writes, and a revision names the place of each in that order. [`Truth`] is that order as members
-//! showed it; they must show it alike. Then a history of operations is linearizable, with the writes in the order of
-//! their revisions and each read directly behind the write of its header's revision, exactly when
+//! The log orders all writes, and a write's revision is its position in that order. [`Truth`] records the order as the
+//! members report it, and all members must agree. Sort the writes by revision, and put each read directly after the
+//! write with its header revision. This is a valid linearization if and only if:
 //!
-//! 1. each answer is what the order gives at its place: the record at a write's revision is its effect, computed from the
-//!    state before it; a read's result is the state at its header's revision;
-//! 2. the order keeps to real time: an operation that began after another had ended has no smaller revision, and a
-//!    greater one if it changed something. `floor` holds the newest revision that anybody had been told;
-//! 3. what failed with an error that says so has no place in it, and nothing has two. An operation without an answer may
-//!    have a place or none: both are legal.
+//! 1. Each response matches its position in the order. The record at a write's revision is the write's effect on the
+//!    preceding state, and a read returns the state at its header revision.
+//! 2. The order respects real time. An operation that started after another had finished has at least the same
+//!    revision, and a higher one if it changed something. `floor` is the highest revision that any client had seen.
+//! 3. No operation appears twice, and none appears after failing with an error that guarantees no effect. An operation
+//!    without a response may or may not appear.
 //!
-//! A lost acknowledged write shows in 1 (its record is another, or is not there when all has settled); a stale read
-//! in 2. Nothing legal is refused, since 1 to 3 follow from the existence of a linearization: an acknowledged operation
-//! takes effect before its answer, so anyone who asks later comes behind it in every order.
+//! A lost acknowledged write violates 1, because its record differs or is missing once the world has settled. A stale
+//! read violates 2. There are no false positives, because any linearization satisfies 1 to 3: an acknowledged operation
+//! takes effect before its response, so it precedes every operation that starts later.
 
 pub(crate) mod answers;
 pub(crate) mod leases;
@@ -34,32 +34,32 @@ use truth::{Truth, show};
 /// The outcome of an operation that writes values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// Asked, and perhaps never answered.
+    /// The request was sent and may have taken effect, even without a response.
     Open,
-    /// It failed with an error that says that it has no effect.
+    /// The request failed with an error that guarantees that it had no effect.
     Refused,
 }
 
 #[derive(Debug)]
 struct Write {
     outcome: Outcome,
-    /// Where its effect is.
+    /// The revision at which the write took effect.
     revision: Option<Revision>,
 }
 
-/// Everything that is known.
+/// Everything that has been observed from members and clients.
 #[derive(Debug, Default)]
 pub(crate) struct Oracle {
     pub(crate) truth: Truth,
     pub(crate) leases: Leases,
     writes: BTreeMap<u64, Write>,
-    /// The newest revision that any client was told.
+    /// The highest revision returned to any client.
     told: Revision,
-    /// The newest compaction that was answered.
+    /// The highest acknowledged compaction.
     compacted: Revision,
 }
 
-/// The true state when disks were saved.
+/// The end of the true history at the time when the disks were saved.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     revision: Revision,
@@ -67,7 +67,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// A history that ends at this revision, and of which nothing is compacted.
+    /// An uncompacted history that ends at this revision.
     pub(crate) fn whole(revision: Revision) -> Self {
         Self { revision, compacted: Revision(0) }
     }
@@ -78,12 +78,12 @@ impl Moment {
 }
 
 impl Oracle {
-    /// Now, when all members are at rest.
+    /// Captures the current moment. All members must have settled.
     pub(crate) fn moment(&self) -> Moment {
         Moment { revision: self.truth.revision(), compacted: self.truth.compacted() }
     }
 
-    /// All disks are as they were then. What came later never was.
+    /// Forgets everything after `to`, because the disks were rolled back to that moment.
     pub(crate) fn go_back(&mut self, to: Moment) {
         self.truth.go_back(to.revision, to.compacted);
         self.writes.retain(|_, write| write.revision.is_none_or(|revision| revision <= to.revision));
@@ -91,27 +91,27 @@ impl Oracle {
         self.compacted = self.compacted.min(to.compacted);
     }
 
-    /// The newest revision that any client was told: anyone who asks now must not be told less.
+    /// Returns the highest revision that any client has seen. New requests must not see a lower one.
     pub(crate) fn floor(&self) -> Revision {
         self.told
     }
 
-    /// A request that is about to be made.
+    /// Creates an operation that starts now.
     pub(crate) fn asks(&self, id: u64, kind: Kind) -> Operation {
         Operation { id, kind, floor: self.told, compacted: self.compacted }
     }
 
-    /// A client was told of a revision.
+    /// Records that a client has seen a revision.
     pub(crate) fn tell(&mut self, revision: Revision) {
         self.told = self.told.max(revision);
     }
 
-    /// An operation that writes values was asked.
+    /// Records the start of an operation that writes values.
     pub(crate) fn asked(&mut self, id: u64) {
         self.writes.insert(id, Write { outcome: Outcome::Open, revision: None });
     }
 
-    /// It failed, and says that it has no effect.
+    /// Records that an operation failed with an error that guarantees no effect, and checks that it had none.
     pub(crate) fn refused(&mut self, id: u64, why: &str) -> Checked {
         let Some(write) = self.writes.get_mut(&id) else { return Ok(()) };
         write.outcome = Outcome::Refused;
@@ -124,7 +124,7 @@ impl Oracle {
         }
     }
 
-    /// A member's tail brought a frame. `reached` is the revision before it.
+    /// Checks a frame from a member's tail. `reached` is the revision before the frame.
     pub(crate) fn frame(&mut self, member: usize, reached: Revision, frame: &Frame, ticks: &[u64]) -> Checked {
         let mut reached = reached;
         for events in frame.events.chunk_by(|a, b| a.revision() == b.revision()) {
@@ -145,7 +145,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A member shows what it holds as a revision.
+    /// Checks and records the events that a member has for one revision.
     pub(crate) fn record(&mut self, member: usize, events: &[Arc<Event>], ticks: &[u64]) -> Checked {
         self.leases.before(&self.truth, events)?;
         if !self.truth.record(member, events)? {

@@ -1,4 +1,4 @@
-//! Derives a world from a seed: sizes, speeds, and how often each fault comes.
+//! Derives a world's parameters from a seed: sizes, speeds and fault rates.
 
 use std::time::Duration;
 
@@ -8,59 +8,59 @@ use tailwater_fanout::FanoutConfig;
 
 use crate::random::Random;
 
-/// A world to run.
+/// The settings for one simulation run.
 #[derive(Clone, Debug)]
 pub struct WorldConfig {
-    /// Everything follows from it.
+    /// Determines every random choice.
     pub seed: u64,
-    /// Operations of clients until the faults end.
+    /// Number of client operations before fault injection ends.
     pub operations: u64,
     /// A bug to plant.
     pub bug: Option<Bug>,
 }
 
-/// Bugs that can be planted in the simulated world, to prove that its judge finds them.
+/// Bugs that can be planted in a world, to prove that the oracle finds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// Syncs that report success and keep nothing for a while: what is answered is not on a quorum's disks.
+    /// Syncs report success before the data is durable, so acknowledged writes may not be on a quorum of disks.
     AnswerBeforeQuorum,
-    /// A loss of power that takes the last synced batch, too, and a member that doesn't notice: it votes while its leader is
-    /// away.
+    /// A power failure also destroys the last synced batch. The member doesn't notice, and votes while its leader is
+    /// down.
     VoteAfterCutLog,
-    /// A member that believes to lead serves reads without confirming it.
+    /// A leader serves reads without confirming its leadership.
     StaleRead,
-    /// Progress overtakes the events of its stream.
+    /// A progress notification overtakes events on its stream.
     ProgressTooEarly,
-    /// Progress is reported below an event that its stream has already sent.
+    /// A progress notification has a lower revision than an event already sent on its stream.
     ProgressTooLow,
-    /// A command that is sent to the leader arrives there twice.
+    /// A command reaches the leader twice.
     ProposedTwice,
-    /// A resumed watcher begins one revision behind its cursor.
+    /// A resumed watcher starts one revision too late.
     ResumesBehind,
-    /// A copied state has the machine's own rows as they were before its numbers.
+    /// In a copied state, the state machine's own rows are older than the copy's position and revision.
     StateBeforeNumbers,
-    /// A connection of the tail that loses frames and goes on.
+    /// A tail connection silently drops frames.
     FrameLost,
-    /// Elections whose terms don't depend on time or chance: after disks were put back, the same numbers come again.
+    /// Election terms depend on neither time nor randomness, so they are reused after a disk rollback.
     TermUsedTwice,
-    /// A reader of the tail that doesn't say which term it has read.
+    /// A tail reader omits the term from its cursor.
     CursorWithoutTerm,
-    /// A leader that doesn't tell a member what it had acknowledged: after the member's disk was put back, it votes.
+    /// The leader doesn't remind a member of what it had acknowledged, so the member votes after a disk rollback.
     LossUntold,
-    /// A member whose disk was emptied, and that starts at once under its old ID.
+    /// A member whose disk was wiped restarts immediately under its old ID.
     EmptiedVotes,
-    /// Members that exchange messages without comparing their pasts.
+    /// Members exchange messages without comparing their pasts.
     NotCompared,
-    /// Members that don't tell those whose disks were put back what is committed: these elect a leader that lacks it.
+    /// Rolled-back members are not told which entries are committed, so they elect a leader that lacks those entries.
     Outvoted,
-    /// A log that doesn't say what is committed: after a restart, a member lets a leader replace it.
+    /// The log doesn't record the commit index, so a restarted member lets a leader overwrite committed entries.
     CommitForgotten,
-    /// A leader that keeps its leadership, however slow its disk is.
+    /// A leader never steps down, no matter how slow its disk is.
     SlowLeader,
 }
 
 impl Bug {
-    /// All of them.
+    /// All bugs that can be planted.
     pub const ALL: [Self; 17] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
@@ -81,7 +81,7 @@ impl Bug {
         Self::SlowLeader,
     ];
 
-    /// Returns what must happen to the disks in the end, so that the bug shows.
+    /// Returns the final disk scenario that is needed to expose the bug.
     fn undone(self) -> Option<Undone> {
         match self {
             Self::TermUsedTwice | Self::CursorWithoutTerm => Some(Undone::All),
@@ -92,18 +92,18 @@ impl Bug {
     }
 }
 
-/// Something that happens to the disks of a group at rest.
+/// A scenario that changes the disks of a cell after it has settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Undone {
-    /// All are put back to an earlier state.
+    /// All disks are rolled back.
     All,
-    /// Most are put back while those that have everything are up: nothing is lost.
+    /// A majority is rolled back while the up-to-date members are running, so nothing is lost.
     Remembered,
-    /// Most are put back, and those that have everything come back later.
+    /// A majority is rolled back, and the up-to-date members only return later.
     Forgotten,
-    /// Most begin with one backup, and the others come back with their old data.
+    /// A majority is restored from one backup, and the other members return with their old data.
     Restored,
-    /// All are emptied and found a new cluster, and an old disk comes back.
+    /// All members are wiped and form a new cluster. Then one gets its old disk back.
     Anew,
 }
 
@@ -111,26 +111,26 @@ impl Undone {
     const ALL: [Self; 5] = [Self::All, Self::Remembered, Self::Forgotten, Self::Restored, Self::Anew];
 }
 
-/// The members' clocks.
+/// How the members' wall clocks behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WallClock {
     Right,
     Still,
-    /// Any time, and another one after each start.
+    /// An arbitrary time that changes on every start.
     Wrong,
 }
 
-/// How a world is built.
+/// The parameters of a world.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) members: usize,
     pub(crate) clients: usize,
     pub(crate) watchers: usize,
-    /// Keys of the clients; few, so that they meet.
+    /// Number of keys. It is small, so that clients contend for them.
     pub(crate) keys: u64,
-    /// Microseconds between two faults; `None`: none come.
+    /// Range of the time between faults, in microseconds; `None` disables faults.
     pub(crate) fault_gap: Option<(u64, u64)>,
-    /// Microseconds that a client thinks.
+    /// Range of a client's think time, in microseconds.
     pub(crate) think: (u64, u64),
     pub(crate) tail_hot_bytes_max: usize,
     pub(crate) window_bytes_max: usize,
@@ -138,24 +138,25 @@ pub(crate) struct Plan {
     pub(crate) progress_interval: Duration,
     /// Compactions per thousand operations.
     pub(crate) compactions: u32,
-    /// Bytes of raft log above which it is trimmed.
+    /// The size above which the raft log is trimmed.
     pub(crate) raft_log_bytes: u64,
-    /// Bytes of one piece of a copied state.
+    /// Chunk size for state copies, in bytes.
     pub(crate) copy_bytes: usize,
-    /// Microseconds between two steps of the administrator; `None`: it stays.
+    /// Range of the time between membership changes, in microseconds; `None` disables them.
     pub(crate) admin_gap: Option<(u64, u64)>,
-    /// Whether the other threads of a member have turns while its replica thread reads the raft log's files.
+    /// Whether a member's other threads run while its replica thread is reading raft log files.
     pub(crate) busy: bool,
-    /// Appends per thousand that are sent as by a leader of an earlier release that has just trimmed its log.
+    /// Appends per thousand that lack the previous entry's term, as sent by an earlier release just after trimming its
+    /// log.
     pub(crate) termless: u32,
-    /// Fanouts in processes of their own.
+    /// Number of standalone fanouts.
     pub(crate) nodes: usize,
-    /// The ranges that such a fanout may hold; empty for everything.
+    /// The sets of ranges that a standalone fanout may hold. An empty set means all keys.
     pub(crate) scopes: Vec<Vec<KeyRange>>,
     pub(crate) wall_clock: WallClock,
-    /// Whether the disk of one member is put back to an earlier state now and then.
+    /// Whether a single member's disk is occasionally rolled back.
     pub(crate) setbacks: bool,
-    /// The fate of the disks in the end.
+    /// The disk scenario to run at the end.
     pub(crate) undone: Option<Undone>,
 }
 
@@ -180,12 +181,12 @@ impl Plan {
             vec![span(&middle, "k0")],
         ];
         let wall_clock = [WallClock::Right, WallClock::Right, WallClock::Still, WallClock::Wrong][random.index(4)];
-        // Without a clock, a fanout that is far ahead isn't always noticed.
+        // Without a correct clock, a fanout that is far ahead isn't always detected.
         let chosen = Undone::ALL[random.index(Undone::ALL.len())];
         let undone = (wall_clock == WallClock::Right && random.chance(500)).then_some(chosen);
         let undone = bug.map_or(undone, Bug::undone);
         let admin_gap = random.chance(400).then_some((50_000, 700_000));
-        // Entries are only lost in a group that stays as it is, and seldom are they those that count.
+        // Entries are only lost while membership is fixed, and the lost entries rarely matter, so inject many faults.
         let (members, fault_gap, admin_gap) = match bug {
             Some(Bug::VoteAfterCutLog | Bug::LossUntold | Bug::EmptiedVotes | Bug::NotCompared) => {
                 (3, Some((60_000, 900_000)), None)
@@ -193,7 +194,7 @@ impl Plan {
             Some(Bug::Outvoted | Bug::CommitForgotten | Bug::SlowLeader) => (3, None, None),
             _ => (members, fault_gap, admin_gap),
         };
-        // The others need a majority, and members that are known from the beginning.
+        // The other scenarios need several members and fixed membership.
         let undone = undone.map(|undone| if members == 1 || admin_gap.is_some() { Undone::All } else { undone });
         let setbacks = random.chance(500) && bug.is_none() && members > 1 && admin_gap.is_none();
         Self {
@@ -221,7 +222,7 @@ impl Plan {
         }
     }
 
-    /// In a third of the worlds, fanouts hold values only once they were asked for.
+    /// Whether fanouts load values only on demand. True in a third of all worlds.
     pub(crate) fn lacks_values(&self) -> bool {
         self.copy_bytes == 1 << 9
     }

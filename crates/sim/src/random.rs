@@ -1,9 +1,9 @@
-//! The one source of chance of a world.
+//! A world's only source of randomness.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Numbers that follow from a seed.
+/// A seeded random number generator.
 #[derive(Debug)]
 pub(crate) struct Random {
     rng: StdRng,
@@ -14,22 +14,22 @@ impl Random {
         Self { rng: StdRng::seed_from_u64(seed) }
     }
 
-    /// Any number but 0.
+    /// Returns a nonzero number.
     pub(crate) fn any(&mut self) -> u64 {
         self.rng.random_range(1..=u64::MAX)
     }
 
-    /// From `low` to `high`, both included.
+    /// Returns a number from `low` to `high`, inclusive.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         self.rng.random_range(low..=high)
     }
 
-    /// Below `count`, which is not 0.
+    /// Returns a number below `count`, which must not be 0.
     pub(crate) fn index(&mut self, count: usize) -> usize {
         self.rng.random_range(0..count)
     }
 
-    /// True this many times in a thousand.
+    /// Returns true with a probability of `per_mille` in 1000.
     pub(crate) fn chance(&mut self, per_mille: u32) -> bool {
         self.rng.random_ratio(per_mille.min(1000), 1000)
     }

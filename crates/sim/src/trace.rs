@@ -1,9 +1,9 @@
-//! Records events as a number to compare and, when asked for, as lines to read.
+//! Records events as a hash for comparing runs and, optionally, as readable lines.
 
-/// Where the lines of a readable trace go.
+/// Receives the lines of a readable trace.
 pub type Sink = Box<dyn FnMut(&str)>;
 
-/// Gathers what happens in a world.
+/// Records the events of a world.
 pub(crate) struct Trace {
     hash: u64,
     steps: u64,
@@ -15,7 +15,7 @@ impl Trace {
         Self { hash: 0xcbf2_9ce4_8422_2325, steps: 0, sink }
     }
 
-    /// One step of the world. `numbers` must follow from the seed alone: two runs are compared by them.
+    /// Records one step. `numbers` must depend only on the seed, because they are hashed to compare runs.
     pub(crate) fn step(&mut self, now: u64, what: &str, numbers: &[u64]) {
         self.steps += 1;
         self.bytes(what.as_bytes());
@@ -26,7 +26,7 @@ impl Trace {
         }
     }
 
-    /// A line for readers only.
+    /// Writes a line to the readable trace without affecting the hash.
     pub(crate) fn say(&mut self, now: u64, line: impl FnOnce() -> String) {
         if let Some(sink) = &mut self.sink {
             sink(&format!("{:>10}.{:03} {}", now / 1000, now % 1000, line()));

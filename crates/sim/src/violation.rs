@@ -2,43 +2,43 @@
 
 use std::fmt;
 
-/// The guarantees that are checked. The names of those of a watch are etcd's.
+/// The guarantees that are checked. The watch guarantees use etcd's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Guarantee {
-    /// Each operation takes effect at one moment between its request and its answer.
+    /// Each operation takes effect atomically between its request and its response.
     Linearizable,
-    /// Events of a watcher come in revision order.
+    /// A watcher receives events in revision order.
     Ordered,
-    /// An event comes once.
+    /// No event is delivered twice.
     Unique,
-    /// The events of a revision come in one response.
+    /// The events of a revision arrive in one response.
     Atomic,
-    /// No event is left out.
+    /// No event is skipped.
     Reliable,
-    /// A watcher that resumes at its cursor goes on without a gap.
+    /// A watcher that resumes at its cursor continues without a gap.
     Resumable,
-    /// Progress R comes after everything up to R, and before anything above R.
+    /// A progress notification for revision R follows all events up to R and precedes all later events.
     Bookmarkable,
     /// The previous version is the newest one below the event's revision.
     PrevKv,
     /// Members hold the same bytes at and above the compacted revision.
     Identical,
-    /// Acknowledged writes stay.
+    /// Acknowledged writes are never lost.
     Durable,
-    /// A command is applied at most once, and not at all after an error that says so.
+    /// A command is applied at most once, and never if its error guarantees that it had no effect.
     AtMostOnce,
-    /// A lease ends with all its keys, and not before its time.
+    /// A lease never expires early, and all its keys are deleted with it.
     Lease,
-    /// Once the faults end, everything goes on.
+    /// The cluster makes progress once the faults end.
     Live,
-    /// A member does not stop by itself, and starts from what its disk holds.
+    /// A member never stops unexpectedly, and can always restart from its disk.
     Sound,
 }
 
 /// A guarantee that did not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The violated guarantee.
     pub guarantee: Guarantee,
     /// A description of what was seen.
     pub what: String,
@@ -53,12 +53,12 @@ impl fmt::Display for Violation {
 /// The result of a check.
 pub(crate) type Checked<T = ()> = Result<T, Violation>;
 
-/// The guarantee holds if the condition does.
+/// Returns a violation of `guarantee` unless `holds` is true.
 pub(crate) fn check(holds: bool, guarantee: Guarantee, what: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Violation { guarantee, what: what() }) }
 }
 
-/// It does not hold.
+/// Returns a violation of `guarantee`.
 pub(crate) fn broken<T>(guarantee: Guarantee, what: impl Into<String>) -> Checked<T> {
     Err(Violation { guarantee, what: what.into() })
 }

@@ -1,4 +1,4 @@
-//! The world: virtual time, the queue of what happens next, and what happens.
+//! The world: virtual time, the event queue and event dispatch.
 
 mod admin;
 mod calls;
@@ -46,50 +46,51 @@ use sick::Sick;
 use undo::Undo;
 use watchers::Watcher;
 
-/// When the world begins, in seconds since 1970.
+/// The world's start time, in seconds since 1970.
 const BEGAN: u64 = 1_790_000_000;
 
-/// Something that happens at its time.
+/// An event scheduled at a virtual time.
 enum Event {
     Tick(At),
     Turn(At, Thread),
-    /// A message between members: the process that sent it under that ID, and the one it is connected to.
+    /// A raft message arrives. `from` is the sender's index and its ID when it sent the message; `to` is the connected
+    /// process.
     Deliver {
         from: (usize, MemberId),
         to: At,
         message: Bytes,
     },
-    /// A member hears that it was removed, as its connection to another one is refused.
+    /// A member learns from a refused connection that it was removed.
     Refused(At),
-    /// A request reaches the member that was taken for the leader.
+    /// A request reaches the presumed leader.
     Request {
         gateway: At,
         to: usize,
         operation: u64,
         ask: Box<Ask>,
     },
-    /// Its answer reaches the gateway.
+    /// A response reaches the gateway.
     Response {
         gateway: At,
         operation: u64,
         reply: Box<Reply>,
     },
-    /// A client has thought enough.
+    /// A client's think time ends.
     Client(usize),
-    /// A client gives its operation up.
+    /// A client's operation times out.
     GiveUp {
         client: usize,
         operation: u64,
     },
     Watcher(usize),
-    /// A watcher's client does something.
+    /// A watch client takes a random action.
     Whim(usize),
     Fault,
     Lift(Lift),
-    /// Time to look whether a member's disk can be put back.
+    /// Advances the scenario that rolls back a member's disk.
     Setback,
     Start(usize),
-    /// A process with an empty directory, which started at that time, asks the others.
+    /// A process with an empty directory, started at `since`, queries its peers.
     Ask {
         member: usize,
         since: u64,
@@ -99,16 +100,16 @@ enum Event {
         from: usize,
         to: usize,
     },
-    /// A member with another past may come back.
+    /// A member with a diverged past tries to return.
     Return(usize),
     /// A member is paused.
     Pause(usize),
-    /// The operator who replaces a member does the next step.
+    /// The operator takes the next step in replacing a member.
     Replace(usize),
-    /// A member tells the group where clients reach it.
+    /// A member publishes its client URLs.
     Publish(At),
     StartNode(usize),
-    /// A fanout in a process of its own is checked again.
+    /// Periodic maintenance of a standalone fanout.
     KeepNode {
         node: usize,
         run: u64,
@@ -118,23 +119,23 @@ enum Event {
         run: u64,
         thread: Thread,
     },
-    /// Its source may have something new.
+    /// Polls a standalone fanout's source for new frames.
     FeedNode {
         node: usize,
         run: u64,
     },
-    /// Frames reach it.
+    /// Frames reach a standalone fanout.
     NodeFed {
         node: usize,
         run: u64,
         epoch: u64,
         parcel: Parcel,
     },
-    /// A step of a member's copy of another's state.
+    /// A member copies the next chunk of another member's state.
     Copy(At),
-    /// The administrator does the next step.
+    /// The administrator takes the next step.
     Admin,
-    /// Time to look whether everything has settled.
+    /// Checks whether the world has settled.
     Settle,
 }
 
@@ -167,37 +168,37 @@ impl Ord for Scheduled {
 /// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Equal for equal runs.
+    /// Hash of the trace. Identical runs have the same hash.
     pub trace: u64,
-    /// Steps of the world.
+    /// Number of simulation steps.
     pub steps: u64,
-    /// Operations of clients that began.
+    /// Number of client operations started.
     pub operations: u64,
-    /// How many of these were answered.
+    /// Number of client operations answered.
     pub answered: u64,
-    /// Members at the end.
+    /// Number of members at the end, including removed ones.
     pub members: usize,
-    /// Processes that ended by a crash.
+    /// Number of crashes.
     pub crashes: u64,
-    /// Faults of all kinds.
+    /// Number of injected faults of all kinds.
     pub faults: u64,
-    /// Revisions made.
+    /// Number of revisions created.
     pub revisions: u64,
-    /// Events that watchers received.
+    /// Number of events that watchers received.
     pub events: u64,
-    /// Leases with keys that expired.
+    /// Number of leases that expired with keys attached.
     pub expired: u64,
-    /// Disks of single members that were put back to an earlier state.
+    /// Number of times that a single member's disk was rolled back.
     pub setbacks: u64,
-    /// Disks that were emptied.
+    /// Number of disks wiped.
     pub emptied: u64,
-    /// States that were copied from another member and taken over.
+    /// Number of state copies installed.
     pub copies: u64,
-    /// Changes of the group.
+    /// Number of membership changes.
     pub changes: u64,
-    /// How often the group shrank to one voter.
+    /// Number of times that the cell shrank to one voter.
     pub shrunk: u64,
-    /// Virtual time, milliseconds.
+    /// Elapsed virtual time, in milliseconds.
     pub virtual_ms: u64,
     /// The guarantee that did not hold, if any.
     pub violation: Option<Violation>,
@@ -213,12 +214,12 @@ pub(crate) struct World {
     seq: u64,
     network: Network,
     outbox: Outbox,
-    /// Members between which raft messages pass, by sender and receiver, with the runs that have compared their pasts.
+    /// Open raft connections by sender and receiver. The value holds the two runs that compared their pasts.
     connected: BTreeMap<(usize, usize), (u64, u64)>,
-    /// Questions that wait in the queue.
+    /// Pairs of members whose comparison is already scheduled.
     comparing: BTreeSet<(usize, usize)>,
     members: Vec<Member>,
-    /// Fanouts in processes of their own.
+    /// The standalone fanouts.
     nodes: Vec<Node>,
     clients: Vec<Client>,
     watchers: Vec<Watcher>,
@@ -226,28 +227,28 @@ pub(crate) struct World {
     oracle: Oracle,
     trace: Trace,
     clock: Clock,
-    /// Holds the clock of what waits by tokio's time; nothing ever runs on it.
+    /// Only provides the clock for tokio timers. No task runs on it.
     runtime: tokio::runtime::Runtime,
-    /// Where that clock stands, microseconds.
+    /// The time on tokio's clock, in microseconds.
     advanced: u64,
     operations: u64,
-    /// Reads on such fanouts, which are not counted among them.
+    /// Number of reads on standalone fanouts. Not included in `operations`.
     node_operations: u64,
     answered: u64,
     crashes: u64,
     faults: u64,
     copies: u64,
-    /// The faults have ended; settled by then or it is a violation.
+    /// The deadline for settling, set once the faults have ended. Missing it is a violation.
     settle_by: Option<u64>,
     setback: Setback,
     setbacks: u64,
     emptied: u64,
     sick: Sick,
     undo: Undo,
-    /// Everything was at rest when it was last looked.
+    /// Whether the world had settled at the previous check.
     rested: bool,
     done: bool,
-    /// Removed with everything in it.
+    /// The parent of all data directories. Deleted on drop.
     root: tempfile::TempDir,
 }
 
@@ -256,15 +257,15 @@ impl World {
         let mut random = Random::new(config.seed);
         let mut plan = Plan::new(&mut random, config.bug);
         if config.bug == Some(Bug::NotCompared) {
-            // A log that was trimmed can't tell where the pasts part.
+            // A trimmed log can't show where two pasts diverge.
             plan.raft_log_bytes = 1 << 10;
         }
         if config.bug == Some(Bug::CommitForgotten) {
-            // A state that is flushed knows it too.
+            // Avoid flushes, because a flushed state also shows what is committed.
             plan.raft_log_bytes = 1 << 30;
         }
         if config.bug == Some(Bug::StateBeforeNumbers) {
-            // States are copied often, and slowly.
+            // Make state copies frequent and slow.
             (plan.raft_log_bytes, plan.copy_bytes) = (1 << 10, 1 << 9);
         }
         let network = Network::new(plan.members, plan.termless, &mut random);
@@ -338,7 +339,7 @@ impl World {
         self.trace.say(0, || format!("{plan:?}"));
     }
 
-    /// Runs to the end.
+    /// Runs the world to completion.
     pub(crate) fn run(mut self) -> Report {
         let mut violation = None;
         while !self.done {
@@ -442,7 +443,7 @@ impl World {
         }
     }
 
-    /// Something happens this many microseconds from now.
+    /// Schedules an event `delay` microseconds from now.
     fn schedule(&mut self, delay: u64, event: Event) {
         self.seq += 1;
         self.queue.push(Reverse(Scheduled { at: self.now + delay, seq: self.seq, event }));
@@ -452,7 +453,7 @@ impl World {
         self.random.between(low, high)
     }
 
-    /// Takes what members have given out, and sends it on its way.
+    /// Drains the outbox and routes its messages through the network.
     fn collect(&mut self) -> Checked {
         let sent = std::mem::take(&mut *self.outbox.lock());
         for Sent { from, to, message } in sent {
@@ -487,7 +488,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets tokio's clock follow the world's.
+    /// Advances tokio's clock to the virtual time.
     fn advance(&mut self) {
         let passed = self.now - self.advanced;
         if passed > 0 {
@@ -501,7 +502,7 @@ impl World {
     }
 }
 
-/// In memory if the system has a place for that.
+/// Creates a temporary directory, in memory if possible.
 fn directory() -> std::io::Result<tempfile::TempDir> {
     let memory = std::path::Path::new("/dev/shm");
     let builder = || {

@@ -1,12 +1,12 @@
-//! Worlds from fixed and from fresh seeds.
+//! Runs worlds with fixed and random seeds.
 #![allow(clippy::unwrap_used)]
 
 use tailwater_sim::{Bug, WorldConfig, run};
 
-/// Operations of a world in debug builds.
+/// Operations per world, sized for debug builds.
 const OPERATIONS: u64 = 300;
 
-/// In so many seeds each planted bug is found.
+/// Each planted bug must be found within this many seeds.
 const SEEDS_OF_A_BUG: u64 = 150;
 
 fn config(seed: u64) -> WorldConfig {
@@ -14,7 +14,7 @@ fn config(seed: u64) -> WorldConfig {
 }
 
 #[test]
-fn a_seed_is_a_history() {
+fn the_same_seed_gives_the_same_history() {
     for seed in [1, 2] {
         let (first, second) = (run(config(seed), None).unwrap(), run(config(seed), None).unwrap());
         assert_eq!(first, second, "seed {seed}");

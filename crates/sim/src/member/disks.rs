@@ -1,4 +1,4 @@
-//! The disks of a member: what a crash, an operator or a broken device makes of them.
+//! Simulates the effects of crashes, operators and faulty devices on a member's disks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tailwater_eventlog::{
 use super::Member;
 use crate::oracle::truth::Truth;
 
-/// A member's disks at some time.
+/// A point-in-time copy of a member's disks.
 pub(crate) struct SavedDisk {
     log: SimDisk,
     /// A copy of the state's directory.
@@ -26,46 +26,46 @@ pub(crate) struct SavedDisk {
 }
 
 impl Member {
-    /// The planted bug: what the disk holds now will be there after the next crash, and nothing that comes later.
+    /// Planted bug: the next crash reverts the disk to its current contents.
     pub(crate) fn remember_disk(&mut self, now: u64) {
         if self.old_disk.as_ref().is_none_or(|(since, _)| now - since > 200_000) {
             self.old_disk = Some((now, self.disk.kill()));
         }
     }
 
-    /// Whether it is not yet sure that its log has all that it promised.
+    /// Whether the member suspects that its log is missing entries that it acknowledged.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.disk.list().is_ok_and(|names| names.iter().any(|name| name == "cut"))
     }
 
-    /// The last entry on its disk.
+    /// Returns the index of the last entry on disk.
     pub(crate) fn log_end(&self) -> Option<u64> {
         let found = FoundLog::read(Arc::new(self.disk.kill()), RaftLogConfig::default()).ok()?;
         Some(found.view().last_index())
     }
 
-    /// Whether its disk says that anything is committed.
+    /// Whether the log on disk records any entry as committed.
     pub(crate) fn knows_committed(&self) -> bool {
         let opened = RaftLog::open(Arc::new(self.disk.kill()), RaftLogConfig::default());
         opened.is_ok_and(|(_, recovered)| recovered.hard_state.commit > 0)
     }
 
-    /// The disk takes the last synced batch, or a few, along with a loss of power. `noticed`: a part of a record is left,
-    /// so that the member can tell; else the log ends where a record does. `bytes` is how many go. Nothing happens when
-    /// that would take what the state rests on.
+    /// Simulates a power failure that also destroys the last `bytes` of the synced log. With `noticed`, a partial
+    /// record remains, so the member can detect the loss. Otherwise the log ends at a record boundary. Does nothing if
+    /// the flushed state depends on the lost entries.
     pub(crate) fn lose_synced(&mut self, bytes: usize, noticed: bool) -> bool {
         let Ok(names) = self.disk.list() else { return false };
         let Some(newest) = names.iter().rfind(|name| name.ends_with(".log")) else { return false };
         let Some(mut content) = self.disk.read(newest) else { return false };
-        // Behind the room that was made ahead nothing can be lost.
+        // Skip the preallocated space at the end, which holds no data.
         let end = content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         content.truncate(end.saturating_sub(bytes));
         let shortened = self.disk.kill();
         shortened.put(newest, &content);
-        // Opening cuts, so it is tried on a copy.
+        // Opening the log truncates it, so use a copy.
         let scratch = shortened.kill();
         let Ok((_, recovered)) = RaftLog::open(Arc::new(scratch), RaftLogConfig::default()) else { return false };
-        // What is left of a record must be more than a torn mark, which nobody doubts.
+        // The partial record must be more than a torn mark, which would not make the member suspect a loss.
         let Some(cut) = recovered.cut.filter(|_| recovered.doubtful) else { return false };
         let state =
             EventLogConfig { path: self.dir.join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
@@ -76,14 +76,14 @@ impl Member {
         if !noticed {
             content.truncate(usize::try_from(cut.offset).unwrap_or(usize::MAX));
             shortened.put(newest, &content);
-            // It would tell.
+            // This file would reveal the loss.
             drop(shortened.remove("synced"));
         }
         self.disk = shortened;
         true
     }
 
-    /// Copies the disks of a member that is down, to a directory of its own in `root`.
+    /// Copies a stopped member's disks to a new directory in `root`.
     pub(crate) fn save(&self, root: &Path) -> std::io::Result<SavedDisk> {
         let mut names = (0_u32..).map(|number| root.join(format!("saved-{}-{number}", self.id)));
         let state = names.find(|name| !name.exists()).expect("numbers don't run out");
@@ -91,15 +91,15 @@ impl Member {
         Ok(SavedDisk { log: self.disk.kill(), state, told: self.told.clone(), begun: self.begun.clone() })
     }
 
-    /// Gives a member that is down the disks that it had.
+    /// Rolls a stopped member's disks back to a saved copy.
     pub(crate) fn put_back(&mut self, saved: SavedDisk) -> std::io::Result<()> {
-        // One that never ran has no directory.
+        // A member that never ran has no directory.
         drop(std::fs::remove_dir_all(&self.dir));
         (self.disk, self.told, self.begun) = (saved.log, saved.told, saved.begun);
         std::fs::rename(saved.state, &self.dir)
     }
 
-    /// Two members that are down get each other's disks, and with them who they are.
+    /// Swaps the disks, and therefore the identities, of two stopped members.
     pub(crate) fn exchange_disks(&mut self, other: &mut Self) {
         std::mem::swap(&mut self.id, &mut other.id);
         std::mem::swap(&mut self.disk, &mut other.disk);
@@ -109,16 +109,16 @@ impl Member {
         std::mem::swap(&mut self.saved, &mut other.saved);
     }
 
-    /// Gives a member that is down an empty disk.
+    /// Wipes a stopped member's disk.
     pub(crate) fn empty(&mut self) {
         self.disk = SimDisk::new(SyncMode::Honest);
-        // One that never ran has no directory.
+        // A member that never ran has no directory.
         drop(std::fs::remove_dir_all(&self.dir));
         (self.told, self.begun) = (Told::default(), None);
         (self.saved, self.lacks, self.old_disk) = (None, None, None);
     }
 
-    /// Gives a member that is down the directory that a backup of a revision makes.
+    /// Restores a stopped member as if from a backup taken at `revision`.
     pub(crate) fn restore(&mut self, truth: &Truth, revision: Revision, group: &[Listed]) -> Result<(), StorageError> {
         self.empty();
         let unpublished = |member: &Listed| Listed { client_urls: Vec::new(), ..member.clone() };
@@ -145,7 +145,7 @@ impl Member {
         founder.finish(revision, Revision(0), &rows).map(drop)
     }
 
-    /// The planted bug: the log of a member that is down doesn't say what is committed.
+    /// Planted bug: erases the commit index from a stopped member's log.
     pub(crate) fn forget_commit(&mut self) {
         let forget = || -> Result<SimDisk, RaftLogError> {
             let (log, recovered) = RaftLog::open(Arc::new(self.disk.kill()), RaftLogConfig::default())?;
@@ -165,7 +165,7 @@ impl Member {
     }
 }
 
-/// With everything in it. A member that never ran has no directory.
+/// Copies a directory recursively. The source is missing if the member never ran.
 fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     if !from.exists() {

@@ -1,4 +1,4 @@
-//! Answers against the truth.
+//! Checks responses against the true history.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::truth::{Truth, show};
 use crate::operation::{Kind, Operation, value};
 use crate::violation::{Checked, Guarantee, broken, check};
 
-/// The answer to a write, taken apart.
+/// An operation and the revision in its response.
 struct Told<'a> {
     revision: Revision,
     operation: &'a Operation,
@@ -32,7 +32,7 @@ fn header(header: Option<&pb::ResponseHeader>) -> Revision {
 }
 
 impl Oracle {
-    /// An answer of the leader to a write.
+    /// Checks the leader's response to a write.
     pub(crate) fn answered(&mut self, operation: &Operation, answer: &Answer) -> Checked {
         let (revision, changed) = match (&operation.kind, answer) {
             (Kind::Put { .. }, Answer::Put(answer)) => (self.put(operation, answer)?, true),
@@ -56,7 +56,7 @@ impl Oracle {
         self.in_time(operation, revision, changed)
     }
 
-    /// Anyone who asks later is told no less.
+    /// Checks real-time order: a later operation must not see a lower revision.
     fn in_time(&mut self, operation: &Operation, revision: Revision, changed: bool) -> Checked {
         let floor = operation.floor;
         let told = Told { revision, operation };
@@ -68,7 +68,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The record must be these puts and deletes.
+    /// Checks that the record consists of exactly these puts and deletes.
     fn expect_record(&self, told: &Told<'_>, puts: &[(&[u8], usize)], deletes: &[Arc<Event>]) -> Checked {
         let record = self.truth.at(told.revision);
         let mut left: Vec<_> = record.iter().collect();
@@ -165,7 +165,8 @@ impl Oracle {
         }
     }
 
-    /// An answer to a read. A serializable one may be old, but not older than what its node had answered before.
+    /// Checks the response to a read. A serializable read may be stale, but not older than its node's earlier
+    /// responses.
     pub(crate) fn read(&mut self, operation: &Operation, answer: &RangeAnswer, node_floor: Revision) -> Checked {
         let Kind::Read { range, at, serializable, limit } = &operation.kind else { return Ok(()) };
         let revision = answer.header_revision;
@@ -203,7 +204,7 @@ fn mod_revision(truth: &Truth, key: &[u8], at: Revision) -> Revision {
     truth.live(key, at).map_or(Revision(0), |event| event.revision())
 }
 
-/// Whether a client was given this version.
+/// Whether the key-value pair that a client received matches this event.
 pub(crate) fn same_kv(event: Option<&Arc<Event>>, kv: Option<&mvccpb::KeyValue>) -> bool {
     match (event, kv) {
         (None, None) => true,

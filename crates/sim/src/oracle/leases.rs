@@ -1,8 +1,8 @@
-//! Leases: none ends before its time, and one that ends takes all of its keys along.
+//! Checks that no lease expires early, and that all keys of a lease are deleted when it ends.
 //!
-//! Time is ticks that a member has processed. A lease was granted, or renewed, not before its client asked for it; so
-//! when it expires, at least one member must have processed as many ticks as its TTL has since then. Whichever member led
-//! counted no more than that.
+//! Time is measured in ticks processed by a member. A lease can't be granted or renewed before its client sends the
+//! request. So between that request and the expiry, at least one member must have processed a full TTL of ticks. The
+//! leader, whichever member it was, can't have counted more.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::violation::{Checked, Guarantee, check};
 #[derive(Debug)]
 struct Lease {
     ttl_ticks: u64,
-    /// The members' ticks when the newest acknowledged grant or renewal was asked for; `None`: none was acknowledged.
+    /// Each member's tick count when the latest acknowledged grant or renewal was requested; `None` if there is none.
     since: Option<Vec<u64>>,
-    /// A client asked for its end.
+    /// Whether a client has asked to revoke the lease.
     revoked: bool,
 }
 
@@ -25,7 +25,7 @@ struct Lease {
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
-    /// Those whose keys the record in hand deletes.
+    /// The leases whose keys the current record deletes.
     ending: Vec<LeaseId>,
     expired: u64,
 }
@@ -35,7 +35,7 @@ impl Leases {
         self.leases.insert(id, Lease { ttl_ticks, since: None, revoked: false });
     }
 
-    /// A grant or renewal that was asked at these ticks is acknowledged.
+    /// Records an acknowledged grant or renewal that was requested at these tick counts.
     pub(crate) fn renewed(&mut self, id: LeaseId, asked_at: Vec<u64>) {
         let lease = self.leases.get_mut(&id).expect("only what was asked for is acknowledged");
         let newer = lease.since.as_ref().is_none_or(|since| since.iter().sum::<u64>() < asked_at.iter().sum());
@@ -48,12 +48,13 @@ impl Leases {
         self.leases.get_mut(&id).expect("only granted leases are revoked").revoked = true;
     }
 
-    /// Leases that ended by themselves, with keys.
+    /// Returns the number of leases that expired with keys attached.
     pub(crate) fn expired(&self) -> u64 {
         self.expired
     }
 
-    /// A record that deletes a key of a lease deletes them all. Keys with a lease are not deleted in any other way.
+    /// Checks that a record that deletes one key of a lease deletes them all. Clients never delete leased keys
+    /// directly.
     pub(crate) fn before(&mut self, truth: &Truth, events: &[Arc<Event>]) -> Checked {
         self.ending.clear();
         if events[0].revision() <= truth.revision() {
@@ -78,7 +79,7 @@ impl Leases {
         Ok(())
     }
 
-    /// The record is new: what ended with it had to.
+    /// Checks that each lease ended by a new record was revoked or had reached its TTL.
     pub(crate) fn ended(&mut self, events: &[Arc<Event>], ticks: &[u64]) -> Checked {
         for id in std::mem::take(&mut self.ending) {
             let Some(lease) = self.leases.get(&id) else { continue };
@@ -87,7 +88,7 @@ impl Leases {
             }
             self.expired += 1;
             let Some(since) = &lease.since else { continue };
-            // A member that joined since began at 0.
+            // A member that joined later started at 0 ticks.
             let since = since.iter().copied().chain(std::iter::repeat(0));
             let passed = ticks.iter().zip(since).map(|(now, then)| now - then).max().unwrap_or(0);
             check(passed >= lease.ttl_ticks, Guarantee::Lease, || {

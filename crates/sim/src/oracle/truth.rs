@@ -1,4 +1,4 @@
-//! The history that the members agree on, as the first of them to apply a revision showed it.
+//! The history that all members must agree on. The first member to apply a revision defines its contents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use tailwater_eventlog::{Event, EventKind, KeyRange, LeaseId, Revision};
 
 use crate::violation::{Checked, Guarantee, broken, check};
 
-/// All records, none of them ever compacted.
+/// The complete history, which is never compacted.
 ///
-/// A member shows a record when it has applied it, so it was committed: every other member must show the same bytes, and
-/// whatever a client is told must fit to it.
+/// A member only reports records that it has applied, so they are committed. Every other member must report the same
+/// bytes, and every response to a client must be consistent with them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Truth {
     /// The records from revision 2 on.
     records: Vec<Vec<Arc<Event>>>,
     /// Each key's events, oldest first.
     keys: BTreeMap<Bytes, Vec<Arc<Event>>>,
-    /// The newest compaction that any member has shown.
+    /// The highest compacted revision that any member has reported.
     compacted: Revision,
 }
 
@@ -40,7 +40,7 @@ impl Truth {
         self.compacted = self.compacted.max(at);
     }
 
-    /// Forgets what came after a revision, and later compactions.
+    /// Discards all records after `to` and resets the compacted revision.
     pub(crate) fn go_back(&mut self, to: Revision, compacted: Revision) {
         self.records.truncate(index(to).map_or(0, |at| at + 1));
         self.keys.values_mut().for_each(|events| events.retain(|event| event.revision() <= to));
@@ -48,7 +48,7 @@ impl Truth {
         self.compacted = compacted;
     }
 
-    /// Takes a revision as a member showed it. Returns `true` when it is new.
+    /// Adds or verifies a record reported by a member. Returns `true` if it is new.
     pub(crate) fn record(&mut self, member: usize, events: &[Arc<Event>]) -> Checked<bool> {
         let revision = events[0].revision();
         let at = index(revision).unwrap_or(usize::MAX);
@@ -88,25 +88,25 @@ impl Truth {
         Ok(true)
     }
 
-    /// The events of a revision; none for revision 1 and what is not there yet.
+    /// Returns the events of a revision. Empty for revision 1 and for future revisions.
     pub(crate) fn at(&self, revision: Revision) -> &[Arc<Event>] {
         index(revision).and_then(|at| self.records.get(at)).map_or(&[], Vec::as_slice)
     }
 
-    /// The key's version at a revision, if it is alive there.
+    /// Returns the key's version at a revision, if the key existed then.
     pub(crate) fn live(&self, key: &[u8], at: Revision) -> Option<&Arc<Event>> {
         let versions = self.keys.get(key)?;
         let count = versions.partition_point(|event| event.revision() <= at);
         versions[..count].last().filter(|event| event.kind() == EventKind::Put)
     }
 
-    /// Returns what is live in a range at a revision, in key order.
+    /// Returns the live keys of a range at a revision, in key order.
     pub(crate) fn range<'a>(&'a self, range: &'a KeyRange, at: Revision) -> impl Iterator<Item = &'a Arc<Event>> {
         let keys = self.keys.range(range.start().clone()..).map(|(key, _)| key);
         keys.take_while(|key| !range.ends_before(key)).filter_map(move |key| self.live(key, at))
     }
 
-    /// Events of a range from one revision to another, both included.
+    /// Returns the events of a range between two revisions, inclusive.
     pub(crate) fn events<'a>(
         &'a self,
         range: &'a KeyRange,
@@ -118,13 +118,13 @@ impl Truth {
         self.records[begin..end].iter().flatten().filter(|event| range.contains(event.key()))
     }
 
-    /// Keys alive now that are attached to a lease.
+    /// Returns the live keys attached to a lease.
     pub(crate) fn leased(&self, lease: LeaseId) -> impl Iterator<Item = &Arc<Event>> {
         let versions = self.keys.values().filter_map(|versions| versions.last());
         versions.filter(move |event| event.kind() == EventKind::Put && event.lease() == lease)
     }
 
-    /// The records a store must hold above its compacted revision, or a word about the first that differs.
+    /// Checks that a member stores exactly the events from revision `from` on. Reports the first difference.
     pub(crate) fn compare(&self, member: usize, from: Revision, found: &[Arc<Event>]) -> Checked {
         let all = KeyRange::all();
         let mut expected = self.events(&all, from, self.revision());
@@ -152,7 +152,7 @@ impl Truth {
     }
 }
 
-/// Events for people.
+/// Formats events for display.
 pub(crate) fn show(events: &[Arc<Event>]) -> String {
     let one = |event: &Arc<Event>| {
         let (key, value) = (event.key().escape_ascii(), event.value().escape_ascii());

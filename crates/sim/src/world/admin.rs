@@ -1,4 +1,4 @@
-//! The administrator changes the group: adds members, promotes learners, removes members, one step after another.
+//! A simulated administrator that adds, promotes and removes members, one step at a time.
 
 use tailwater_api::write::command::Command;
 use tailwater_api::{etcdserverpb as pb, tail, write};
@@ -10,24 +10,24 @@ use crate::member::{At, Member, listed};
 use crate::operation::{Ask, Reply};
 use crate::violation::{Checked, Guarantee, broken};
 
-/// Numbers of its requests begin here, above those of clients.
+/// The first request ID of the administrator, above those of clients.
 pub(super) const ADMIN: u64 = 1 << 40;
-/// Members of a world, those that have left included.
+/// Maximum number of members in a world, including removed ones.
 const MEMBERS_MAX: usize = 14;
-/// Commands while the last but one voter leaves.
+/// Number of commands sent while the second-to-last voter is being removed.
 const BURST: usize = 50;
-/// Voters that a group grows to.
+/// Maximum number of voters.
 const VOTERS_MAX: usize = 5;
 
-/// The administrator's knowledge of the group.
+/// The administrator's view of the cell.
 pub(super) struct Admin {
     requests: u64,
-    /// The highest ID that anybody was given.
+    /// The highest member ID assigned so far.
     newest_id: u64,
     changes: u64,
     group: Vec<Listed>,
     at: Position,
-    /// Voters that the group is on its way to.
+    /// The target number of voters.
     aim: usize,
     shrunk: u64,
 }
@@ -38,24 +38,24 @@ impl Admin {
         Self { requests: ADMIN, newest_id: members as u64, changes: 0, group, at: Position(0), aim: members, shrunk: 0 }
     }
 
-    /// The members, as they were last shown.
+    /// Returns the latest observed member list.
     pub(super) fn group(&self) -> &[Listed] {
         &self.group
     }
 
-    /// The founding members begin again: positions, too.
+    /// Resets the position and client URLs when the members start a new history.
     pub(super) fn begin_anew(&mut self) {
         self.at = Position(0);
         self.group.iter_mut().for_each(|member| member.client_urls.clear());
     }
 
-    /// A number for a request.
+    /// Returns a new request ID.
     pub(super) fn next_request(&mut self) -> u64 {
         self.requests += 1;
         self.requests
     }
 
-    /// An ID that no member ever had.
+    /// Returns an unused member ID.
     pub(super) fn new_id(&mut self) -> MemberId {
         self.newest_id += 1;
         MemberId(self.newest_id)
@@ -65,7 +65,7 @@ impl Admin {
         self.changes
     }
 
-    /// How often the group shrank to one voter.
+    /// Returns how often the cell shrank to one voter.
     pub(super) fn shrunk(&self) -> u64 {
         self.shrunk
     }
@@ -74,12 +74,12 @@ impl Admin {
         self.group.iter().filter(|member| !member.is_learner).count()
     }
 
-    /// Whether a member is in the group.
+    /// Whether a member is in the cell.
     pub(super) fn has(&self, id: MemberId) -> bool {
         self.group.iter().any(|member| member.id == id)
     }
 
-    /// A member's tail showed the group.
+    /// Records a member list seen in a member's tail.
     pub(super) fn group_is(&mut self, at: Position, members: &[Listed]) {
         if at > self.at {
             let before = self.voters();
@@ -94,7 +94,7 @@ impl Admin {
 }
 
 impl World {
-    /// Whether a member was removed; it may not have heard of that.
+    /// Whether a member was removed, even if it doesn't know that yet.
     pub(super) fn has_left(&self, member: usize) -> bool {
         !self.admin.has(self.members[member].id)
     }
@@ -111,7 +111,7 @@ impl World {
         self.administer_by(command)
     }
 
-    /// Sends a command that changes the group by way of any member.
+    /// Sends a membership change through a random running member.
     pub(super) fn administer_by(&mut self, command: Command) -> Checked {
         let alive: Vec<usize> =
             (0..self.members.len()).filter(|member| self.members[*member].running.is_some()).collect();
@@ -129,7 +129,7 @@ impl World {
         self.send_request(gateway, number, Ask::Propose(command))
     }
 
-    /// Commands that change nothing and follow each other closely, so that the last voter always has something to sync.
+    /// Sends a burst of no-op commands, so that the last voter always has something to sync.
     fn burst(&mut self, gateway: At) {
         let Some(to) = self.leading() else { return };
         for _ in 0..BURST {
@@ -142,7 +142,7 @@ impl World {
     fn choose_change(&mut self) -> Option<Command> {
         let voters = self.admin.voters();
         if voters == self.admin.aim {
-            // One is the size at which most goes wrong.
+            // Favor a single voter, which exposes the most bugs.
             self.admin.aim = if self.random.chance(400) { 1 } else { 1 + self.random.index(VOTERS_MAX) };
         }
         let learner = self.admin.group.iter().find(|member| member.is_learner).map(|member| member.id);
@@ -152,7 +152,7 @@ impl World {
             return Some(Command::MemberPromote(write::MemberPromote { id: learner.0 }));
         }
         let full = voters >= VOTERS_MAX || self.members.len() >= MEMBERS_MAX;
-        // Now and then the other way, so that members are also replaced.
+        // Occasionally move away from the target, so that members also get replaced.
         let shrinks = (voters > self.admin.aim) != self.random.chance(200);
         if shrinks && voters > 1 {
             let all = &self.admin.group;
@@ -170,7 +170,7 @@ impl World {
         Some(Command::MemberAdd(write::MemberAdd { member: Some(member), ..Default::default() }))
     }
 
-    /// The last voter needs nobody else to be elected, whether or not its log is synced.
+    /// May hang the disk of the last voter, which can elect itself whether or not its log is synced.
     pub(super) fn hang_when_alone(&mut self, member: usize, group: &[Listed]) {
         let mut voters = group.iter().filter(|listed| !listed.is_learner);
         let is_alone =
@@ -180,14 +180,14 @@ impl World {
         }
     }
 
-    /// Starts members that the group lists and that have never run.
+    /// Starts members that are in the member list but have never run.
     pub(super) fn start_listed(&mut self) {
         for member in self.admin.group.clone() {
             let is_there = |known: &Member| known.id == member.id || known.listed.peer_urls == member.peer_urls;
             if self.members.iter().any(is_there) {
                 continue;
             }
-            // Whatever its flags say, it joins.
+            // The member must join regardless of its flags, so vary them.
             let (index, joins) = (self.members.len(), member.id.0.is_multiple_of(2));
             self.members.push(Member::new(index, self.root.path(), member, joins));
             self.network.grow();
@@ -201,7 +201,7 @@ impl World {
         Ok(())
     }
 
-    /// A member says that it was removed, and stops.
+    /// Handles a member that stops because it was removed.
     pub(super) fn left(&mut self, member: usize) -> Checked {
         let id = self.members[member].id;
         if self.admin.has(id) {
@@ -213,7 +213,7 @@ impl World {
         self.trace.step(self.now, "left", &[member as u64]);
         self.crash(member, None);
         if self.members[member].is_replaced {
-            // The one that takes its place begins on an empty disk.
+            // The replacement starts with an empty disk.
             self.empty_disk(member);
             self.schedule(1000, Event::Start(member));
         } else {

@@ -1,8 +1,8 @@
-//! Requests on their way from a gateway to the leader, and answers on their way back.
+//! Routes requests from a gateway to the leader, and responses back.
 //!
-//! The gateway stands beside a member, as in production: a request goes to that member's own replica while it leads or
-//! knows no leader, else over the network to the leader that it knows. It is sent once; what gets lost stays lost, and the
-//! client gives up.
+//! As in production, each gateway runs next to a member. A request goes to the local replica if that replica leads or
+//! knows no leader. Otherwise it crosses the network to the known leader. Requests are not retried, so the client times
+//! out if one is lost.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -23,7 +23,7 @@ async fn serve(consensus: Consensus, ask: Ask) -> Reply {
         Ask::Barrier => Reply::Barrier(consensus.barrier().await),
         Ask::KeepAlive(lease) => Reply::KeepAlive(consensus.lease_keep_alive(lease).await),
         Ask::MoveLeader(to) => {
-            // Whether it worked shows.
+            // The result is not needed, because a leader change is visible anyway.
             let _moved = consensus.move_leader(to).await;
             Reply::MoveLeader
         }
@@ -31,7 +31,7 @@ async fn serve(consensus: Consensus, ask: Ask) -> Reply {
 }
 
 impl World {
-    /// The member's gateway sends a request to the leader that it knows.
+    /// Sends a request from a member's gateway to the leader known to that member.
     pub(super) fn send_request(&mut self, gateway: At, operation: u64, ask: Ask) -> Checked {
         let Some(running) = &self.members[gateway.member].running else { return Ok(()) };
         let leader = running.consensus.status().leader;
@@ -58,7 +58,7 @@ impl World {
         self.members.iter().position(|member| member.id == id)
     }
 
-    /// The request is there.
+    /// Handles a request that has arrived at a member.
     pub(super) fn request(&mut self, gateway: At, to: usize, operation: u64, ask: Ask) {
         self.trace.step(self.now, "request", &[to as u64, operation]);
         self.advance();
@@ -67,13 +67,13 @@ impl World {
         let reply = Box::pin(serve(running.consensus.clone(), ask));
         running.served.push(Served { operation, gateway, reply });
         let at = At { member: to, run: member.run };
-        // Its first poll hands it to the replica.
+        // The first poll submits the request to the replica.
         let ready = self.poll_ready(at);
         self.schedule_replies(at, ready);
         self.wake_soon(at, Thread::Replica);
     }
 
-    /// Looks which requests of a member are answered.
+    /// Polls a member's pending requests and sends the responses that are ready.
     pub(super) fn poll_served(&mut self, at: At) -> Checked {
         let ready = self.poll_ready(at);
         self.schedule_replies(at, ready);
@@ -108,13 +108,13 @@ impl World {
         }
     }
 
-    /// A raft message reaches a member. A paused one finds it when it goes on.
+    /// Delivers a raft message. A paused member processes it when it resumes.
     pub(super) fn deliver(&mut self, (from, sender): (usize, MemberId), to: At, message: &[u8]) -> Checked {
-        // A connection ends with its processes.
+        // The connection is gone if the receiver has stopped or restarted.
         let member = &self.members[to.member];
         let Some(running) = member.running.as_ref().filter(|_| member.run == to.run) else { return Ok(()) };
         if running.consensus.is_removed(sender) {
-            // The transport tells the sender, which may not know.
+            // The transport notifies the sender, which may not know that it was removed.
             if !self.network.is_cut(to.member, from) && self.members[from].id == sender {
                 let delay = self.network.delay(&mut self.random);
                 let at = At { member: from, run: self.members[from].run };
@@ -129,7 +129,7 @@ impl World {
         Ok(())
     }
 
-    /// A member's messages are refused, since it was removed.
+    /// Notifies a member that its messages were refused because it was removed.
     pub(super) fn refused(&mut self, at: At) {
         if let Some(running) = self.members[at.member].running.as_ref().filter(|_| self.is_running(at)) {
             self.trace.step(self.now, "refused", &[at.member as u64]);
@@ -139,7 +139,7 @@ impl World {
     }
 }
 
-/// A raft message for people.
+/// Formats a raft message for the trace.
 fn describe(bytes: &[u8]) -> String {
     let mut message = raft::eraftpb::Message::default();
     if message.merge_from_bytes(bytes).is_err() {

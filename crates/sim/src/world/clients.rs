@@ -1,4 +1,4 @@
-//! Clients: one request at a time each, all kinds of them, on few keys.
+//! Simulated clients. Each sends one random request at a time, on a small set of keys.
 
 use std::collections::BTreeMap;
 
@@ -14,34 +14,34 @@ use crate::operation::{Kind, Operation, Reply};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, check};
 
-/// Microseconds after which a client gives up.
+/// The client timeout, in microseconds.
 const PATIENCE: u64 = 4_000_000;
-/// Ticks of a second.
+/// Ticks per second.
 const TICKS_PER_SECOND: u64 = 10;
 
 /// A client.
 pub(super) struct Client {
     index: usize,
     pub(super) state: State,
-    /// Its gateway's member.
+    /// The member whose gateway the client uses.
     member: usize,
-    /// The lease that it keeps alive.
+    /// The lease that the client keeps alive.
     lease: Option<LeaseId>,
-    /// The keys that it has read, with their mod revisions.
+    /// The keys that the client has read, with their mod revisions.
     pub(super) seen: BTreeMap<Bytes, Revision>,
-    /// Keys made of its lease.
+    /// Number of puts with a lease.
     leased: u64,
 }
 
 pub(super) enum State {
     Thinking,
-    /// It waits for the leader.
+    /// Waiting for the leader's response.
     Asking {
         operation: Operation,
         gateway: At,
         ticks: Vec<u64>,
     },
-    /// It waits until its node is at the position.
+    /// Waiting for the client's node to reach the position.
     Reading {
         operation: Operation,
         gateway: At,
@@ -74,7 +74,7 @@ impl World {
         Bytes::from(format!("k/{key:02}"))
     }
 
-    /// A range of the clients' keys: one, some, or all, those of leases included.
+    /// Picks a random range: one key, some keys, or all keys including leased ones.
     pub(super) fn some_range(&mut self) -> KeyRange {
         match self.random.index(4) {
             0 => KeyRange::all(),
@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// A client has thought enough.
+    /// Starts a client's next operation after its think time.
     pub(super) fn client(&mut self, index: usize) -> Checked {
         if !self.clients[index].is_idle() || self.settle_by.is_some() {
             return Ok(());
@@ -98,7 +98,7 @@ impl World {
                 return Ok(());
             }
             if !self.random.chance(100) {
-                // Only as much goes on as a setback needs.
+                // Only send as much traffic as the disk rollback scenario needs.
                 self.think(index);
                 return Ok(());
             }
@@ -169,7 +169,7 @@ impl World {
                     self.clients[index].lease = None;
                     Kind::Revoke { lease }
                 }
-                // It lets the lease run out.
+                // Renew one last time, then let the lease expire.
                 115..125 => {
                     self.clients[index].lease = None;
                     Kind::KeepAlive { lease }
@@ -229,7 +229,7 @@ impl World {
         self.schedule(delay, Event::Client(index));
     }
 
-    /// The client has its answer, or none, and goes on.
+    /// Ends a client's operation, answered or not, and schedules the next one.
     pub(super) fn finish(&mut self, index: usize, answered: bool) {
         self.answered += u64::from(answered);
         self.think(index);
@@ -245,7 +245,7 @@ impl World {
         Ok(())
     }
 
-    /// The connection to a node is gone.
+    /// Aborts the operations of all clients that are connected to a member.
     pub(super) fn disconnect_clients(&mut self, member: usize) {
         for index in 0..self.clients.len() {
             if self.clients[index].operation().is_some_and(|(_, gateway)| gateway.member == member) {
@@ -254,7 +254,7 @@ impl World {
         }
     }
 
-    /// The leader's answer is at the gateway.
+    /// Handles the leader's response when it reaches the gateway.
     pub(super) fn response(&mut self, gateway: At, operation: u64, reply: Reply) -> Checked {
         if !self.is_running(gateway) {
             return Ok(());
@@ -303,7 +303,7 @@ impl World {
         Ok(())
     }
 
-    /// Nobody waits any more, but what the answer says must be true.
+    /// Checks a response whose client has already given up. It must still be correct.
     fn late(&mut self, operation: u64, reply: &Reply) -> Checked {
         match reply {
             Reply::Proposed(Err(error)) if has_no_effect(error) => self.oracle.refused(operation, &error.to_string()),
@@ -337,7 +337,8 @@ impl World {
                 check(!left, Guarantee::Lease, || format!("lease {lease} is said to be gone, and has keys"))?;
                 *lease != LeaseId(0)
             }
-            // Another compaction may have gone further, and this one may be above what its own member had.
+            // Another compaction may have gone further, or this one may exceed the revision that its member had
+            // reached.
             (Kind::Compact { .. }, ApplyError::Compacted) => true,
             (Kind::Compact { at, .. }, ApplyError::FutureRevision) => *at > operation.floor,
             _ => false,

@@ -1,6 +1,6 @@
-//! Members compare their pasts before any raft message passes between them, as the transport does when a connection begins.
+//! Members compare their pasts before they exchange raft messages, as the real transport does on each new connection.
 //!
-//! A question and its answer take no time here. A message is lost while its sender isn't connected.
+//! A comparison completes instantly. Messages are dropped while their sender isn't connected.
 
 use tailwater_consensus::{Consensus, Past};
 use tailwater_eventlog::{Position, Term};
@@ -9,11 +9,11 @@ use super::{Event, World};
 use crate::member::{At, Member, Thread};
 use crate::plan::Bug;
 
-/// After this many microseconds a member with another past is asked again.
+/// Retry interval for a member with a different past, in microseconds.
 const STRANGER_PAUSE: u64 = 1_000_000;
 
 impl World {
-    /// Connects a member that has just started with all others, both ways.
+    /// Connects a newly started member to all others, in both directions.
     pub(super) fn connect_member(&mut self, member: usize) {
         for other in (0..self.members.len()).filter(|other| *other != member) {
             let (first, second) = (self.between(100, 3_000), self.between(100, 100_000));
@@ -22,7 +22,7 @@ impl World {
         }
     }
 
-    /// Links that work again are connected anew, whether or not there is anything to send.
+    /// Reconnects restored links, even if there is nothing to send.
     pub(super) fn reconnect(&mut self) {
         let count = self.members.len();
         for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
@@ -39,12 +39,12 @@ impl World {
         }
     }
 
-    /// Whether raft messages pass from one member to another.
+    /// Whether `from` has an open raft connection to `to`.
     pub(super) fn is_connected(&self, from: usize, to: usize) -> bool {
         self.connected.get(&(from, to)) == Some(&(self.members[from].run, self.members[to].run))
     }
 
-    /// One member asks another.
+    /// Compares two members' pasts and connects them if they match.
     pub(super) fn compare_pasts(&mut self, from: usize, to: usize) {
         self.comparing.remove(&(from, to));
         let (one, other) = (&self.members[from], &self.members[to]);
@@ -80,7 +80,7 @@ impl World {
         ats.into_iter().for_each(|at| self.wake_soon(at, Thread::Replica));
     }
 
-    /// Returns a member's statement for another one. With a planted bug it leaves out what that one lacks.
+    /// Returns the past that `from` reports to `to`. Some planted bugs hide the commits that `to` lacks.
     fn told_past(&self, from: &Consensus, to: &Consensus) -> Past {
         let (past, known) = (from.past(), to.past());
         let is_untold = matches!(self.config.bug, Some(Bug::Outvoted | Bug::LossUntold));
@@ -90,14 +90,14 @@ impl World {
         past
     }
 
-    /// Whether a member keeps clients and fanouts away, since a group with another past goes on.
+    /// Whether a member rejects clients and fanouts because a cell with a different past is active.
     pub(super) fn stands_aside(&self, member: usize) -> bool {
         self.members[member].running.as_ref().is_some_and(|running| running.consensus.rival().is_some())
     }
 
-    /// Whether clients can use a member. It lets them in once it has told a leader where it is.
+    /// Whether clients can use a member.
     pub(super) fn serves_clients(&self, member: usize) -> bool {
-        // A client may begin with one that isn't there yet.
+        // A client's initial member may not exist yet.
         let is_up = |member: &Member| member.running.is_some() && !member.strayed;
         self.members.get(member).is_some_and(is_up) && !self.stands_aside(member) && !self.is_sick(member)
     }

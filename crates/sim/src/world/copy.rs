@@ -1,4 +1,4 @@
-//! A member that the leader's log no longer reaches copies the state of another, piece by piece, and takes it over.
+//! A member that has fallen behind the leader's log copies another member's state in chunks, then installs it.
 
 use std::ops::ControlFlow;
 use std::task::{Context, Poll, Waker};
@@ -13,23 +13,24 @@ use crate::member::{At, Thread};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, broken};
 
-/// A fold is held at the source while a copy runs; it is let go when the copy ends, not by the time, which is real here.
+/// Lifetime of the source's fold hold. It is measured in real time, so it must never expire. Ending the copy releases
+/// it.
 const HOLD: Duration = Duration::from_secs(3600);
 
-/// A copy under way.
+/// A copy in progress.
 pub(crate) struct Copy {
     from: At,
     source: EventLog,
     staging: Staging,
     hold: FoldHold,
-    /// The numbers at which the machine's own rows were taken.
+    /// The log state at which the state machine's own rows were read.
     state: Option<LogState>,
-    /// Rows that were taken at the beginning, for a planted bug.
+    /// Rows read at the start of the copy, for a planted bug.
     early: Vec<StateRow>,
 }
 
 impl Copy {
-    /// Whether it is read from this member, whose files it then holds open.
+    /// Whether the copy reads from this member, and so keeps its files open.
     pub(super) fn comes_from(&self, member: usize) -> bool {
         self.from.member == member
     }
@@ -39,12 +40,12 @@ impl Copy {
 enum Step {
     More,
     Whole,
-    /// The source can't go on with it.
+    /// The source can't continue this copy.
     Moved,
 }
 
 impl World {
-    /// Begins a copy if the leader wants one.
+    /// Starts a copy if the leader has requested one.
     pub(super) fn look_for_copy(&mut self, at: At) -> Checked {
         let Some(running) = &self.members[at.member].running else { return Ok(()) };
         let wanted = *running.consensus.catch_up_wanted().borrow();
@@ -79,7 +80,7 @@ impl World {
             && running.is_some_and(|running| running.source.is_some() && running.consensus.status().applied >= position)
     }
 
-    /// The next piece.
+    /// Copies the next chunk.
     pub(super) fn copy(&mut self, at: At) -> Checked {
         if !self.is_running(at) {
             return Ok(());
@@ -89,7 +90,7 @@ impl World {
         };
         let from = copy.from;
         if !self.is_running(from) || self.network.is_cut(from.member, at.member) {
-            // What is staged stays; another source may go on with it.
+            // The staged data is kept, so the copy can resume from another source.
             return Ok(());
         }
         let wait = self.members[from.member].paused_until.max(self.members[at.member].paused_until);
@@ -124,7 +125,7 @@ impl World {
         Ok(())
     }
 
-    /// Looks whether the state was taken over.
+    /// Checks whether the copied state has been installed.
     pub(super) fn poll_install(&mut self, at: At) -> Checked {
         let _entered = self.runtime.enter();
         let Some(running) = &mut self.members[at.member].running else { return Ok(()) };
@@ -163,7 +164,8 @@ fn begin(from: At, source: EventLog, own: &EventLog, bug: Option<Bug>) -> Result
     Ok(Copy { from, source, staging, hold, state: None, early })
 }
 
-/// One piece: base, then the log to its end, then the machine's own rows, then the log up to where those were taken.
+/// Copies one chunk. The order is the base, the log to its end, the state machine's own rows, and then the log up to
+/// the revision of those rows.
 fn step(copy: &mut Copy, bytes_max: usize, early: bool) -> Result<Step, StorageError> {
     let moved = |error| match error {
         CopyError::Moved(_) => Ok(Step::Moved),

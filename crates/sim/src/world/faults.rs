@@ -1,4 +1,4 @@
-//! Faults, and when they end.
+//! Injects faults and ends them.
 
 use super::sick::Sick;
 use super::{Event, World};
@@ -9,12 +9,12 @@ use crate::plan::Bug;
 
 /// The end of a fault.
 pub(super) enum Lift {
-    /// These links work again.
+    /// Restores these links.
     Links(Vec<(usize, usize)>),
 }
 
 impl World {
-    /// One fault, and the time of the next.
+    /// Injects one fault and schedules the next.
     pub(super) fn fault(&mut self) {
         let Some((low, high)) = self.plan.fault_gap else { return };
         if self.settle_by.is_some() || !matches!(self.sick, Sick::Ahead) || self.undo.has_begun() {
@@ -40,7 +40,7 @@ impl World {
             0..5 => self.cut_some(),
             5..10 => self.crash_some(member),
             10 if self.random.chance(300) => {
-                // All at once, as when the power goes.
+                // Crash all members at once, as in a power outage.
                 for member in 0..self.members.len() {
                     self.crash_some(member);
                 }
@@ -67,14 +67,14 @@ impl World {
         }
     }
 
-    /// For the first duration, each sync takes up to the second one.
+    /// Slows a disk for `lasts` microseconds, during which each sync takes up to `sync` microseconds.
     pub(super) fn slow_disk(&mut self, member: usize, lasts: u64, sync: u64) {
         self.trace.step(self.now, "slow disk", &[member as u64, lasts, sync]);
         let this = &mut self.members[member];
         (this.slow_until, this.slow_sync) = (self.now + lasts, sync);
     }
 
-    /// For as long as elections take, or longer.
+    /// Hangs a disk for about the duration of an election, or longer.
     pub(super) fn hang_disk(&mut self, member: usize) {
         let end = self.now + self.between(500_000, 4_000_000);
         self.trace.step(self.now, "hanging disk", &[member as u64, end]);
@@ -84,19 +84,19 @@ impl World {
     /// Writes a member's state to its files, as upkeep does from time to time.
     fn flush(&mut self, member: usize) {
         if self.config.bug == Some(Bug::AnswerBeforeQuorum) {
-            // The state would be ahead of what the log keeps, and the member would not start.
+            // The state would get ahead of the surviving log, and the member would fail to start.
             return;
         }
         self.trace.step(self.now, "flush", &[member as u64]);
         if let Some(source) = self.members[member].running.as_ref().and_then(|running| running.source.as_ref()) {
-            // What was flushed before is there; the raft log has the rest.
+            // A failure is harmless: earlier flushes are intact, and the raft log has the rest.
             if let Err(error) = source.log.flush() {
                 self.trace.say(self.now, || format!("flush: {error}"));
             }
         }
     }
 
-    /// A member that takes itself for the leader.
+    /// Returns a member that considers itself the leader.
     pub(super) fn leading(&self) -> Option<usize> {
         self.members.iter().position(|member| {
             member.running.as_ref().is_some_and(|running| running.consensus.status().leader == member.id)
@@ -111,8 +111,8 @@ impl World {
         self.wake_soon(at, Thread::Replica);
     }
 
-    /// Whether a member may lose what it hasn't synced. One that doubts its log waits for all voters if there is no leader, and
-    /// one that has lost its disk never answers.
+    /// Whether all members have their disks, which makes it safe to lose unsynced data. Without a leader, a member that
+    /// doubts its log waits for all voters, and a voter that has lost its disk never responds.
     pub(super) fn all_have_disks(&self) -> bool {
         !self.members.iter().any(|member| member.is_replaced || member.begun.is_none())
     }
@@ -126,7 +126,7 @@ impl World {
         let often = if self.config.bug == Some(Bug::VoteAfterCutLog) { 1000 } else { 300 };
         let has_lost = cut.is_some() && self.random.chance(often) && self.lose_synced(member);
         if has_lost && self.config.bug == Some(Bug::VoteAfterCutLog) {
-            // Its leader would tell it what it has lost.
+            // Crash the leader, which would otherwise reveal the loss to the member.
             if let Some(leader) = self.leading() {
                 self.crash(leader, None);
                 let away = self.between(3_000_000, 12_000_000);
@@ -150,8 +150,8 @@ impl World {
         self.schedule(away, Event::Start(member));
     }
 
-    /// Now and then a loss of power takes more than it should. A group stands that of one member at a time, since who
-    /// notices it does not vote before it has everything back.
+    /// Makes a power failure destroy synced data too. A cell tolerates this on one member at a time, because a member
+    /// that detects the loss doesn't vote until it has recovered all entries.
     pub(super) fn lose_synced(&mut self, member: usize) -> bool {
         let fixed = self.plan.admin_gap.is_none() && self.members.len() > 1;
         if self.config.bug == Some(Bug::AnswerBeforeQuorum) || !fixed || !self.others_are_sure(member) {
@@ -166,13 +166,13 @@ impl World {
         has_lost
     }
 
-    /// Ends a process, and whatever hung on it.
+    /// Kills a member's process and closes all connections to it.
     pub(super) fn crash(&mut self, member: usize, cut: Option<u64>) {
         self.trace.step(self.now, "crash", &[member as u64, cut.unwrap_or(0)]);
         self.crashes += 1;
         self.close_watchers(Place::Member(member));
         self.disconnect_nodes(Place::Member(member));
-        // A connection ends with the process at its other end; what is staged stays.
+        // Abort copies from this member. Their staged data is kept.
         for other in self.members.iter_mut().filter_map(|other| other.running.as_mut()) {
             other.copy.take_if(|copy| copy.comes_from(member));
         }
@@ -182,7 +182,7 @@ impl World {
         self.disconnect_clients(member);
     }
 
-    /// Cuts links: two sides, one member off, or one direction.
+    /// Partitions the network in two, isolates one member, or cuts one link in one direction.
     fn cut_some(&mut self) {
         let count = self.members.len();
         let mut links = Vec::new();
@@ -216,7 +216,7 @@ impl World {
             self.network.set_cut(*from, *to, true);
         }
         if self.random.chance(500) {
-            // The connections end, and are made anew.
+            // Also close the connections, so that they must be reopened.
             self.connected.retain(|link, _| !links.contains(link));
         }
         let end = self.between(100_000, 6_000_000);

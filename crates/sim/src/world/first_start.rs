@@ -1,6 +1,6 @@
-//! Members with empty data directories: each asks the others, and the rule of production decides how it begins.
+//! Members with empty data directories. Each queries its peers, and the production logic decides how it starts.
 //!
-//! A question and its answer take no time here, and are lost where a link is cut.
+//! Requests complete instantly, or are lost if the link is cut.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use super::{Event, World};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, broken};
 
-/// Microseconds after which a process gives up, so that it starts anew and knows who the members are now.
+/// Microseconds after which a waiting process restarts, to pick up the current member list.
 const PATIENCE: u64 = 10_000_000;
 
-/// A process that asks the others how it may begin.
+/// A process that is querying its peers to decide how to start.
 pub(crate) struct Asking {
     pub(crate) core: FirstStart,
-    /// When it started.
+    /// When the process started.
     pub(crate) since: u64,
 }
 
 impl World {
-    /// A process finds an empty directory.
+    /// Starts a process with an empty data directory.
     pub(super) fn start_empty(&mut self, member: usize) -> Checked {
         if self.members[member].asking.is_some() {
             return Ok(());
@@ -54,7 +54,7 @@ impl World {
         self.start(member)
     }
 
-    /// It asks all others once, and does what follows.
+    /// Queries every peer once and acts on the resulting decision.
     pub(super) fn ask(&mut self, member: usize, since: u64) -> Checked {
         let is_there = |asking: &Asking| asking.since == since;
         let Some(mut asking) = self.members[member].asking.take_if(|asking| is_there(asking)) else { return Ok(()) };
@@ -100,7 +100,7 @@ impl World {
         };
         let this = &mut self.members[other];
         if let Some(Asking { core, .. }) = &this.asking {
-            // One that joins a group serves nothing before it has begun.
+            // A joining member serves nothing until it has started.
             return if this.joins { Word::Silent("it joins".into()) } else { Word::Waiting(core.standing()) };
         }
         let (Some(running), Some(begun)) = (&mut this.running, &this.begun) else {
@@ -133,14 +133,15 @@ impl World {
         Word::Running(Box::new(Running { founders: this.told.founders.clone(), is_caught_up, group }))
     }
 
-    /// The refusal names the commands that replace the member, and somebody runs them.
+    /// Handles a refused start. The error names the commands that replace the member, and a simulated operator runs
+    /// them.
     fn refused_start(&mut self, member: usize, reason: &str) -> Checked {
         self.trace.say(self.now, || format!("member {member} may not start: {reason}"));
         self.trace.step(self.now, "refused start", &[member as u64]);
         let this = &self.members[member];
         let is_wanted = self.plan.admin_gap.is_none() || this.is_replaced || self.admin.has(this.id);
         if !is_wanted {
-            // It was added, and removed before it began.
+            // The member was removed again before its first start.
             self.members[member].gone = true;
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Fanouts in processes of their own: what they follow, their turns, what goes wrong with them, and reads on them.
+//! Standalone fanouts: their sources, scheduling, faults and reads.
 
 use tailwater_eventlog::{KeyRange, MemberId, Revision, Source};
 use tailwater_fanout::{Fanout, MemberSource, RangeQuery, ReadError};
@@ -11,15 +11,15 @@ use crate::operation::{Ask, Kind, Reply};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, broken};
 
-/// Numbers of their reads begin here, above the administrator's.
+/// The first request ID for reads on standalone fanouts, above the administrator's.
 pub(super) const NODE_READS: u64 = 1 << 41;
-/// Microseconds after which a read is given up.
+/// The read timeout, in microseconds.
 const PATIENCE: u64 = 4_000_000;
-/// Parcels that leave at once.
+/// Maximum number of batches sent in one step.
 const PARCELS_MAX: usize = 8;
 
 impl World {
-    /// Where a process is, if it is the run that is meant and has not ended.
+    /// Whether this run of the process is still alive.
     pub(super) fn is_there(&self, spot: Spot) -> bool {
         match spot.place {
             Place::Member(member) => self.is_running(At { member, run: spot.run }),
@@ -34,16 +34,16 @@ impl World {
         }
     }
 
-    /// A process that a client turns to. It may be down, but not gone for good: clients would hardly ever find the last
-    /// member of a group that many have left.
+    /// Picks a process for a client to connect to. It may be down, but removed members are excluded. Otherwise, after
+    /// many removals, clients would rarely find the remaining member.
     pub(super) fn some_place(&mut self) -> Place {
         let members: Vec<usize> = (0..self.members.len()).filter(|member| !self.members[*member].gone).collect();
-        // Fanouts in processes of their own are few, and as interesting.
+        // Standalone fanouts get double weight, because they are few but just as important to test.
         let index = self.random.index(members.len() + 2 * self.nodes.len());
         members.get(index).map_or_else(|| Place::Node((index - members.len()) / 2), |member| Place::Member(*member))
     }
 
-    /// Its fanout, once that has a state, and which run it is.
+    /// Returns a process's current run and its fanout, if the fanout can serve.
     pub(super) fn fanout_at(&self, place: Place) -> Option<(Spot, &Fanout)> {
         if self.paused_until(place) > self.now {
             return None;
@@ -55,7 +55,7 @@ impl World {
             }
             Place::Node(node) => (self.nodes[node].run, &self.nodes[node].running.as_ref()?.fanout),
         };
-        // The first transfer of one in a process of its own must have ended.
+        // A standalone fanout must have completed its first transfer.
         let serves = match place {
             Place::Member(_) => fanout.snapshot().cursor.history.0 != 0,
             Place::Node(_) => fanout.is_ready(),
@@ -73,7 +73,7 @@ impl World {
         self.schedule(1, Event::KeepNode { node, run });
     }
 
-    /// From time to time: it finds a source, leaves one, asks what is new, and somebody reads.
+    /// Periodic maintenance: connects or switches sources, polls for new frames, and sometimes starts a read.
     pub(super) fn keep_node(&mut self, node: usize, run: u64) {
         if !self.is_there(Spot { place: Place::Node(node), run }) {
             return;
@@ -86,7 +86,7 @@ impl World {
         let is_cut = self.nodes[node].cut_until > self.now;
         let Some(running) = &self.nodes[node].running else { return };
         let upstream = running.upstream.filter(|spot| self.is_there(*spot) && !is_cut);
-        // Nobody tells a removed member anything any more, and anyone who follows it notices that after some seconds.
+        // A removed member gets no more updates, and its followers notice that after a few seconds.
         let source = upstream.map(|spot| spot.place);
         let leaves = running.link.is_awaited()
             || self.settle_by.is_none() && self.random.chance(10)
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// A source that holds what this one holds, and does not itself live on it.
+    /// Picks a source that covers this node's ranges and is not downstream of it.
     fn choose_upstream(&mut self, node: usize) -> Option<Place> {
         let place = self.some_place();
         if self.paused_until(place) > self.now {
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// A process has ended, and with it the connections of those who followed it.
+    /// Disconnects all fanouts that follow this process.
     pub(super) fn disconnect_nodes(&mut self, place: Place) {
         for node in 0..self.nodes.len() {
             let upstream = self.nodes[node].running.as_ref().and_then(|running| running.upstream);
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    /// There is something new at a source.
+    /// Schedules a poll for each fanout that follows a source with new frames.
     pub(super) fn feed_readers(&mut self, place: Place) {
         for node in 0..self.nodes.len() {
             let upstream = self.nodes[node].running.as_ref().and_then(|running| running.upstream);
@@ -192,7 +192,7 @@ impl World {
         }
     }
 
-    /// The other end of its connection sends what there is.
+    /// Sends the available frames from a node's source to the node.
     pub(super) fn feed_node(&mut self, node: usize, run: u64) {
         if !self.is_there(Spot { place: Place::Node(node), run }) {
             return;
@@ -201,7 +201,7 @@ impl World {
         running.feed_due = false;
         let Some(upstream) = running.upstream else { return };
         if self.nodes[node].cut_until > self.now || self.paused_until(upstream.place) > self.now {
-            // It is checked again.
+            // The next maintenance step retries.
             return;
         }
         for _ in 0..PARCELS_MAX {
@@ -283,7 +283,7 @@ impl World {
         }
     }
 
-    /// One thing that goes wrong with one of them.
+    /// Injects a random fault into a random standalone fanout.
     pub(super) fn node_fault(&mut self) {
         let node = self.random.index(self.nodes.len());
         match self.random.index(5) {
@@ -317,7 +317,7 @@ impl World {
         self.schedule(away, Event::StartNode(node));
     }
 
-    /// The faults are over.
+    /// Ends all faults of standalone fanouts.
     pub(super) fn heal_nodes(&mut self) {
         for node in 0..self.nodes.len() {
             let this = &mut self.nodes[node];
@@ -358,7 +358,8 @@ impl World {
         }
     }
 
-    /// Asks the leader that the tail names what must be reached; the way back is that of the leader's own clients.
+    /// Sends a barrier to the leader named in the tail. The response takes the same path as for the leader's own
+    /// clients.
     fn ask_leader(&mut self, node: usize, leader: Option<MemberId>, id: u64) -> bool {
         let to = leader.and_then(|leader| self.index_of(leader)).filter(|_| self.nodes[node].cut_until <= self.now);
         let Some(to) = to else { return false };
@@ -368,7 +369,7 @@ impl World {
         true
     }
 
-    /// Takes the leader's answer for such a read.
+    /// Handles the barrier response for a read on a standalone fanout.
     pub(super) fn node_barrier(&mut self, id: u64, reply: &Reply) -> Checked {
         for node in 0..self.nodes.len() {
             let Some(running) = &mut self.nodes[node].running else { continue };
@@ -382,7 +383,7 @@ impl World {
         Ok(())
     }
 
-    /// Answers those whose position is reached.
+    /// Completes the reads whose position the node has reached.
     fn node_reads(&mut self, node: usize) -> Checked {
         let now = self.now;
         if self.nodes[node].paused_until > now {
@@ -411,7 +412,7 @@ impl World {
                         running.shown = running.shown.max(answer.header_revision);
                     }
                 }
-                // Its source is away, or it must begin anew.
+                // The source is unreachable, or the fanout must resync.
                 Err(ReadError::History(_) | ReadError::Stopped) => {}
                 Err(error) => self.read_failed(&read.operation, &error)?,
             }
@@ -420,7 +421,7 @@ impl World {
     }
 }
 
-/// A plain read.
+/// Builds a range query without sorting or filters.
 pub(super) fn query(range: KeyRange, revision: Option<Revision>, limit: usize) -> RangeQuery {
     RangeQuery {
         range,

@@ -1,4 +1,4 @@
-//! Reads of clients at members.
+//! Client reads served by members.
 
 use bytes::Bytes;
 use tailwater_eventlog::Revision;
@@ -12,13 +12,13 @@ use crate::operation::{Kind, Operation};
 use crate::violation::{Checked, Guarantee, broken};
 
 impl World {
-    /// Whether a read may have to wait for the fanout to follow: it shows a state that has been compacted meanwhile, and
-    /// lacks values of it. Such a read blocks its thread, which here is the only one.
+    /// Whether a read might block until the fanout catches up. That happens if the fanout lacks values and its revision
+    /// has since been compacted. Such a read would block the simulator's only thread.
     pub(super) fn is_overtaken(&self, fanout: &Fanout) -> bool {
         self.plan.lacks_values() && fanout.snapshot().cursor.revision < self.oracle.truth.compacted()
     }
 
-    /// Answers the reads of a member whose position is reached.
+    /// Completes the reads whose position the member has reached.
     pub(super) fn reads(&mut self, at: At) -> Checked {
         for index in 0..self.clients.len() {
             let State::Reading { operation, gateway, position } = &self.clients[index].state else { continue };
@@ -66,7 +66,7 @@ impl World {
         let at = at.unwrap_or(Revision(0));
         let fits = match error {
             ReadError::Compacted => at < self.oracle.truth.compacted(),
-            // A linearizable read is at a node that has everything which its client can know of.
+            // For a linearizable read, the node must have every revision that the client could know of.
             ReadError::FutureRevision => *serializable || at > operation.floor,
             ReadError::History(_) | ReadError::OutOfScope | ReadError::TooManyRequests | ReadError::Stopped => false,
         };

@@ -1,4 +1,4 @@
-//! Members whose disks are lost: an operator removes the old one, and adds a new one at the same address.
+//! Replaces a member whose disk is lost: an operator removes it and adds a new member at the same address.
 
 use tailwater_api::write::command::Command;
 use tailwater_api::{tail, write};
@@ -10,14 +10,14 @@ use crate::operation::Ask;
 use crate::violation::Checked;
 
 impl World {
-    /// A member that is down gets an empty disk.
+    /// Wipes a stopped member's disk.
     pub(super) fn empty_disk(&mut self, member: usize) {
         self.trace.step(self.now, "empty", &[member as u64]);
         self.members[member].empty();
         self.emptied += 1;
     }
 
-    /// The next command that replaces a member.
+    /// Sends the next command needed to replace a member.
     pub(super) fn replace(&mut self, member: usize) -> Checked {
         let this = &self.members[member];
         let (has_begun, listed) = (this.begun.is_some(), this.listed.clone());
@@ -45,7 +45,7 @@ impl World {
         command.map_or(Ok(()), |command| self.administer_by(command))
     }
 
-    /// A member that runs tells the group where clients reach it, until the group knows.
+    /// Publishes a running member's client URLs, retrying until they appear in the member list.
     pub(super) fn publish(&mut self, at: At) -> Checked {
         let (id, listed) = (self.members[at.member].id, self.members[at.member].listed.clone());
         let is_known = self.admin.group().iter().any(|known| known.id == id && !known.client_urls.is_empty());

@@ -1,40 +1,39 @@
-//! The disk of one member is put back to an earlier state, or emptied, while the others live. Or two members get each other's
-//! disks.
+//! Rolls back or wipes one member's disk while the other members keep running, or swaps the disks of two members.
 //!
-//! One that was put back has forgotten entries that it had acknowledged, and what it voted. Nothing that was acknowledged may be lost by
-//! that, in two cases:
+//! A rolled-back member has forgotten its vote and some entries that it had acknowledged. In two cases, this must not
+//! lose any acknowledged write:
 //!
-//! * *A leader remembers.* It tells the member what it had acknowledged, and the member then keeps its vote until it has all of
-//!   that. So here the newest writes are on the disks of the leader and this member only, and the leader goes as soon as
-//!   it has told.
-//! * *The others went on.* They have committed an entry after all that the member ever had, so a quorum without it has
-//!   everything. What happens next doesn't matter.
+//! * *The leader remembers.* It reminds the member of what it had acknowledged, and the member doesn't vote until it
+//!   has those entries again. To test this, only the leader and this member get the newest writes, and the leader
+//!   crashes right after the reminder.
+//! * *The other members have advanced.* They have committed an entry beyond the member's old log, so a quorum without
+//!   it has everything. Later events don't matter.
 //!
-//! One with an empty disk never comes back under its ID, so what only its leader has as well is safe there, even if that one
-//! goes at the same time.
+//! A wiped member never returns under its old ID. So entries that it shared only with the leader are safe on the
+//! leader's disk, even if the leader crashes at the same time.
 
 use super::{Event, World};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, Violation};
 
-/// How often it is looked whether something goes on, in microseconds.
+/// Polling interval for the scenario's progress, in microseconds.
 const LOOK: u64 = 500;
-/// For this long the world waits for everybody to be well, or for the others to go on.
+/// How long to wait for all members to be healthy, or for the other members to advance.
 const PATIENCE: u64 = 6_000_000;
 
-/// How far it is.
+/// The current stage of the scenario.
 #[derive(Clone, Copy, Default)]
 pub(super) enum Setback {
-    /// No member is about to lose anything.
+    /// No scenario is in progress.
     #[default]
     None,
-    /// Everybody must be there first, and have everything.
+    /// Waiting until all members are running and have everything that they acknowledged.
     Ahead { member: usize, until: u64 },
-    /// The leader needs this member, since others are cut off.
+    /// The leader needs this member for its quorum, because other members are cut off.
     Apart { member: usize, leader: usize, empties: bool },
-    /// The disk is put back, and the leader tells what was on it.
+    /// The disk was rolled back. Waiting for the leader to reveal the loss to the member.
     Untold { member: usize, leader: usize },
-    /// The member is down until the others have gone on.
+    /// The member stays down until the other members have advanced.
     Away { member: usize, until: u64 },
     /// Two members have each other's disks.
     Swapped(usize, usize),
@@ -53,13 +52,13 @@ impl Setback {
 }
 
 impl World {
-    /// Whether all members but this one run, vote, and have everything that they ever acknowledged.
+    /// Whether all other members are running, can vote, and have everything that they ever acknowledged.
     pub(super) fn others_are_sure(&self, member: usize) -> bool {
         let mut others = self.members.iter().enumerate().filter(|(other, _)| *other != member).map(|(_, other)| other);
         others.all(|other| other.gone || other.is_sure() && !other.is_replaced)
     }
 
-    /// The one that leads, if nobody else believes to lead or may still believe it after a pause.
+    /// Returns the leader, unless another member claims to lead or is paused and might claim it on resuming.
     fn only_leader(&self) -> Option<usize> {
         let awake = |index: usize| self.members[index].paused_until <= self.now;
         let leads = |index: usize| {
@@ -71,8 +70,8 @@ impl World {
         (leaders.next().is_none() && (0..self.members.len()).all(awake)).then_some(leader)
     }
 
-    /// Takes a copy of the disks of a member that has just crashed, unless there is one. Without anything committed, a member would
-    /// stop, and ask to be replaced.
+    /// Saves the disks of a member that has just crashed, unless a copy exists. Skips a disk without committed entries,
+    /// because the member would stop and ask to be replaced after the rollback.
     pub(super) fn save_disk(&mut self, member: usize) {
         let this = &self.members[member];
         if !self.plan.setbacks || this.saved.is_some() || this.is_doubtful() || !this.knows_committed() {
@@ -84,7 +83,8 @@ impl World {
         }
     }
 
-    /// A member that has crashed comes back with an older disk, once the others have gone on. `false`: not this time.
+    /// May keep a crashed member down until the others have advanced, then restart it with an older disk. Returns
+    /// whether it does.
     pub(super) fn stay_away(&mut self, member: usize) -> bool {
         let is_free = matches!(self.setback, Setback::None) && self.members[member].saved.is_some();
         if !is_free || self.config.bug.is_some() || self.members[member].is_doubtful() || !self.random.chance(500) {
@@ -95,7 +95,7 @@ impl World {
         true
     }
 
-    /// A member is going to lose what it had acknowledged. First everything else must be well.
+    /// Starts a scenario in which a member loses acknowledged entries. All other faults are ended first.
     pub(super) fn begin_setback(&mut self, member: usize) {
         if !matches!(self.setback, Setback::None) {
             return;
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Cuts off as many members as the leader can do without, so that it needs this one.
+    /// Cuts off as many members as the leader can spare, so that its quorum depends on `member`.
     fn set_apart(&mut self, member: usize, leader: usize) {
         self.trace.step(self.now, "set apart", &[member as u64, leader as u64]);
         let count = self.members.len();
@@ -139,8 +139,8 @@ impl World {
         self.schedule(delay, Event::Setback);
     }
 
-    /// Two members get each other's disks, for a while. Each is then the other one, at an address where nobody looks for it. A third
-    /// member learns where they are when they call it, but the two don't find each other.
+    /// Temporarily swaps two members' disks. Each then runs with the other's identity, at an unexpected address. A
+    /// third member learns the new addresses when they connect to it, but the two can't find each other.
     pub(super) fn swap_disks(&mut self, member: usize) {
         let other = self.random.index(self.members.len());
         let is_well = self.others_are_sure(member) && self.members[member].is_sure();
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// Looks whether it goes on.
+    /// Advances the scenario if its next stage is due.
     pub(super) fn go_on_with_setback(&mut self) -> Checked {
         if let Setback::Swapped(one, other) = self.setback {
             self.setback = Setback::None;
@@ -251,11 +251,11 @@ impl World {
         Ok(())
     }
 
-    /// Whether the member knows that it lacks something, so that its leader may go.
+    /// Whether the member has learned of its loss, so that the leader may crash.
     fn was_told(&self, member: usize, leader: usize) -> bool {
         let this = &self.members[member];
         if self.config.bug == Some(Bug::LossUntold) {
-            // It has heard its leader, and that is all.
+            // With this bug the member never learns of it, so only wait for contact with the leader.
             let known = this.running.as_ref().map(|running| running.consensus.status().leader);
             return known == Some(self.members[leader].id);
         }

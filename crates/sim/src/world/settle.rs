@@ -1,4 +1,4 @@
-//! The end: the faults are over, everything must come to rest, and then all members are compared.
+//! The final phase: faults stop, the world must settle, and then all members are compared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use super::nodes::query;
 use super::{Event, World};
 use crate::violation::{Checked, Guarantee, Violation, broken, check};
 
-/// Microseconds in which everything must come to rest: elections, leases that run out, watchers that catch up.
+/// Microseconds allowed for elections to finish, leases to expire and watchers to catch up.
 const SETTLE: u64 = 60_000_000;
-/// How often it is looked whether it has.
+/// Interval between checks for whether the world has settled, in microseconds.
 const LOOK: u64 = 250_000;
 
 impl World {
-    /// No more operations and no more faults.
+    /// Stops new operations and ends all faults.
     pub(super) fn end_faults(&mut self) {
         if self.settle_by.is_some() {
             return;
@@ -53,7 +53,7 @@ impl World {
             return Ok(());
         }
         if !rested && self.plan.undone.is_some() {
-            // What is committed is noted with the next tick, and must be on all disks.
+            // Wait another round. The commit index is written on the next tick and must reach all disks.
             self.schedule(LOOK, Event::Settle);
             return Ok(());
         }
@@ -63,7 +63,7 @@ impl World {
         Ok(())
     }
 
-    /// Members at one position have equal rows of their machines: leases, members, and so on.
+    /// Checks that members at the same position have identical state machine rows (leases, members and so on).
     fn compare_own_rows(&self) -> Checked {
         let mut known = BTreeMap::new();
         for (index, member) in self.members.iter().enumerate().filter(|(_, member)| !member.strayed) {
@@ -136,7 +136,7 @@ impl World {
         Ok(())
     }
 
-    /// All members hold the same, and that is the truth.
+    /// Checks that every member's data matches the true history.
     fn compare(&mut self) -> Checked {
         let truth = &self.oracle.truth;
         check(self.oracle.floor() <= truth.revision(), Guarantee::Durable, || {
@@ -174,7 +174,7 @@ impl World {
         self.compare_nodes()
     }
 
-    /// The events that a member stores, and from which revision on they are whole.
+    /// Returns the first revision that a member stores completely, and all events from that revision on.
     pub(super) fn stored(&self, member: usize) -> Checked<Option<(Revision, Vec<Arc<tailwater_eventlog::Event>>)>> {
         let running = self.members[member].running.as_ref();
         let Some(source) = running.and_then(|running| running.source.as_ref()) else { return Ok(None) };
@@ -193,7 +193,7 @@ impl World {
         Ok(Some((from, stored)))
     }
 
-    /// Fanouts of their own show the same, of what they hold.
+    /// Checks that standalone fanouts match the true history within their ranges.
     fn compare_nodes(&self) -> Checked {
         let truth = &self.oracle.truth;
         for (index, node) in self.nodes.iter().enumerate() {

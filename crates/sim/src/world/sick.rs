@@ -1,31 +1,32 @@
-//! Disks that take long for each sync, or write nothing for a while.
+//! A scenario with slow or hanging disks.
 //!
-//! It comes when everything is at rest, so that nothing else is to blame. Clients write all the while. If one disk is sick, those
-//! of the other members never wait longer than two election timeouts. If all are slow, there is still a leader, and writes
-//! succeed.
+//! It runs after the world has settled, so that no other fault interferes. Clients keep writing throughout. If one disk
+//! is affected, clients of the other members must never wait longer than two election timeouts. If all disks are slow,
+//! there must still be a leader, and writes must succeed.
 
 use super::{Event, World};
 use crate::member::{ELECTION_TICKS, TICK};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, check};
 
-/// Operations of clients meanwhile.
+/// Number of client operations during the scenario.
 const OPERATIONS: u64 = 60;
-/// Microseconds: longer than all of it takes.
+/// Duration of the fault in microseconds, long enough to outlast the scenario.
 const LASTS: u64 = 600_000_000;
-/// Two election timeouts, on clocks that are slow by a tenth.
+/// Maximum gap between writes with one bad disk: two election timeouts on a clock that is 10% slow.
 const ALONE_MAX: u64 = 2 * ELECTION_TICKS as u64 * TICK * 11 / 10;
-/// A sync of a slow disk, when all are slow: longer than an election timeout.
+/// Maximum sync time when all disks are slow. Longer than an election timeout.
 const ALL_SYNC: u64 = 1_500_000;
-/// Each write takes some syncs then.
+/// Maximum gap between writes when all disks are slow. Each write takes several syncs.
 const ALL_MAX: u64 = 12_000_000;
 
-/// How far it is.
+/// The current stage of the scenario.
 #[derive(Default)]
 pub(super) enum Sick {
     #[default]
     Ahead,
-    /// This member, or all of them; the last write succeeded at that time.
+    /// In progress. `only` is the affected member, or `None` for all. `written` is the time of the last successful
+    /// write.
     Now {
         only: Option<usize>,
         written: u64,
@@ -34,7 +35,7 @@ pub(super) enum Sick {
 }
 
 impl World {
-    /// Everything is at rest. `true` if disks get sick now.
+    /// Called once the world has settled. Returns `true` if it starts the scenario.
     pub(super) fn sicken(&mut self) -> bool {
         let was_ahead = matches!(self.sick, Sick::Ahead);
         self.sick = Sick::Over;
@@ -67,7 +68,7 @@ impl World {
         true
     }
 
-    /// Clients do this many operations more.
+    /// Restarts the clients for this many more operations.
     pub(super) fn go_on(&mut self, operations: u64, delay: u64) {
         self.settle_by = None;
         self.config.operations = self.operations + operations;
@@ -76,12 +77,12 @@ impl World {
         }
     }
 
-    /// Whether clients have left a member because of its disk.
+    /// Whether clients avoid a member because of its disk.
     pub(super) fn is_sick(&self, member: usize) -> bool {
         matches!(self.sick, Sick::Now { only: Some(sick), .. } if sick == member)
     }
 
-    /// A write of a client has succeeded.
+    /// Records a successful write and checks the time since the previous one.
     pub(super) fn has_written(&mut self) -> Checked {
         let Sick::Now { only, written } = &mut self.sick else { return Ok(()) };
         let (waited, longest) = (self.now - *written, if only.is_some() { ALONE_MAX } else { ALL_MAX });

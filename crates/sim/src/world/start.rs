@@ -1,4 +1,4 @@
-//! Members that start on what their disks hold, and what their clocks show.
+//! Starts members from their disks and simulates their wall clocks.
 
 use tailwater_consensus::Chosen;
 
@@ -8,7 +8,7 @@ use crate::plan::{Bug, WallClock};
 use crate::violation::{Checked, Guarantee, broken};
 
 impl World {
-    /// Starts a member's process, unless it runs.
+    /// Starts a member's process, unless it is already running.
     pub(super) fn start(&mut self, member: usize) -> Checked {
         if self.members[member].running.is_some() || self.members[member].gone {
             return Ok(());
@@ -22,7 +22,7 @@ impl World {
         if self.config.bug == Some(Bug::TermUsedTwice) {
             chosen.seed = 1;
         }
-        // A clock that is fast or slow by up to a tenth.
+        // The clock runs up to 10% fast or slow.
         let tick = random.between(90_000, 110_000);
         let now = self.wall_clock(member);
         let this = &mut self.members[member];
@@ -32,7 +32,7 @@ impl World {
                 return self.left(member);
             }
             if error.to_string().contains("no power") {
-                // A disk that fails during the start; the next attempt finds it repaired.
+                // The disk failed during startup. Repair it and retry.
                 this.disk.fail_after(None);
                 let delay = self.between(1000, 1_000_000);
                 self.schedule(delay, Event::Start(member));

@@ -1,4 +1,4 @@
-//! Turns of the members' threads.
+//! Schedules and runs the members' threads, one turn at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::node::{Place, Spot};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, broken};
 
-/// How often a hanging disk is looked at, in microseconds.
+/// Polling interval for a hanging disk, in microseconds.
 const LOOK: u64 = 50_000;
 
 impl World {
-    /// Gives a thread a turn, unless it waits for one.
+    /// Schedules a turn for a thread, unless one is already scheduled.
     pub(super) fn wake(&mut self, at: At, thread: Thread, delay: u64) {
         let Some(running) = &mut self.members[at.member].running else { return };
         if !std::mem::replace(&mut running.due[thread as usize], true) {
@@ -24,7 +24,7 @@ impl World {
         }
     }
 
-    /// Like [`World::wake`], after as long as such a thread may take.
+    /// Like [`World::wake`], with a delay that is typical for the thread.
     pub(super) fn wake_soon(&mut self, at: At, thread: Thread) {
         let delay = match thread {
             Thread::Log if self.members[at.member].slow_until > self.now => {
@@ -44,7 +44,7 @@ impl World {
         }
         let member = &mut self.members[at.member];
         if member.paused_until > self.now {
-            // What was missed is not made up for.
+            // Ticks missed during the pause are skipped.
             let delay = member.paused_until - self.now + 1;
             self.schedule(delay, Event::Tick(at));
             return Ok(());
@@ -128,14 +128,14 @@ impl World {
         self.members[at.member].running.as_ref()
     }
 
-    /// A step of a member; one that fails ends the process.
+    /// Runs one step of a member. A failed step ends the process.
     fn with_parts(&mut self, at: At, step: impl FnOnce(&mut Parts) -> Result<bool, String>) -> Checked<bool> {
         let member = &mut self.members[at.member];
         let Some(running) = &mut member.running else { return Ok(false) };
         match step(&mut running.parts) {
             Ok(did) => Ok(did),
             Err(reason) if reason.contains("no power") => {
-                // Its disk has failed, as the world wanted it: a member that can't persist stops.
+                // This is an injected disk failure. A member that can't persist data must stop.
                 let cut = self.all_have_disks().then_some(1);
                 self.crash(at.member, cut);
                 let delay = self.between(1000, 1_000_000);
@@ -151,12 +151,12 @@ impl World {
     }
 
     fn step_replica(&mut self, at: At, is_tick: bool) -> Checked {
-        // In the middle of it the log thread has a turn, too.
+        // In a busy world, the log thread also runs in the middle of this step.
         if self.plan.busy && self.members[at.member].hung_until <= self.now {
             let (disk, reads) = (self.members[at.member].disk.clone(), self.random.index(4));
             if self.with_parts(at, |parts| parts.step_replica_amid(is_tick, &disk, reads))? {
                 self.trace.step(self.now, "amid", &[at.member as u64]);
-                // Others had a turn, and may have something for it.
+                // Other threads ran and may have produced work for the replica.
                 self.wake_soon(at, Thread::Replica);
             }
         } else {
@@ -168,7 +168,7 @@ impl World {
     fn after_replica(&mut self, at: At) -> Checked {
         let Some(running) = &self.members[at.member].running else { return Ok(()) };
         if running.parts.log_is_behind() {
-            // The replica thread would wait until there is room, and here that would be for ever.
+            // Drain the log queue now. Otherwise the replica would block on it, which deadlocks on a single thread.
             self.turn_log(at)?;
         }
         self.wake_soon(at, Thread::Log);
@@ -204,7 +204,7 @@ impl World {
         self.poll_served(at)
     }
 
-    /// Begins the fanout once there is a history to follow.
+    /// Starts the fanout once there is a history to follow.
     pub(super) fn look_for_source(&mut self, at: At) -> Checked {
         let member = &mut self.members[at.member];
         let id = member.id;
@@ -216,11 +216,12 @@ impl World {
         Ok(())
     }
 
-    /// A member that starts shows what it has applied; a first tail begins behind the commands that it was founded with.
+    /// Passes a member's stored history to the oracle. A new tail only starts after the commands that are already
+    /// applied.
     fn first_sight(&mut self, at: At) -> Checked {
         let Some(source) = self.running(at).and_then(|running| running.source.clone()) else { return Ok(()) };
         if self.members[at.member].strayed {
-            // It is compared in the end, with what it had.
+            // A diverged member is compared with its old history at the end.
             return Ok(());
         }
         let state = source.log.state();
@@ -243,12 +244,12 @@ impl World {
         Ok(())
     }
 
-    /// Ticks that members have processed, by member.
+    /// Returns each member's tick count.
     pub(super) fn all_ticks(&self) -> Vec<u64> {
         self.members.iter().map(|member| member.ticks).collect()
     }
 
-    /// Shows the oracle what the member's tail brought.
+    /// Passes the new frames in a member's tail to the oracle.
     fn observe(&mut self, at: At) -> Checked {
         if self.members[at.member].strayed {
             return Ok(());
@@ -258,7 +259,7 @@ impl World {
         let frames = match running.new_frames() {
             Ok(frames) => frames,
             Err(TailError::Behind(_)) => {
-                // It has taken over a copied state: what lies between is in its log.
+                // The member has installed a copied state, so read the skipped events from its log.
                 let end = running.source.as_ref().map_or(observed, |source| source.tail.end());
                 if let Some(running) = &mut self.members[at.member].running {
                     running.observed = end;

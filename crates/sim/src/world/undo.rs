@@ -1,13 +1,13 @@
-//! Operators' actions on a whole group while fanouts run on: disks are put back to an earlier state, a backup is restored, or
-//! the cluster is begun anew.
+//! Operator actions on a whole cell while its fanouts keep running: rolling back disks, restoring a backup, or
+//! recreating the cluster.
 //!
-//! It comes at the end of a world, when everything is at rest, since what was acknowledged in between may be lost on purpose.
-//! Then the oracle must know which past is the true one. The members that go on are a majority, and the fanouts must show what
-//! these have. Nobody reads from fanouts or watches meanwhile: who does that at one which hasn't noticed yet is told of the
-//! past that is gone.
+//! These scenarios run last, after the world has settled, because they may deliberately lose acknowledged writes. The
+//! oracle must then know which past is the true one. The members that continue are a majority, and the fanouts must
+//! converge on their data. Watches and reads on standalone fanouts are disabled meanwhile, because a fanout that hasn't
+//! noticed the change would serve the discarded past.
 //!
-//! Members that the others have forgotten come back with their old data. They must neither take part nor lose anything, until
-//! somebody replaces them.
+//! The remaining members return with their old data. Until they are replaced, they must neither participate nor lose
+//! that data.
 
 use tailwater_eventlog::Revision;
 
@@ -18,23 +18,23 @@ use crate::oracle::truth::Truth;
 use crate::plan::{Bug, Undone};
 use crate::violation::{Checked, Guarantee, Violation, broken};
 
-/// Operations of clients in each part.
+/// Number of client operations in each stage.
 const OPERATIONS: u64 = 30;
-/// Microseconds without any member. Terms tell seconds apart, and putting back disks takes longer than one.
+/// Downtime of all members, in microseconds. Terms have a resolution of one second, and a real rollback takes longer.
 const AWAY: u64 = 2_000_000;
-/// How often it is looked whether the others have gone on.
+/// Polling interval while waiting for the other members to advance.
 const LOOK: u64 = 200_000;
 
-/// How far it is.
+/// The current stage of the scenario.
 #[derive(Default)]
 pub(super) enum Undo {
     #[default]
     Ahead,
-    /// Disks are saved, and what was true then; clients write what will be undone.
+    /// The disks and the oracle's state are saved. The clients' current writes will be undone.
     Saved(Vec<SavedDisk>, Moment),
-    /// The cluster was begun anew; these are the old disks, and what they hold.
+    /// The cluster was recreated. Holds the old disks and their history.
     Anew(Vec<SavedDisk>, Truth),
-    /// Some members have another past than those that go on: this one.
+    /// Some members have diverged from the majority. Holds their history.
     Parted(Truth),
     /// All members have the same past again.
     Done,
@@ -47,7 +47,7 @@ impl Undo {
 }
 
 impl World {
-    /// Everything is at rest. `true` if something follows.
+    /// Called once the world has settled. Returns `true` if it starts another stage.
     pub(super) fn undo(&mut self) -> Checked<bool> {
         let stage = std::mem::replace(&mut self.undo, Undo::Done);
         let Some(undone) = self.plan.undone else { return Ok(false) };
@@ -84,7 +84,7 @@ impl World {
         Ok(true)
     }
 
-    /// Disks go back to how they were at a moment: all, or those of a majority.
+    /// Rolls back all disks, or a majority of them, to `moment`.
     fn go_back(&mut self, undone: Undone, disks: Vec<SavedDisk>, moment: Moment) -> Checked {
         let mut all: Vec<usize> = (0..self.members.len()).collect();
         let first = self.random.index(all.len());
@@ -108,9 +108,9 @@ impl World {
             }
         }
         match undone {
-            // Nothing may be lost.
+            // No write may be lost, so the oracle keeps its history.
             Undone::Remembered => {}
-            // Nothing that a backup holds is compacted.
+            // The restored history is not compacted.
             Undone::Restored => self.begin_anew(Moment::whole(moment.revision())),
             _ => self.oracle.go_back(moment),
         }
@@ -121,7 +121,7 @@ impl World {
         Ok(())
     }
 
-    /// Some of them restart: they know what is committed from their disks alone.
+    /// Sometimes restarts the up-to-date members, so that they only know the commit index from their disks.
     fn restart_those_that_remember(&mut self, members: &[usize]) {
         let forgets = self.config.bug == Some(Bug::CommitForgotten);
         if forgets || self.random.chance(500) {
@@ -134,17 +134,17 @@ impl World {
             }
         }
         if self.config.bug.is_some() || self.random.chance(500) {
-            // They have told the others what they know, and are then too slow to be elected first.
+            // Pause them after they have reported their past, so that they can't be elected first.
             members.iter().for_each(|member| self.schedule(AWAY + 200_000, Event::Pause(*member)));
         }
     }
 
-    /// A member gets no turn for some election timeouts.
+    /// Pauses a member for several election timeouts.
     pub(super) fn pause(&mut self, member: usize) {
         self.members[member].paused_until = self.now + 4_000_000;
     }
 
-    /// The group's history is another one from now on.
+    /// Starts a new history for the cell.
     fn begin_anew(&mut self, from: Moment) {
         self.oracle.go_back(from);
         self.admin.begin_anew();
@@ -158,7 +158,7 @@ impl World {
         members.iter().for_each(|member| self.schedule(AWAY, Event::Start(*member)));
     }
 
-    /// These members have the old past, and come back when the others have gone on.
+    /// Marks these members as having the old past. They return once the other members have advanced.
     fn stray(&mut self, members: &[usize], old: Truth) {
         for member in members {
             self.members[*member].strayed = true;
@@ -167,7 +167,7 @@ impl World {
         self.undo = Undo::Parted(old);
     }
 
-    /// A member with another past comes back, once there is a leader without it that has committed something.
+    /// Restarts a diverged member once the other members have a leader that has committed an entry.
     pub(super) fn return_stray(&mut self, member: usize) -> Checked {
         let goes_on = |other: &Member| {
             let Some(running) = &other.running else { return false };
@@ -181,7 +181,7 @@ impl World {
         Ok(())
     }
 
-    /// They have kept what they had. Now somebody gives it up, and replaces them.
+    /// Checks that the diverged members have kept their data, then wipes and replaces them.
     fn replace_strays(&mut self, old: &Truth) -> Checked {
         for member in 0..self.members.len() {
             if !self.members[member].strayed {

@@ -1,4 +1,5 @@
-//! Watchers: streams of one to three watches that are judged response by response, and resume elsewhere when they end.
+//! Simulated watch clients. Each has a stream of one to three watches, checks every response, and resumes on another
+//! node when the stream ends.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -21,10 +22,10 @@ use crate::plan::{Bug, Plan};
 use crate::random::Random;
 use crate::violation::{Checked, Guarantee, broken, check};
 
-/// Pieces that one poll takes at most.
+/// Maximum number of chunks read per poll.
 const PIECES_MAX: usize = 16;
 
-/// One watch of a stream, as its client knows it.
+/// The client's state for one watch.
 #[derive(Debug)]
 struct Watch {
     range: KeyRange,
@@ -32,18 +33,19 @@ struct Watch {
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
-    /// The next revision that it needs; `None`: from the moment of its creation on, and it is not created yet.
+    /// The next revision that the watch needs. `None` if it starts at the current revision and has not been created
+    /// yet.
     next: Option<Revision>,
     created: bool,
-    /// Events of a revision of which only fragments have come.
+    /// Events from the fragments of an incomplete response.
     parts: Vec<mvccpb::Event>,
 }
 
-/// A client that watches.
+/// A watch client.
 pub(super) struct Watcher {
     watches: BTreeMap<i64, Watch>,
     open: Option<Open>,
-    /// It does not read until then.
+    /// The client doesn't read until this time.
     stalled_until: u64,
     received: u64,
 }
@@ -54,7 +56,7 @@ struct Open {
     control: WatchControl,
     stream: WatchStream,
     buffer: Vec<u8>,
-    /// A poll waits in the queue.
+    /// Whether a poll is already scheduled.
     due: bool,
 }
 
@@ -94,7 +96,7 @@ impl Watcher {
         self.open.as_ref().map(|open| open.at.place)
     }
 
-    /// The stream is gone; what is known stays.
+    /// Closes the stream but keeps each watch's cursor.
     pub(super) fn close(&mut self) {
         self.open = None;
         for watch in self.watches.values_mut() {
@@ -103,18 +105,18 @@ impl Watcher {
         }
     }
 
-    /// Its client goes for good.
+    /// Stops the client permanently.
     pub(super) fn retire(&mut self) {
         self.close();
         self.watches.clear();
     }
 
-    /// It reads again.
+    /// Ends a stall.
     pub(super) fn wake_up(&mut self, now: u64) {
         self.stalled_until = self.stalled_until.min(now);
     }
 
-    /// Whether it has everything up to a revision.
+    /// Whether every watch has received all of its events.
     pub(super) fn has_all(&self, truth: &Truth) -> bool {
         self.watches.values().all(|watch| watch.created && watch.missing(truth, truth.revision()).is_none())
     }
@@ -136,13 +138,13 @@ impl Watch {
         }
     }
 
-    /// The first event up to a revision that it has not had.
+    /// Returns the first event up to `to` that the watch has not received.
     fn missing<'a>(&'a self, truth: &'a Truth, to: Revision) -> Option<&'a std::sync::Arc<tailwater_eventlog::Event>> {
         let next = self.next?;
         truth.events(&self.range, next, to).find(|event| self.wants(event.kind()))
     }
 
-    /// Everything up to `to` is said to have been sent, and nothing above it.
+    /// Checks a progress notification: all events up to `to` must have been received, and no later ones.
     fn progress(&mut self, truth: &Truth, to: Revision, id: i64) -> Checked {
         check(self.parts.is_empty(), Guarantee::Bookmarkable, || format!("progress {to} within a revision"))?;
         check(to <= truth.revision(), Guarantee::Bookmarkable, || format!("progress {to}, where no member is"))?;
@@ -150,7 +152,7 @@ impl Watch {
             let missing = show(std::slice::from_ref(missing));
             return broken(Guarantee::Bookmarkable, format!("watch {id} is told of progress {to} without {missing}"));
         }
-        // The client resumes from it, and would get again what it has.
+        // The client resumes from this revision, so a value that is too low would cause duplicates.
         check(self.next.is_none_or(|next| next <= to.next()), Guarantee::Bookmarkable, || {
             format!("watch {id} is told of progress {to}, but needs only {:?}", self.next)
         })?;
@@ -158,7 +160,7 @@ impl Watch {
         Ok(())
     }
 
-    /// Whole revisions of events.
+    /// Checks received events, which must form complete revisions.
     fn events(&mut self, truth: &Truth, events: &[mvccpb::Event], header: Revision, id: i64) -> Checked {
         let Some(next) = self.next else {
             return broken(Guarantee::Ordered, format!("watch {id} gets events before it is created"));
@@ -193,7 +195,7 @@ impl Watch {
             let before = truth.live(wanted.key(), Revision(revision.0 - 1));
             let fits = match &event.prev_kv {
                 Some(prev) => self.prev_kv && same_kv(before, Some(prev)),
-                // Gone for readers at and below the compacted revision; absent where the key is made anew.
+                // There is no previous version at or below the compacted revision, or for a newly created key.
                 None => !self.prev_kv || before.is_none() || revision <= truth.compacted() || is_made(wanted),
             };
             check(fits, Guarantee::PrevKv, || {
@@ -210,13 +212,13 @@ impl Watch {
     }
 }
 
-/// Whether the key did not live at the moment of this put.
+/// Whether this event is a put that created its key.
 fn is_made(event: &tailwater_eventlog::Event) -> bool {
     event.kind() == EventKind::Put && event.envelope().create_revision == event.revision()
 }
 
 impl World {
-    /// A client that watches opens a stream, leaves one, stalls, or asks for progress.
+    /// Makes a watch client take a random action: open or close a stream, stall, or request progress.
     pub(super) fn whim(&mut self, index: usize) -> Checked {
         if self.watchers[index].watches.is_empty() {
             return Ok(());
@@ -227,8 +229,8 @@ impl World {
             self.open_stream(index);
             return Ok(());
         }
-        // In the end each of them must have caught up at the same time, so they stay where they are; but who missed that
-        // it was removed, and whom to ask, catches up with nothing.
+        // While settling, all watchers must be caught up at the same time, so they keep their streams. The exception is
+        // a stream on a member that hasn't noticed its removal, which would never catch up.
         let ends = self.settle_by.is_some();
         let lost = ends && matches!(self.watchers[index].place(), Some(Place::Member(member)) if self.has_left(member));
         match self.random.index(10) {
@@ -251,7 +253,8 @@ impl World {
         Ok(())
     }
 
-    /// A client that has lost its place lists what it watches at one fanout, and goes on from there at any other.
+    /// Simulates a client that has lost its cursor. It lists its ranges on one fanout and resumes watching on any
+    /// fanout.
     fn list_again(&mut self, index: usize) -> Checked {
         self.watchers[index].close();
         let place = self.some_place();
@@ -267,7 +270,7 @@ impl World {
             }
             let answer = match fanout.range_here(query(range.clone(), None, 0)) {
                 Ok(answer) => answer,
-                // It can't be answered now.
+                // The fanout can't serve the list right now.
                 Err(ReadError::History(_) | ReadError::Stopped) => continue,
                 Err(error) => return broken(Guarantee::Sound, format!("a list failed: {error}")),
             };
@@ -283,9 +286,10 @@ impl World {
         Ok(())
     }
 
-    /// Opens a stream at any fanout, if that one holds everything that the client watches.
+    /// Opens a stream on a random fanout, if that fanout covers all of the client's ranges.
     fn open_stream(&mut self, index: usize) {
-        // In the end all must catch up in time, however few fanouts will do. A gateway would know them.
+        // While settling, retry so that watchers catch up in time even if few fanouts qualify. A gateway would know
+        // which do.
         let tries = if self.settle_by.is_some() { 100 } else { 1 };
         for _ in 0..tries {
             let place = self.some_place();
@@ -324,7 +328,7 @@ impl World {
         self.wake_watcher(index, 10);
     }
 
-    /// The process that they watch has ended.
+    /// Closes all watch streams on a process that has ended.
     pub(super) fn close_watchers(&mut self, place: Place) {
         self.watchers.iter_mut().filter(|watcher| watcher.place() == Some(place)).for_each(Watcher::close);
     }
@@ -345,7 +349,7 @@ impl World {
         }
     }
 
-    /// The client takes what its stream has.
+    /// Reads and checks the available responses on a client's stream.
     pub(super) fn poll_watcher(&mut self, index: usize) -> Checked {
         let stalled = self.watchers[index].stalled_until;
         let Some(at) = self.watchers[index].open.as_ref().map(|open| open.at) else { return Ok(()) };
@@ -382,7 +386,7 @@ impl World {
         for response in responses {
             self.watched(index, response)?;
             if self.watchers[index].open.is_none() {
-                // It has had enough of this stream.
+                // The client has closed the stream.
                 return Ok(());
             }
         }
@@ -402,7 +406,7 @@ impl World {
         Ok(())
     }
 
-    /// A response, judged.
+    /// Checks one watch response.
     fn watched(&mut self, index: usize, response: pb::WatchResponse) -> Checked {
         let header = Revision(response.header.as_ref().map_or(0, |header| header.revision));
         let truth = &self.oracle.truth;
@@ -431,7 +435,7 @@ impl World {
             let next = watch.next.unwrap_or(compacted);
             let legal = next < compacted && compacted <= truth.compacted();
             check(legal, Guarantee::Reliable, || format!("watch {id} at revision {next} was ended: {response:?}"))?;
-            // What it missed is gone for it; it goes on where history begins.
+            // The missed events are compacted, so resume at the compacted revision.
             watch.next = Some(compacted);
             watch.parts.clear();
             if let Some(open) = &watcher.open {
@@ -455,7 +459,7 @@ impl World {
     }
 }
 
-/// Takes the next whole response out of what has come.
+/// Removes the next complete response from the buffer.
 fn next_response(buffer: &mut Vec<u8>) -> Option<Checked<pb::WatchResponse>> {
     let prefix: [u8; 5] = buffer.get(..5)?.try_into().ok()?;
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
@@ -469,14 +473,14 @@ fn is_progress(response: &pb::WatchResponse) -> bool {
     response.events.is_empty() && !response.created && !response.canceled && !response.fragment
 }
 
-/// The planted bug: progress has the revision before the one that the stream has reached.
+/// Planted bug: progress notifications report one revision less than the stream has reached.
 fn lower(responses: &mut [pb::WatchResponse]) {
     for response in responses.iter_mut().filter(|response| is_progress(response)) {
         response.header.iter_mut().for_each(|header| header.revision -= 1);
     }
 }
 
-/// The planted bug: progress is sent before the events that were ready with it.
+/// Planted bug: a progress notification is sent ahead of the preceding events in its batch.
 fn overtake(responses: &mut [pb::WatchResponse]) {
     for at in 1..responses.len() {
         if is_progress(&responses[at]) && !responses[at - 1].created {
