@@ -5,23 +5,23 @@ use std::cmp::Ordering;
 use crate::etcdserverpb::Compare;
 use crate::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
-/// One key as comparisons see it. For a key that doesn't exist, all is 0 or empty.
+/// The properties of a key that can be compared. All are 0 or empty if the key doesn't exist.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compared<'a> {
-    /// Its version.
+    /// The key's version.
     pub version: i64,
-    /// The revision that created it.
+    /// The revision that created the key.
     pub create_revision: i64,
-    /// The revision that changed it last.
+    /// The revision that last modified the key.
     pub mod_revision: i64,
-    /// Its lease.
+    /// The key's lease ID.
     pub lease: i64,
-    /// Its value; only comparisons of values look at it.
+    /// The key's value. Only used by value comparisons.
     pub value: &'a [u8],
 }
 
-/// Whether a key satisfies a comparison. A union of another kind than the target, or none, counts as 0 or empty. An unknown target
-/// compares as equal, and an unknown result holds.
+/// Whether a key satisfies a comparison. A `target_union` that is missing or doesn't match the target counts as 0 or
+/// empty. An unknown target compares as equal, and an unknown operator (`result`) is always satisfied.
 #[must_use]
 pub fn holds(compare: &Compare, key: Compared<'_>) -> bool {
     let union = compare.target_union.as_ref();

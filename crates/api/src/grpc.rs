@@ -1,8 +1,8 @@
-//! gRPC's framing, for requests that are read, and answers that are written, without a codec in between.
+//! gRPC framing, for reading requests and writing responses without a codec.
 //!
-//! A message travels as five bytes (a compression flag and a length, big endian) and its payload, in HTTP/2 data
-//! frames that may be cut anywhere; a call ends with trailers. [`FrameDecoder`] does the cutting, [`RequestStream`] and
-//! [`collect_unary`] apply it to a body, [`trailers`] writes the end.
+//! A message is a five-byte prefix (a compression flag and a big-endian length) followed by the payload. It may be
+//! split across HTTP/2 data frames at any point. A call ends with trailers. [`FrameDecoder`] finds the message
+//! boundaries, [`RequestStream`] and [`collect_unary`] apply it to a body, and [`trailers`] builds the trailers.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,19 +11,19 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use http_body::Body;
 
-/// Bytes in front of each message: a compression flag and the length, big endian.
+/// Size of the prefix before each message: a compression flag and the big-endian length.
 pub const PREFIX_BYTES: usize = 5;
 
 /// Appends the prefix of an uncompressed message of `len` bytes.
 ///
 /// # Panics
-/// When `len` does not fit 32 bits; gRPC has no larger messages.
+/// If `len` doesn't fit in 32 bits, which is gRPC's limit.
 pub fn put_prefix(out: &mut impl BufMut, len: usize) {
     out.put_u8(0);
     out.put_u32(u32::try_from(len).expect("a gRPC message has at most 4 GiB"));
 }
 
-/// The length that a message's prefix tells.
+/// Reads the message length from a prefix.
 ///
 /// # Errors
 /// `Compressed` and `Flag`.
@@ -39,7 +39,7 @@ pub fn message_len(prefix: [u8; PREFIX_BYTES]) -> Result<usize, FrameError> {
 /// A request can't be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// A message is above the limit.
+    /// A message exceeds the size limit.
     #[error("message of {len} bytes, at most {max} are taken")]
     Oversize {
         /// The length in the message's prefix.
@@ -47,13 +47,13 @@ pub enum FrameError {
         /// The limit.
         max: usize,
     },
-    /// The compression flag is set; no compression was agreed on.
+    /// The compression flag is set, but no compression was negotiated.
     #[error("message is compressed")]
     Compressed,
     /// The flag byte is neither 0 nor 1.
     #[error("malformed message prefix: flag {0}")]
     Flag(u8),
-    /// The client ended its side inside a message.
+    /// The client closed its side of the stream in the middle of a message.
     #[error("request ended inside a message")]
     Truncated,
     /// A unary call carried no message.
@@ -64,26 +64,26 @@ pub enum FrameError {
     Transport(String),
 }
 
-/// Cuts a byte stream into messages. A message that arrives in one piece is not copied. The parts of any other are copied
-/// as they arrive: a piece counts as under way until it is dropped, and a sender in the same process may wait for that
-/// before it sends the rest.
+/// Splits a byte stream into messages. A message that arrives in one piece is not copied. Otherwise each piece is
+/// copied on arrival, because a piece counts as in flight until it is dropped, and a sender in the same process may
+/// wait for that before it sends the rest.
 #[derive(Debug)]
 pub struct FrameDecoder {
     /// Bytes that were copied, prefixes included. They come before `front`.
     partial: BytesMut,
-    /// The bytes that arrived last.
+    /// The most recently received bytes.
     front: Bytes,
     message_bytes_max: usize,
 }
 
 impl FrameDecoder {
-    /// Takes messages of at most `message_bytes_max` bytes.
+    /// Creates a decoder that accepts messages of up to `message_bytes_max` bytes.
     #[must_use]
     pub fn new(message_bytes_max: usize) -> Self {
         Self { partial: BytesMut::new(), front: Bytes::new(), message_bytes_max }
     }
 
-    /// Adds what arrived.
+    /// Adds received bytes.
     pub fn push(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.partial.extend_from_slice(&self.front);
@@ -91,10 +91,11 @@ impl FrameDecoder {
         }
     }
 
-    /// The next whole message; `None` when more bytes are needed. No piece is held after `None`.
+    /// Returns the next complete message, or `None` if more bytes are needed. After `None`, the decoder holds no
+    /// reference to any piece.
     ///
     /// # Errors
-    /// `Oversize`, `Compressed` and `Flag`, as soon as the prefix is there; the stream can't be continued then.
+    /// `Oversize`, `Compressed` or `Flag`, as soon as the prefix has arrived. The stream is unusable after an error.
     pub fn next_message(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(prefix) = self.prefix() else {
             self.copy_up_to(PREFIX_BYTES);
@@ -137,12 +138,12 @@ impl FrameDecoder {
         Some(prefix)
     }
 
-    /// Copies what arrived last until `len` bytes are copied, or nothing is left.
+    /// Moves bytes from `front` to `partial` until `partial` has `len` bytes or `front` is empty.
     fn copy_up_to(&mut self, len: usize) {
         let more = self.front.len().min(len.saturating_sub(self.partial.len()));
         let wanted = self.partial.len() + more;
         if self.partial.capacity() < wanted {
-            // Grows with what has arrived, not with what the prefix promises, and never beyond the message.
+            // Grow based on the bytes received, not on the length in the prefix, and never beyond the message size.
             let mut grown = BytesMut::with_capacity(len.min(2 * wanted));
             grown.extend_from_slice(&self.partial);
             self.partial = grown;
@@ -155,7 +156,8 @@ impl FrameDecoder {
     }
 }
 
-/// The messages of a request body. It is polled, so that nothing is read before there is room for its answer.
+/// The messages of a request body. The caller polls for them, so no request is read until there is room for its
+/// response.
 #[derive(Debug)]
 pub struct RequestStream<B> {
     body: B,
@@ -173,10 +175,10 @@ where
         Self { body, decoder: FrameDecoder::new(message_bytes_max), ended: false }
     }
 
-    /// The next message; `None` once the client has ended its side, and from then on.
+    /// Polls for the next message. Always returns `None` once the client has closed its side.
     ///
     /// # Errors
-    /// See [`FrameError`]; the stream can't be continued after one.
+    /// See [`FrameError`]. The stream is unusable after an error.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, FrameError>> {
         loop {
             if let Some(message) = self.decoder.next_message()? {
@@ -205,7 +207,7 @@ where
         std::future::poll_fn(|cx| self.poll_message(cx)).await
     }
 
-    /// Drops what still comes until the client ends its side.
+    /// Discards the remaining input until the client closes its side.
     ///
     /// # Errors
     /// `Transport`.
@@ -224,8 +226,8 @@ where
     }
 }
 
-/// Reads the message of a unary call. What a client sends after it is not looked at, as in grpc-go; but it is read to
-/// its end, since the transport would otherwise reset a stream whose end is only on its way.
+/// Reads the message of a unary call. Any data after it is ignored, as in grpc-go. The body is still read to the end,
+/// or the transport would reset a stream whose last frame is merely still in flight.
 ///
 /// # Errors
 /// See [`FrameError`].
@@ -262,7 +264,7 @@ fn status_value(code: i32) -> HeaderValue {
     known.map_or_else(|| HeaderValue::from(code), |code| HeaderValue::from_static(code))
 }
 
-/// Encodes a status message as gRPC asks: bytes outside printable ASCII, and `%`, as `%XX`.
+/// Encodes a status message as gRPC requires: `%` and bytes outside printable ASCII become `%XX`.
 #[must_use]
 pub fn percent_encode(message: &str) -> String {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
@@ -279,7 +281,7 @@ pub fn percent_encode(message: &str) -> String {
     out
 }
 
-/// Decodes what [`percent_encode`] encodes; what is no escape stays as it is.
+/// Reverses [`percent_encode`]. Anything that isn't a valid escape is left unchanged.
 #[must_use]
 pub fn percent_decode(message: &[u8]) -> String {
     let mut out = Vec::with_capacity(message.len());
@@ -336,7 +338,7 @@ mod tests {
     /// A sender in this process may wait until its pieces are dropped before it sends the rest of a message.
     #[test]
     fn no_piece_is_held_while_the_rest_of_a_message_is_awaited() {
-        /// Bytes that tell when they are dropped.
+        /// Bytes with a reference count that shows when they are dropped.
         struct Piece(Vec<u8>, #[expect(dead_code, reason = "counted")] Arc<()>);
         impl AsRef<[u8]> for Piece {
             fn as_ref(&self) -> &[u8] {

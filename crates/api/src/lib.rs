@@ -5,8 +5,8 @@
 //! * [`tail`], [`peer`], [`write`](mod@write): the three protocols between nodes, served on the peer URLs.
 //! * [`wire`]: protobuf primitives for code that writes message bytes by hand, because an event is encoded once and
 //!   then only copied or referenced.
-//! * [`compare`]: what a comparison in a txn means.
-//! * [`grpc`]: requests read from, and answers written to, gRPC's framing without building a message.
+//! * [`compare`]: evaluates the comparisons of a txn.
+//! * [`grpc`]: reads requests and writes responses in gRPC's framing without building message structs.
 //!
 //! This crate knows nothing of revisions, storage or connections.
 

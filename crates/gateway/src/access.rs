@@ -1,43 +1,44 @@
-//! Which web pages may talk to the server: `--cors` and `--host-whitelist`. gRPC, which no page speaks, is not asked.
+//! Controls which web pages may talk to the server: `--cors` and `--host-whitelist`. gRPC calls aren't checked, because
+//! web pages can't make them.
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Uri, header};
 
-/// Beside a request, as an extension: it came over TLS.
+/// Request extension that marks a request as received over TLS.
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls;
 
-/// The clients that may ask over plain HTTP, and the pages that browsers may show answers to.
+/// The host names allowed over plain HTTP, and the origins allowed by CORS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessControl {
-    /// Origins whose pages may read answers; `*`: all.
+    /// Origins whose pages may read responses. `*` allows all.
     pub origins: Vec<String>,
-    /// Hosts by which the server may be called without TLS; empty or `*`: any. A page whose name was made to resolve to
-    /// this server calls it by another.
+    /// Host names allowed in requests without TLS. An empty list or `*` allows all. This stops DNS rebinding, because
+    /// such a page sends its own host name.
     pub hosts: Vec<String>,
 }
 
 impl Default for AccessControl {
-    /// etcd's: everybody.
+    /// Allows everything, like etcd's default.
     fn default() -> Self {
         Self { origins: vec!["*".to_owned()], hosts: vec!["*".to_owned()] }
     }
 }
 
 impl AccessControl {
-    /// Whether a request calls the server by a name that it goes by.
+    /// Whether the request's host name is allowed.
     pub(crate) fn admits(&self, headers: &HeaderMap, uri: &Uri) -> bool {
         let host = called(headers, uri);
         self.hosts.is_empty() || self.hosts.iter().any(|allowed| allowed == "*" || allowed == host)
     }
 
-    /// Whether a page that asks may read answers. Browsers look at that by themselves, but not for websockets.
+    /// Whether the requesting page may read responses. Browsers enforce this themselves, except for websockets.
     pub(crate) fn admits_page(&self, asked: &HeaderMap) -> bool {
         let origin = asked.get(header::ORIGIN).map(HeaderValue::as_bytes);
         origin.is_none_or(|origin| self.origins.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin))
     }
 
-    /// The refusal of a request that calls the server by a name that it does not go by.
+    /// Returns an error response if the request's host name is not allowed.
     pub(crate) fn refuse_host(&self, headers: &HeaderMap, uri: &Uri) -> Option<Response<Body>> {
         if self.admits(headers, uri) {
             return None;
@@ -60,7 +61,7 @@ impl AccessControl {
         Some(response)
     }
 
-    /// Tells a browser whether the page that asked may read the answer.
+    /// Adds the CORS headers if the requesting page may read the response.
     pub(crate) fn mark(&self, asked: &HeaderMap, response: &mut HeaderMap) {
         let origin = asked.get(header::ORIGIN);
         let allowed = if self.origins.iter().any(|allowed| allowed == "*") {
@@ -83,14 +84,14 @@ impl AccessControl {
     }
 }
 
-/// The host that a request names.
+/// Returns the host name of a request.
 fn called<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
-    // HTTP/2 has the host in the request's target.
+    // In HTTP/2 the host is part of the request URI.
     let named = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     hostname(uri.authority().map_or(named.unwrap_or_default(), |authority| authority.as_str()))
 }
 
-/// Without the port.
+/// Strips the port from an authority.
 fn hostname(authority: &str) -> &str {
     if let Some(rest) = authority.strip_prefix('[') {
         return rest.split(']').next().unwrap_or_default();

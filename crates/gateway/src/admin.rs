@@ -1,4 +1,4 @@
-//! The Maintenance and Health services, as far as they don't need a member's store.
+//! The methods of the Maintenance and Health services that don't need a member's store.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -20,7 +20,7 @@ use crate::kv::mismatched;
 use crate::status::{Code, Fault};
 
 impl Gateway {
-    /// `Maintenance.Status`: answered without a leader too.
+    /// `Maintenance.Status`. Works even without a leader.
     pub(crate) async fn status(&self) -> Result<pb::StatusResponse, Fault> {
         self.settle(true).await?;
         let status = self.write_plane().status();
@@ -30,7 +30,7 @@ impl Gateway {
             errors.push(Fault::NoLeader.status().1.to_owned());
         }
         errors.extend(snapshot.alarms.iter().map(|alarm| {
-            // The trailing blank is how etcd prints the message, and that it leaves out an id that is 0.
+            // Match etcd's format, which has a trailing space and omits an ID of 0.
             let member = if alarm.member.0 == 0 { String::new() } else { format!("memberID:{} ", alarm.member) };
             format!("{member}alarm:{} ", alarm_type(alarm.kind).as_str_name())
         }));
@@ -39,7 +39,7 @@ impl Gateway {
             version: self.config().reported_version.clone(),
             db_size: to_i64(status.disk_bytes),
             leader: status.leader.0,
-            // The two are read one after the other, and what is applied was committed.
+            // The two indexes aren't read atomically, and every applied entry is committed.
             raft_index: status.committed.max(status.applied.0),
             raft_term: status.term.0,
             raft_applied_index: status.applied.0,
@@ -55,7 +55,7 @@ impl Gateway {
         })
     }
 
-    /// `Maintenance.Alarm`. Listing reads, the other actions are proposed.
+    /// `Maintenance.Alarm`. Listing alarms is a read. The other actions are proposals.
     pub(crate) async fn alarm(
         &self,
         credentials: &Credentials,
@@ -81,7 +81,7 @@ impl Gateway {
         Ok(pb::AlarmResponse { header: Some(self.header(snapshot.cursor.revision)), alarms: alarms.collect() })
     }
 
-    /// `grpc.health.v1.Health/Check`; only the whole server has a state.
+    /// `grpc.health.v1.Health/Check`. Only the server as a whole has a status, not individual services.
     pub(crate) fn health_check(&self, request: &HealthCheckRequest) -> Result<HealthCheckResponse, Fault> {
         if !request.service.is_empty() {
             return Err(Fault::Other(Code::NotFound, "unknown service".into()));
@@ -106,7 +106,7 @@ fn serving_status(is_serving: bool) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
 }
 
-/// `grpc.health.v1.Health/Watch`: the state now, and again when it changes.
+/// `grpc.health.v1.Health/Watch`: sends the current status and every change.
 pub(crate) struct HealthWatch {
     states: WatchStream<bool>,
     is_known: bool,
@@ -123,7 +123,7 @@ impl HealthWatch {
 impl Chunks for HealthWatch {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         if !self.is_known {
-            // Unknown is an answer here, not an error; it never changes.
+            // In this method an unknown service is a status, not an error. That status never changes.
             if self.is_sent {
                 return Poll::Pending;
             }

@@ -1,10 +1,11 @@
-//! Finds out who a client is, and what it may do.
+//! Authenticates and authorizes clients.
 //!
-//! Every process checks by the auth state in its own tail. Credentials are a token, or the common name of the client's
-//! certificate where the listener asks for one; which user that is was true at the position of that state. Writes are
-//! checked again where they are applied, so that here a refusal only keeps them out of the raft log; because the state here
-//! may be older than a right that was granted elsewhere, nothing that changes something is refused before it was
-//! looked at again behind a barrier.
+//! Every process checks against the auth state from its own tail. Credentials are a token or, if the listener requires
+//! client certificates, the certificate's common name. The resulting identity is valid as of that state's position.
+//!
+//! Writes are checked again when they are applied, so rejecting them here only keeps them out of the raft log. The
+//! local state may not yet include a permission that was granted through another node. So a write is only rejected
+//! after a barrier and a second check.
 
 use std::sync::Arc;
 
@@ -36,11 +37,11 @@ pub(crate) use service::is_stale;
 pub(crate) use token::Tokens;
 pub use vouch::{AuthTeller, VouchForwarder, Voucher};
 
-/// The identity of a connection's client: an extension of each of its requests, besides the address.
+/// The identity of a connection's client. Attached to each request as an extension, like the client's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The common name of the certificate that the client showed and the listener has verified; `None` without one, and
-    /// where certificates don't name users (`--client-cert-auth` is off).
+    /// The common name of the verified client certificate. `None` if there is no certificate, or if certificates don't
+    /// identify users (`--client-cert-auth` is off).
     pub common_name: Option<Arc<str>>,
 }
 
@@ -52,8 +53,8 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads them from a request: etcd's two names for the token, then the certificate. A certificate says nothing about calls that
-    /// came through a JSON gateway, whose own it is.
+    /// Reads a request's credentials: the token, from either of etcd's two headers, and the certificate's common name.
+    /// The certificate is ignored for calls that came through a JSON gateway, because it belongs to that gateway.
     pub(crate) fn of(head: &request::Parts) -> Self {
         let token = token_of(&head.headers).cloned();
         let is_proxied = head.headers.contains_key("grpcgateway-accept");
@@ -62,12 +63,12 @@ impl Credentials {
     }
 }
 
-/// The header that a token stands in.
+/// Returns the value of the header that carries the token.
 pub(crate) fn token_of(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get("token").or_else(|| headers.get("authorization"))
 }
 
-/// The auth state of one moment, decoded.
+/// A decoded snapshot of the auth state.
 pub(crate) struct AuthView {
     facts: Arc<AuthFacts>,
     pub(crate) rules: Auth,
@@ -82,14 +83,14 @@ impl AuthView {
         Self { rules: self.rules.followed_by(&facts), facts }
     }
 
-    /// Whether nothing has changed between the two.
+    /// Whether both views are of the same auth state.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.facts, &other.facts)
     }
 }
 
 impl Gateway {
-    /// The auth state as it is visible here now.
+    /// Returns this node's current auth state.
     pub(crate) fn auth(&self) -> Arc<AuthView> {
         let cached = self.auth_view().load();
         if self.is_auth_at(&cached) {
@@ -100,12 +101,12 @@ impl Gateway {
         view
     }
 
-    /// Whether `view` is still the auth state that is visible here. Cheap.
+    /// Whether `view` is still this node's current auth state. This check is cheap.
     pub(crate) fn is_auth_at(&self, view: &AuthView) -> bool {
         self.fanout().is_auth(&view.facts)
     }
 
-    /// The user behind credentials, by this state. With auth off everybody is nobody.
+    /// Resolves credentials to a user according to `view`. With auth disabled, every caller is anonymous.
     pub(crate) fn identify(&self, view: &AuthView, credentials: &Credentials) -> Result<Caller, Fault> {
         let rules = &view.rules;
         if !rules.is_enabled() {
@@ -119,7 +120,7 @@ impl Gateway {
         Ok(user.map(known).unwrap_or_default())
     }
 
-    /// Checks by what is visible here now.
+    /// Runs `check` against this node's current auth state.
     pub(crate) fn authorize_here(
         &self,
         credentials: &Credentials,
@@ -131,7 +132,8 @@ impl Gateway {
         Ok((caller, view))
     }
 
-    /// The same after a wait. The state may be newer than when the call came, and so the token may have to be looked up now.
+    /// Like `authorize_here`, for use after a wait. The state may have changed since the call arrived, so the token may
+    /// need to be looked up first.
     pub(crate) async fn authorize_settled(
         &self,
         credentials: &Credentials,
@@ -141,7 +143,8 @@ impl Gateway {
         self.authorize_here(credentials, check)
     }
 
-    /// Checks by a state that is no older than this call where the one that is visible here refuses.
+    /// Runs `check` against the local auth state. If that fails, retries with a state that is at least as recent as
+    /// this call.
     pub(crate) async fn authorize(
         &self,
         credentials: &Credentials,
@@ -150,7 +153,7 @@ impl Gateway {
         let view = self.auth();
         match self.authorize_here(credentials, &check) {
             Err(refused) => {
-                // Without a leader it stays at what is known.
+                // Without a leader, the result of the local check is final.
                 if self.settle(false).await.is_err() || self.auth().is_same(&view) {
                     return Err(refused);
                 }
@@ -160,7 +163,8 @@ impl Gateway {
         }
     }
 
-    /// Says who a client is that shows a certificate, where its call goes on to another process: with a token.
+    /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to another
+    /// process.
     pub(crate) fn vouch<B>(&self, request: Request<B>) -> Request<B> {
         let (mut head, body) = request.into_parts();
         let credentials = Credentials::of(&head);
@@ -175,7 +179,8 @@ impl Gateway {
         Request::from_parts(head, body)
     }
 
-    /// Checks the rights that the method itself requires. The method checks its request.
+    /// Checks the permissions needed to call the method at all. Permissions that depend on the request are checked by
+    /// the method.
     pub(crate) async fn admit(&self, method: &Method, credentials: &Credentials) -> Result<(), Fault> {
         match access::of(method.path) {
             Access::Anybody | Access::Own => Ok(()),
@@ -184,17 +189,18 @@ impl Gateway {
         }
     }
 
-    /// Only who has shown who it is.
+    /// Requires an authenticated client.
     pub(crate) async fn require_known(&self, credentials: &Credentials) -> Result<(), Fault> {
         self.authorize(credentials, Auth::check_known).await.map(drop)
     }
 
-    /// Only who has the role root.
+    /// Requires a user with the root role.
     pub(crate) async fn require_root(&self, credentials: &Credentials) -> Result<(), Fault> {
         self.authorize(credentials, Auth::check_root).await.map(drop)
     }
 
-    /// Returns the caller for a command; nobody when auth is off here. Whether it is off there too shows when the command is applied.
+    /// Authorizes a command and returns its caller, who is anonymous if auth is disabled in the local state. Whether
+    /// auth is really disabled is checked when the command is applied.
     pub(crate) async fn authorize_command(
         &self,
         credentials: &Credentials,
@@ -203,7 +209,7 @@ impl Gateway {
         self.authorize(credentials, |rules, caller| rules.check_command(caller, command, &|_| None)).await
     }
 
-    /// Whether what was read may still be shown: users and roles may have changed since `before`.
+    /// Checks that the result of a read may still be returned, since users and roles may have changed since `before`.
     pub(crate) fn recheck(
         &self,
         before: &AuthView,
@@ -238,7 +244,7 @@ mod tests {
         assert_eq!(token(&[("authorization", "b"), ("token", "a")]).expect("there"), "a");
     }
 
-    /// CVE-2018-16886: a proxy's certificate named a user for everybody who came through it.
+    /// CVE-2018-16886: a proxy's certificate authenticated every client of that proxy.
     #[test]
     fn a_proxys_certificate_names_nobody() {
         assert_eq!(credentials(&[], Some("u")).common_name.as_deref(), Some("u"));

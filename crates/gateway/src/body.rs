@@ -1,4 +1,4 @@
-//! The body of every gRPC answer: chunks of bytes that are pulled, then trailers.
+//! The body of every gRPC response: chunks of bytes produced on demand, followed by trailers.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -17,24 +17,24 @@ use crate::range::RangeChunks;
 use crate::status::{Code, Fault};
 use crate::write_lists::WriteLists;
 
-/// Something that yields the framed messages of an answer, in pieces of any size.
+/// Yields the framed messages of a response, in chunks of any size.
 pub(crate) trait Chunks: Send {
-    /// The next piece; `None` at the end. Not polled before the transport has room.
+    /// Polls for the next chunk, or `None` at the end. Only polled when the transport has room.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>>;
 
-    /// gRPC code and text; asked once, after the end.
+    /// Returns the gRPC status code and message. Called once, after the last chunk.
     fn status(&self) -> (i32, String);
 }
 
-/// Where the pieces come from.
+/// The source of a response's chunks.
 pub(crate) enum Answer {
     /// One encoded message with its prefix.
     Message(Bytes),
-    /// A list.
+    /// A range response.
     Range(Box<RangeChunks>),
-    /// One message that consists of lists.
+    /// One message made up of several range responses.
     Lists(VecDeque<RangeChunks>),
-    /// A stream.
+    /// A streaming response.
     Stream(Box<dyn Chunks>),
     /// Everything was sent.
     Done,
@@ -49,7 +49,7 @@ impl Answer {
         Self::with_lists(message, WriteLists::default())
     }
 
-    /// Encodes a message that may hold lists, and keeps their memory until it has left.
+    /// Encodes a message that may contain lists. Their memory stays reserved until the message has been sent.
     ///
     /// # Errors
     /// See [`check_len`].
@@ -60,7 +60,7 @@ impl Answer {
 }
 
 /// # Errors
-/// The message is above what gRPC sends; the limit is that of an etcd.
+/// The message exceeds gRPC's send limit, which is the same as in etcd.
 pub(crate) fn check_len(len: usize) -> Result<(), Fault> {
     let len_max = i32::MAX as usize;
     if len > len_max {
@@ -70,14 +70,14 @@ pub(crate) fn check_len(len: usize) -> Result<(), Fault> {
     Ok(())
 }
 
-/// A message with its prefix.
+/// Encodes a message with its gRPC prefix.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.encoded_len());
     put_framed(&mut out, message);
     out.freeze()
 }
 
-/// Messages one after the other, each with its prefix.
+/// Encodes messages back to back, each with its gRPC prefix.
 pub(crate) fn framed_all(messages: impl Iterator<Item = impl Message>) -> Bytes {
     let mut out = BytesMut::new();
     messages.for_each(|message| put_framed(&mut out, &message));
@@ -89,17 +89,17 @@ fn put_framed(out: &mut BytesMut, message: &impl Message) {
     message.encode(out).expect("the buffer grows");
 }
 
-/// The body of one call's answer. Dropped before its trailers, the call counts as cancelled.
+/// The response body of one call. If it is dropped before the trailers are sent, the call counts as cancelled.
 pub(crate) struct CallBody {
     answer: Answer,
-    /// When the client stops waiting; for streams.
+    /// The client's deadline. Used for streams.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Taken when the trailers are sent.
     observation: Option<Observation>,
 }
 
 impl CallBody {
-    /// Ends with `DeadlineExceeded` after `limit`.
+    /// Creates a body that ends with `DeadlineExceeded` after `limit`.
     pub(crate) fn new(answer: Answer, limit: Option<Duration>, observation: Observation) -> Self {
         let deadline = limit.map(|limit| Box::pin(tokio::time::sleep(limit)));
         Self { answer, deadline, observation: Some(observation) }
@@ -127,7 +127,7 @@ impl CallBody {
             Answer::Lists(lists) => loop {
                 match lists.front_mut().map(RangeChunks::next_chunk) {
                     Some(Some(chunk)) => return Poll::Ready(Ok(chunk)),
-                    // What has left needs no memory any more.
+                    // Free each list's memory as soon as it has been sent.
                     Some(None) => drop(lists.pop_front()),
                     None => break (0, String::new()),
                 }

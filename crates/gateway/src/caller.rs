@@ -1,7 +1,7 @@
-//! Calls that the gateway makes in a client's name: what elections and locks are made of, and what JSON stands for.
+//! Calls that the gateway makes on a client's behalf. Elections, locks and the JSON API are built on them.
 //!
-//! They take the way of every other call, with the client's credentials, so that whatever is checked, routed or forwarded
-//! for a client is so for them.
+//! They carry the client's credentials and take the same path as any other call, so they are checked, routed and
+//! forwarded in the same way.
 
 use std::pin::Pin;
 
@@ -16,10 +16,10 @@ use crate::Gateway;
 use crate::route::position::POSITION_MIN;
 use crate::status::{Code, Fault};
 
-/// An answer to come.
+/// A future that resolves to a response.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
-/// Makes calls as the client of another call.
+/// Makes calls on behalf of a client.
 #[derive(Clone)]
 pub(crate) struct Caller {
     gateway: Gateway,
@@ -28,20 +28,20 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Calls in the name of the client that sent this head.
+    /// Creates a caller for the client that sent this request head.
     pub(crate) fn of(gateway: &Gateway, head: &request::Parts) -> Self {
         let mut headers = head.headers.clone();
-        // Of the call itself, not of who makes it.
+        // These headers describe the original call, not its client.
         for name in [header::CONTENT_LENGTH.as_str(), "grpc-timeout", POSITION_MIN] {
             headers.remove(name);
         }
         Self { gateway: gateway.clone(), headers, extensions: head.extensions.clone() }
     }
 
-    /// Asks, and waits for the answer.
+    /// Makes a unary call and waits for the response.
     ///
     /// # Errors
-    /// The method's refusal.
+    /// The error that the method returns.
     pub(crate) async fn unary<A: Message + Default>(
         &self,
         path: &'static str,
@@ -53,10 +53,10 @@ impl Caller {
         A::decode(answer).map_err(|error| Fault::Other(Code::Internal, error.to_string()))
     }
 
-    /// Asks, and takes the answers as they come.
+    /// Makes a call and returns its response stream.
     ///
     /// # Errors
-    /// The method's refusal, if it comes at once.
+    /// The error that the method returns, if it fails immediately.
     pub(crate) async fn stream(&self, path: &'static str, request: &impl Message) -> Result<Answers, Fault> {
         let mut call = call_of(path, framed_body(&request.encode_to_vec()));
         call.headers_mut().extend(self.headers.clone());
@@ -65,12 +65,12 @@ impl Caller {
     }
 }
 
-/// Boxed, since some calls make calls.
+/// Serves a call. The future is boxed because calls can recurse.
 pub(crate) fn answer(gateway: Gateway, call: Request<Body>) -> Answering {
     Box::pin(async move { gateway.serve(call).await })
 }
 
-/// A gRPC call without headers of its client's.
+/// Builds a gRPC request without any client headers.
 pub(crate) fn call_of(path: &'static str, body: Body) -> Request<Body> {
     let mut call = Request::new(body);
     *call.method_mut() = http::Method::POST;
@@ -81,7 +81,7 @@ pub(crate) fn call_of(path: &'static str, body: Body) -> Request<Body> {
     call
 }
 
-/// A body of one message.
+/// Builds a body that contains one message.
 pub(crate) fn framed_body(message: &[u8]) -> Body {
     let mut body = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
     grpc::put_prefix(&mut body, message.len());
@@ -89,17 +89,17 @@ pub(crate) fn framed_body(message: &[u8]) -> Body {
     Body::from(body.freeze())
 }
 
-/// The messages of an answer, as they come.
+/// The stream of messages in a response.
 pub(crate) struct Answers {
     body: Body,
     decoder: FrameDecoder,
-    /// How the answer has ended.
+    /// The final status, once the response has ended.
     ended: Option<Result<(), Fault>>,
 }
 
 impl Answers {
     /// # Errors
-    /// The answer is its status alone, and that is a refusal.
+    /// The response consists only of an error status.
     pub(crate) fn of(response: Response<Body>) -> Result<Self, Fault> {
         let (head, body) = response.into_parts();
         if let Some(status) = status_of(&head.headers) {
@@ -108,10 +108,10 @@ impl Answers {
         Ok(Self { body, decoder: FrameDecoder::new(usize::MAX), ended: None })
     }
 
-    /// The next message; none after the last.
+    /// Returns the next message, or `None` at the end.
     ///
     /// # Errors
-    /// The answer ended with a refusal.
+    /// The response ended with an error status.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(message) = self.decoder.next_message()? {
@@ -124,11 +124,11 @@ impl Answers {
         }
     }
 
-    /// The next bytes of the answer's framed messages, for a caller that reads them by itself; none at the end. An answer
-    /// may wait for its last piece to be dropped before it gives the next.
+    /// Returns the next raw piece of the response, or `None` at the end. For callers that parse the framing themselves.
+    /// The sender may wait for the previous piece to be dropped before it produces the next.
     ///
     /// # Errors
-    /// The answer ended with a refusal.
+    /// The response ended with an error status.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(ended) = &self.ended {
@@ -150,17 +150,17 @@ impl Answers {
         }
     }
 
-    /// Waits for the end.
+    /// Waits for the response to end.
     ///
     /// # Errors
-    /// The answer ended with a refusal.
+    /// The response ended with an error status.
     pub(crate) async fn end(&mut self) -> Result<(), Fault> {
         while self.next_piece().await?.is_some() {}
         Ok(())
     }
 }
 
-/// Reads from these headers how the call went; `None` if they don't say.
+/// Reads the gRPC status from headers or trailers. Returns `None` if they have no status.
 fn status_of(headers: &HeaderMap) -> Option<Result<(), Fault>> {
     let code = headers.get("grpc-status")?.to_str().ok().and_then(|code| code.parse().ok());
     if code == Some(0) {

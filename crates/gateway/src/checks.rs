@@ -22,10 +22,10 @@ pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Checks a range request that is answered in pieces, which come in key order and unfiltered.
+/// Checks a streaming range request. Its results are always in key order and unfiltered.
 ///
 /// # Errors
-/// Those of [`range`], and etcd's two refusals.
+/// The errors of [`range`], and etcd's errors for custom sort orders and revision filters.
 pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), Fault> {
     range(request)?;
     let is_default = match pb::range_request::SortOrder::try_from(request.sort_order) {
@@ -72,8 +72,8 @@ pub(crate) fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Fault
 /// Checks a txn: its size, each of its parts, then that no key is written twice.
 ///
 /// # Errors
-/// `TooManyOps`, `EmptyKey`, those of the operations, `KeyNotFound` for an operation without a request,
-/// `DuplicateKey`.
+/// `TooManyOps`, `EmptyKey`, the errors of the individual operations, `KeyNotFound` for an operation without a request,
+/// and `DuplicateKey`.
 pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault> {
     txn_parts(request, ops_max)?;
     intervals(&request.success)?;
@@ -81,7 +81,8 @@ pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault>
     Ok(())
 }
 
-/// A nested txn may use what its parent's longest list left of the allowance, so nesting is bounded as well.
+/// Checks the size and parts of a txn. A nested txn's limit is `ops_max` minus the length of its parent's longest list,
+/// so the nesting depth is bounded too.
 fn txn_parts(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     if longest > ops_max {
@@ -112,12 +113,12 @@ struct Written<'a> {
 }
 
 impl<'a> Written<'a> {
-    /// Whether something that is put there is put or deleted here.
+    /// Whether any key in `other` is also put or deleted by `self`.
     fn clashes(&self, other: &HashSet<&'a [u8]>) -> bool {
         !self.puts.is_disjoint(other) || !self.deletes.is_empty() && other.iter().any(|key| self.deletes.contains(key))
     }
 
-    /// Takes in what a part has written; the larger of the two stays where it is.
+    /// Merges in the writes of `part`, always moving the smaller set into the larger.
     fn add(&mut self, mut part: Self) {
         if part.puts.len() > self.puts.len() {
             std::mem::swap(&mut part.puts, &mut self.puts);
@@ -131,17 +132,17 @@ impl<'a> Written<'a> {
     }
 }
 
-/// Deleted keys. A request may name a hundred thousand, so that none is compared with all others.
+/// An index of deleted keys. A request may contain a hundred thousand keys, too many to compare pairwise.
 #[derive(Default)]
 struct Deleted<'a> {
     keys: HashSet<&'a [u8]>,
-    /// From start to end; they neither overlap nor touch.
+    /// Maps each span's start to its end. Spans neither overlap nor touch.
     spans: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
 impl<'a> Deleted<'a> {
-    /// Adds a delete as etcd's check sees it: an open end ("\0") is compared as a key there, so that such a delete covers
-    /// nothing and never clashes.
+    /// Adds a delete. Like etcd's check, this treats an open end ("\0") as an ordinary key, so such a delete covers
+    /// nothing and never conflicts.
     fn insert(&mut self, delete: &'a pb::DeleteRangeRequest) {
         if delete.range_end.is_empty() {
             self.insert_key(&delete.key);
@@ -184,8 +185,9 @@ impl<'a> Deleted<'a> {
     }
 }
 
-/// etcd's `checkIntervals`. Nested txns are looked at from left to right, and what they delete counts only for what
-/// comes after: a nested put whose key a *later* sibling deletes passes. Clients see this, so it stays.
+/// The equivalent of etcd's `checkIntervals`. Nested txns are checked from left to right, and their deletes only
+/// conflict with puts that are checked later. So a nested put passes even if a *later* sibling deletes its key. This
+/// quirk is kept because clients can observe it.
 fn intervals(ops: &[pb::RequestOp]) -> Result<Written<'_>, Fault> {
     use pb::request_op::Request;
     let mut all = Written::default();

@@ -1,13 +1,13 @@
-//! Paths that nobody serves as they stand, but in another form. etcd's server sends such clients there: `//health` is `/health`.
+//! Redirects requests to the canonical form of their path, as etcd's server does: `//health` becomes `/health`.
 
 use axum::body::Body;
 use http::{HeaderValue, Method, Response, StatusCode, Uri, header};
 
-/// Sends a client to the path that its own one means; `None` when that is the same.
+/// Returns a redirect to the canonical path, or `None` if the path is already canonical.
 pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response<Body>> {
     let path = clean(uri.path()).filter(|_| *method != Method::CONNECT)?;
     let place = uri.query().map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
-    // It consists of what stood in a request line.
+    // The text comes from a request line, so it is a valid header value.
     let location = HeaderValue::try_from(&place).ok()?;
     let shows_link = [Method::GET, Method::HEAD].contains(method);
     let link = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", escaped(&place));
@@ -20,7 +20,7 @@ pub(crate) fn redirect(method: &Method, uri: &Uri) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Without empty parts, `.` and `..`; `None` when there are none.
+/// Removes empty, `.` and `..` segments. Returns `None` if the path doesn't change.
 fn clean(path: &str) -> Option<String> {
     if path == "/v3" {
         return Some("/v3/".into());
@@ -71,7 +71,7 @@ mod tests {
             ("/../..//a/./b/", "/a/b/"),
             ("//", "/"),
             ("/v3", "/v3/"),
-            // Never to another host.
+            // Never redirect to another host.
             ("//example.com/x", "/example.com/x"),
         ] {
             assert_eq!(clean(path).as_deref(), Some(cleaned), "{path}");

@@ -1,5 +1,5 @@
-//! Automatic compaction, in etcd's two modes. Only the leader's process compacts, but every member's samples revisions, so
-//! that a new leader goes on where the old one stopped.
+//! Automatic compaction, in etcd's two modes. Only the leader compacts, but every member samples revisions so that a
+//! new leader can continue where the old one stopped.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,14 +12,15 @@ use tailwater_eventlog::{MemberId, Revision};
 
 use crate::AutoCompaction;
 
-/// How often the revision mode looks.
+/// Interval between checks in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
-/// The periodic mode compacts at least hourly once it has begun.
+/// After its first compaction, periodic mode compacts at least hourly.
 const PERIOD_MAX: Duration = Duration::from_secs(3600);
-/// Samples of the revision per interval.
+/// Number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
-/// Compacts as configured, while `own` leads; runs until dropped. `newest` tells the newest revision that is known here.
+/// Compacts as configured whenever `own` is the leader. Runs until dropped. `newest` returns the newest revision known
+/// to this node.
 pub async fn run_auto_compaction(
     mode: AutoCompaction,
     write_plane: Arc<dyn WritePlane>,
@@ -41,19 +42,19 @@ pub async fn run_auto_compaction(
                 tracing::info!(revision, "completed auto compaction");
                 plan.done(revision);
             }
-            // Somebody else was faster.
+            // Another compaction has already covered this revision.
             Err(ProposeError::Refused(ApplyError::Compacted)) => plan.done(revision),
             Err(error) => tracing::warn!(revision, %error, "failed auto compaction"),
         }
     }
 }
 
-/// Between samples of the revision; a period of nothing must not become a busy loop.
+/// Returns the interval between revision samples. It is at least 1 ms, so that a zero period can't cause a busy loop.
 fn sample_interval(period: Duration) -> Duration {
     (period.min(PERIOD_MAX) / SAMPLES_PER_INTERVAL).max(Duration::from_millis(1))
 }
 
-/// When to compact what; it counts ticks and knows no clock.
+/// Decides when to compact, and at which revision. It counts ticks instead of reading a clock.
 #[derive(Debug)]
 struct Plan {
     mode: Mode,
@@ -62,7 +63,8 @@ struct Plan {
 
 #[derive(Debug)]
 enum Mode {
-    /// The revisions of the last period, one per tick, the oldest first; and ticks since the last compaction.
+    /// Holds one revision sample per tick of the last period, oldest first, and the number of ticks since the last
+    /// compaction.
     Periodic {
         samples: VecDeque<i64>,
         samples_max: usize,
@@ -77,7 +79,7 @@ impl Plan {
     fn periodic(period: Duration) -> Self {
         let interval = sample_interval(period);
         let samples = period.as_nanos() / interval.as_nanos() + 1;
-        // Longer periods are cut at about 11 years, so that the samples stay bounded.
+        // Cap the period at about 11 years to bound the number of samples.
         let samples_max = usize::try_from(samples).unwrap_or(usize::MAX).min(1_000_000);
         Self { mode: Mode::Periodic { samples: VecDeque::new(), samples_max, ticks: 0 }, compacted: 0 }
     }
@@ -86,7 +88,8 @@ impl Plan {
         Self { mode: Mode::Revisions { kept }, compacted: 0 }
     }
 
-    /// Returns the revision to compact at now, when the newest one is `current`; nothing unless this member `leads`.
+    /// Returns the revision to compact at, if a compaction is due and this member `leads`. `current` is the newest
+    /// revision.
     fn tick(&mut self, current: i64, leads: bool) -> Option<i64> {
         let revision = match &mut self.mode {
             Mode::Revisions { kept } => current - *kept,
@@ -105,7 +108,7 @@ impl Plan {
         (leads && revision > 0 && revision > self.compacted).then_some(revision)
     }
 
-    /// `revision` is compacted.
+    /// Records a completed compaction at `revision`.
     fn done(&mut self, revision: i64) {
         self.compacted = revision;
         if let Mode::Periodic { ticks, .. } = &mut self.mode {

@@ -4,41 +4,41 @@ use std::time::Duration;
 
 use crate::{AccessControl, AuthConfig};
 
-/// How the gateway serves.
+/// The gateway's configuration.
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
     /// Cluster ID in response headers.
     pub cluster_id: u64,
     /// Member ID in response headers.
     pub member_id: u64,
-    /// A request whose raft form would be larger is refused, as etcd counts it. Default 1.5 MiB.
+    /// Maximum request size, measured as the size of the raft request that etcd would build. Default 1.5 MiB.
     pub request_bytes_max: usize,
-    /// Operations in a txn, counted as etcd does. Default 128.
+    /// Maximum number of operations in a txn, counted as in etcd. Default 128.
     pub txn_ops_max: usize,
-    /// A read that waits longer for its position fails. Default 5 s + 2 × election timeout.
+    /// How long a read may wait for its position before it fails. Default 5 s + 2 × election timeout.
     pub request_timeout: Duration,
-    /// Streams that require a leader end after three of these without one.
+    /// Streams that require a leader end after three election timeouts without one.
     pub election_timeout: Duration,
-    /// A unary call that takes longer is logged. Default 300 ms.
+    /// Unary calls that take longer than this are logged. Default 300 ms.
     pub slow_request: Duration,
-    /// The etcd version that is reported; its line decides what clients expect.
+    /// The etcd version to report. Its major and minor numbers determine what clients expect.
     pub reported_version: String,
-    /// The quota that Status tells, in bytes.
+    /// The quota that Status reports, in bytes.
     pub quota_bytes: u64,
-    /// The clients that may ask over plain HTTP.
+    /// The allowed host names and origins for HTTP requests.
     pub access: AccessControl,
     /// Whether the API is served as JSON too.
     pub json_gateway: bool,
     /// Whether the duration of every call is recorded.
     pub extensive_metrics: bool,
-    /// When old history is compacted without a client's asking.
+    /// When to compact old history automatically.
     pub auto_compaction: AutoCompaction,
-    /// How clients show who they are.
+    /// How clients authenticate.
     pub auth: AuthConfig,
 }
 
 impl GatewayConfig {
-    /// Largest message that is read at all; above it the transport refuses, as etcd's does.
+    /// Maximum size of a received message. The transport rejects larger messages, as in etcd.
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
         self.request_bytes_max + 512 * 1024
@@ -58,10 +58,10 @@ impl GatewayConfig {
 /// etcd's two modes of automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// None.
+    /// No automatic compaction.
     Off,
-    /// History of this duration is kept.
+    /// Keeps history for this long.
     Periodic(Duration),
-    /// So many revisions are kept.
+    /// Keeps this many revisions.
     Revisions(i64),
 }

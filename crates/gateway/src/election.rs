@@ -1,4 +1,4 @@
-//! The Election service: the first key of a queue leads, and its value is what it proclaims. See [`crate::lock`].
+//! The Election service. The first key in a queue is the leader's, and holds the proclaimed value. See [`crate::lock`].
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -20,13 +20,13 @@ use crate::lock::{Abandoned, Queue, TXN, Watching, as_client, delete, found, is_
 use crate::status::{Code, Fault};
 
 impl Gateway {
-    /// `Election.Campaign`: waits until it is elected. Who goes away before that leaves nothing behind.
+    /// `Election.Campaign`: waits until the client is elected. If the client gives up first, its key is deleted.
     pub(crate) async fn campaign(&self, head: &Parts, request: CampaignRequest) -> Result<CampaignResponse, Fault> {
         let caller = Caller::of(self, head);
         campaign(&caller, request).await.map_err(as_client)
     }
 
-    /// `Election.Proclaim`: the leader's new value.
+    /// `Election.Proclaim`: sets the leader's value.
     pub(crate) async fn proclaim(&self, head: &Parts, request: ProclaimRequest) -> Result<ProclaimResponse, Fault> {
         let leader = request.leader.ok_or_else(missing_leader)?;
         let caller = Caller::of(self, head);
@@ -46,7 +46,7 @@ impl Gateway {
         Ok(LeaderResponse { header: found.header, kv: Some(kv) })
     }
 
-    /// `Election.Resign`. Who leads no longer has nothing to give up.
+    /// `Election.Resign`. Has no effect if the client is no longer the leader.
     pub(crate) async fn resign(&self, head: &Parts, request: ResignRequest) -> Result<ResignResponse, Fault> {
         let leader = request.leader.ok_or_else(missing_leader)?;
         let caller = Caller::of(self, head);
@@ -79,7 +79,7 @@ async fn campaign(caller: &Caller, request: CampaignRequest) -> Result<CampaignR
     };
     let done = caller.unary::<pb::TxnResponse>(TXN, &txn).await?;
     let mut revision = done.header.as_ref().map_or(0, |header| header.revision);
-    // It campaigns already, maybe with another value.
+    // If the key exists, the client is already campaigning, possibly with a different value.
     let own = if done.succeeded { None } else { found(&done, 0) };
     if let Some(own) = own {
         revision = own.create_revision;
@@ -114,21 +114,21 @@ fn missing_leader() -> Fault {
     Fault::Other(Code::Unknown, "\"leader\" field must be provided".to_owned())
 }
 
-/// One observe RPC: each value of each leader.
+/// One Observe RPC. Streams every value of every leader.
 pub(crate) struct ObserveCall {
     values: Pin<Box<dyn Stream<Item = LeaderResponse> + Send>>,
 }
 
-/// Where an observer stands.
+/// The state of an observer.
 enum Observing {
-    /// It looks for a leader.
+    /// Looking for a leader.
     Looking,
-    /// It has values to show, the next one last; and follows the leader's key, if that is there.
+    /// Holds the values to send, in reverse order, and a watch on the leader's key if that key still exists.
     Showing(Vec<LeaderResponse>, Option<Box<Watching>>),
 }
 
 impl Observing {
-    /// The next value; none when the queue can't be read any more.
+    /// Returns the next value, or `None` if the queue can no longer be read.
     async fn next(mut self, queue: &Queue) -> Option<(LeaderResponse, Self)> {
         loop {
             self = match self {
@@ -154,7 +154,7 @@ impl Observing {
         let response = watch.next().await?;
         let is_gone = response.events.iter().any(|event| event.r#type() == EventType::Delete);
         let header = response.header;
-        // What was proclaimed before the end is shown, and then the next leader.
+        // Send the values proclaimed before the key was deleted, then move on to the next leader.
         let puts = response.events.into_iter().take_while(|event| event.r#type() == EventType::Put);
         let mut values: Vec<_> = puts.map(|event| LeaderResponse { header, kv: event.kv }).collect();
         values.reverse();
@@ -172,7 +172,7 @@ impl ObserveCall {
     }
 }
 
-/// The leader now, or the first to come.
+/// Returns the current leader, or waits for one.
 async fn look(queue: &Queue) -> Result<LeaderResponse, Fault> {
     let now = queue.get(&queue.first()).await?;
     if let Some(kv) = now.kvs.into_iter().next() {
@@ -190,7 +190,7 @@ async fn look(queue: &Queue) -> Result<LeaderResponse, Fault> {
     }
 }
 
-/// A batch may hold several; the header is the one's that is shown.
+/// Sets the header's revision to that of `kv`, because a batch of events may span several revisions.
 fn at(header: pb::ResponseHeader, kv: &KeyValue) -> pb::ResponseHeader {
     pb::ResponseHeader { revision: kv.mod_revision, ..header }
 }

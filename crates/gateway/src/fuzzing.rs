@@ -1,5 +1,5 @@
-//! Checks that must hold for input from clients, whatever it is. The fuzz targets call them, and so do the tests that replay
-//! earlier findings.
+//! Checks that must hold for any client input. They are called by the fuzz targets and by the tests that replay earlier
+//! findings.
 
 use http::{HeaderMap, HeaderValue};
 use tailwater_api::etcdserverpb as pb;
@@ -18,7 +18,7 @@ pub use crate::route::fuzzing::{place, reads, watch_head};
 /// The default of `--max-txn-ops`.
 const OPS_MAX: usize = 128;
 
-/// Values of headers and of the fields that hold a version or a query.
+/// Feeds the input to the parsers for header values, versions, query strings and method paths.
 #[must_use]
 pub fn header(data: &[u8]) -> bool {
     let mut known = false;
@@ -34,7 +34,7 @@ pub fn header(data: &[u8]) -> bool {
     known
 }
 
-/// Whether a client's command comes past the checks of its request.
+/// Whether a client's command passes request validation.
 #[must_use]
 pub fn is_let_through(command: &Command) -> bool {
     let passes = match command {
@@ -46,11 +46,11 @@ pub fn is_let_through(command: &Command) -> bool {
     passes && check_limits(command).is_ok()
 }
 
-/// A txn: keys that are written twice are found as etcd finds them, where every key is compared with every other. `true`
-/// when it is let through.
+/// Compares the duplicate key check with a naive version of etcd's, which compares every pair of keys. Returns `true`
+/// if the txn is accepted.
 ///
 /// # Panics
-/// They are not.
+/// If the two checks disagree.
 #[must_use]
 pub fn txn(request: &pb::TxnRequest) -> bool {
     let found = checks::txn(request, OPS_MAX);
@@ -64,7 +64,7 @@ pub fn txn(request: &pb::TxnRequest) -> bool {
 /// Keys put, and ranges deleted, by a list of operations.
 type Written = (Vec<bytes::Bytes>, Vec<KeyRange>);
 
-/// `None`: a key is written twice.
+/// The naive duplicate key check. Returns `None` if a key is written twice.
 fn compared(ops: &[pb::RequestOp]) -> Option<Written> {
     let (mut puts, mut deletes) = Written::default();
     let requests = || ops.iter().filter_map(|op| op.request.as_ref());

@@ -1,4 +1,4 @@
-//! State that all calls share: the two planes, and the position that reads must not go behind.
+//! State shared by all calls: the write plane, the read plane and the minimum position for reads.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -26,16 +26,16 @@ use answered::Answered;
 
 mod answered;
 
-/// The etcd API in front of both planes; clones share it. Nothing here outlives a restart.
+/// Serves the etcd API on top of the write and read planes. Clones share their state, none of which survives a restart.
 ///
-/// *Invariant*: `answered` never goes back while the fanout keeps its past, and no read, created header or watch "from now on"
-/// goes behind it.
+/// *Invariant*: `answered` never decreases while the fanout keeps the same past. No read, watch creation header or
+/// watch "from now on" uses an earlier position.
 #[derive(Clone)]
 pub struct Gateway {
     shared: Arc<Shared>,
 }
 
-/// Asks a member for the hash of what it holds up to a revision; `None`: the newest.
+/// Asks a member for the hash of its store up to a revision. `None` means the newest revision.
 pub type HashForwarder =
     Box<dyn Fn(Option<Revision>) -> Pin<Box<dyn Future<Output = Result<StoreHash, Fault>> + Send>> + Send + Sync>;
 
@@ -51,18 +51,18 @@ struct Shared {
     hashes: OnceLock<HashForwarder>,
     snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<VouchForwarder>,
-    /// Takes what the fanout of this process does not hold.
+    /// Forwards requests for keys that the local fanout doesn't hold.
     forwarder: OnceLock<Forwarder>,
     config: GatewayConfig,
     tokens: Tokens,
     passwords: Passwords,
-    /// The auth state as it was looked at last, decoded.
+    /// Cache of the most recently decoded auth state.
     auth: ArcSwap<AuthView>,
     answered: Answered,
-    /// Whether the leader's position was below this node's when it was asked last.
+    /// Whether the leader's position was below this node's at the last barrier.
     is_ahead: AtomicBool,
     serving: watch::Sender<bool>,
-    /// Why nothing is answered, if nothing is.
+    /// The reason why calls are rejected, or `None` if the node is ready.
     unready: RwLock<Option<&'static str>>,
     draining: AtomicBool,
     calls: Calls,
@@ -70,10 +70,11 @@ struct Shared {
 }
 
 impl Gateway {
-    /// Joins the planes. `storage` is there where this process is a member; `render_metrics` yields the body of `/metrics`.
+    /// Creates a gateway over the two planes. `storage` is set if this process is a member. `render_metrics` returns
+    /// the body of `/metrics`.
     ///
     /// # Panics
-    /// When the settings of auth can't be used: [`crate::AuthConfig::validate`] says why.
+    /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
     #[must_use]
     pub fn new(
         write_plane: Arc<dyn WritePlane>,
@@ -112,23 +113,23 @@ impl Gateway {
         }
     }
 
-    /// Hands on from now on what is asked of a storage that this process does not have.
+    /// Sets the forwarder for hash requests, for a process that has no store.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called more than once.
     pub fn forward_hashes(&self, forwarder: HashForwarder) {
         assert!(self.shared.hashes.set(forwarder).is_ok(), "hashes are forwarded in one way");
     }
 
-    /// Hands on from now on what is asked of a store that this process does not have.
+    /// Sets the forwarder for snapshot requests, for a process that has no store.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called more than once.
     pub fn forward_snapshots(&self, forwarder: SnapshotForwarder) {
         assert!(self.shared.snapshots_elsewhere.set(forwarder).is_ok(), "snapshots are forwarded in one way");
     }
 
-    /// `Maintenance.Snapshot`: of this member, else of any.
+    /// `Maintenance.Snapshot`. Uses the local store if there is one, or else any member's.
     pub(crate) async fn snapshot(&self) -> Result<SnapshotPieces, Fault> {
         match (&self.shared.snapshots, self.shared.snapshots_elsewhere.get()) {
             (Some(snapshots), _) => snapshots.open(),
@@ -137,44 +138,44 @@ impl Gateway {
         }
     }
 
-    /// The send buffer of a client's new connection.
+    /// Returns the share of send buffer memory for a new client connection.
     #[must_use]
     pub fn share_for_socket(&self) -> SocketShare {
         self.fanout().share_for_socket()
     }
 
-    /// Ends the watches of a client's connection with UNAVAILABLE, so that it resumes them on another. Requests carry their
-    /// connection's address as an extension.
+    /// Ends the watches on a client connection with UNAVAILABLE, so that the client resumes them on another. Requests
+    /// carry their connection's address as an extension.
     pub fn end_streams_of(&self, peer: SocketAddr) {
         self.fanout().end_streams_of(peer);
     }
 
-    /// Says not ready and not serving from now on; calls are still answered.
+    /// Makes health checks report "not ready" and "not serving". Calls are still served.
     pub fn drain(&self) {
         self.shared.draining.store(true, Ordering::SeqCst);
         self.shared.serving.send_replace(false);
     }
 
-    /// Refuses calls with UNAVAILABLE from now on for this reason, or answers them again; health says the same. A node
-    /// whose tail is not live must not answer from what it has: its clients go elsewhere. Streams end by
-    /// [`Fanout::end_streams`].
+    /// Starts rejecting calls with UNAVAILABLE and the given reason, or resumes serving if it is `None`. Health checks
+    /// report the same state. A node whose tail is not live must not serve stale data, so its clients have to use
+    /// another node. Use [`Fanout::end_streams`] to end open streams.
     pub fn set_unready(&self, reason: Option<&'static str>) {
         *self.shared.unready.write() = reason;
         self.shared.serving.send_replace(reason.is_none() && !self.shared.draining.load(Ordering::SeqCst));
     }
 
-    /// Forgets what was answered. Where the fanout gives up its state for that of another history or past, this happens by
-    /// itself.
+    /// Resets the highest position seen by clients. This happens automatically when the fanout replaces its state with
+    /// one from another history or past.
     pub fn forget_answered(&self) {
         self.shared.answered.forget();
     }
 
-    /// Why calls are refused, if they are.
+    /// Returns the reason why calls are rejected, or `None` if the node is ready.
     pub(crate) fn unready(&self) -> Option<&'static str> {
         *self.shared.unready.read()
     }
 
-    /// Whether calls are wanted here: it does not drain, and is ready. The receiver sees the changes.
+    /// Subscribes to the serving status, which is true while the node is ready and not draining.
     pub(crate) fn serving(&self) -> watch::Receiver<bool> {
         self.shared.serving.subscribe()
     }
@@ -187,7 +188,7 @@ impl Gateway {
         &self.shared.tokens
     }
 
-    /// Returns the way to a node that can check logins, where only marks are known here.
+    /// Returns the forwarder for logins, which is used when this node has only marks instead of secrets.
     pub(crate) fn logins(&self) -> &OnceLock<VouchForwarder> {
         &self.shared.logins
     }
@@ -224,7 +225,7 @@ impl Gateway {
         (self.shared.render_metrics)()
     }
 
-    /// A header at `revision`.
+    /// Builds a response header for `revision`.
     pub(crate) fn header(&self, revision: Revision) -> pb::ResponseHeader {
         pb::ResponseHeader {
             cluster_id: self.shared.config.cluster_id,
@@ -234,12 +235,12 @@ impl Gateway {
         }
     }
 
-    /// A header at the newest revision that is visible here.
+    /// Builds a response header for the newest revision visible on this node.
     pub(crate) fn current_header(&self) -> pb::ResponseHeader {
         self.header(self.shared.fanout.snapshot().cursor.revision)
     }
 
-    /// Completes the header of an answer of the write plane, which knows the revision only.
+    /// Completes a response header from the write plane, which only sets the revision.
     pub(crate) fn complete(&self, header: Option<pb::ResponseHeader>) -> Option<pb::ResponseHeader> {
         match header {
             Some(header) if header.revision > 0 => Some(self.header(Revision(header.revision))),
@@ -247,27 +248,27 @@ impl Gateway {
         }
     }
 
-    /// The highest position that an answer of this gateway has shown.
+    /// The highest position that any response from this gateway has reflected.
     pub(crate) fn answered(&self) -> Position {
         self.shared.answered.position(self.fanout().snapshot().past)
     }
 
-    /// Remembers that an answer showed this.
+    /// Records that a response was served from this snapshot.
     pub(crate) fn remember(&self, shown: &ReadSnapshot) {
         self.shared.answered.shown(shown.past, shown.cursor.position);
     }
 
-    /// Waits until a read may be answered: after everything answered so far, and, unless it is serializable, after
-    /// everything that was acknowledged anywhere before it came.
+    /// Waits until a read may be served. Every read must reflect all earlier responses from this gateway. A
+    /// linearizable read must also reflect every write that any node acknowledged before the read arrived.
     pub(crate) async fn settle(&self, serializable: bool) -> Result<(), Fault> {
         let confirmed = if serializable { Position(0) } else { self.confirmed().await? };
-        // Looked at last: while the leader was asked, the fanout may have given up its past.
+        // Read `answered` last, because the fanout may have discarded its past during the barrier.
         self.reach(confirmed.max(self.answered())).await
     }
 
-    /// The position that a linearizable read must show, confirmed by the leader. No node is ahead of that with what it showed
-    /// before it asked. If this one is, the members' disks were put back to an earlier state, or this node belongs to another
-    /// past: it has writes that the leader lacks, and may lack others.
+    /// Returns the position that a linearizable read must reflect, as confirmed by the leader. A node's position before
+    /// the barrier should never be higher. If it is, either the members' disks were rolled back or this node belongs to
+    /// another past. The node then has writes that the leader lacks, and may be missing others.
     async fn confirmed(&self) -> Result<Position, Fault> {
         let shown = self.fanout().snapshot().cursor.position;
         let confirmed = self.shared.write_plane.barrier().await;
@@ -275,9 +276,9 @@ impl Gateway {
             self.calls().barrier_timed_out();
         }
         let confirmed = confirmed?;
-        // A fanout that takes another state has nothing to show, and the read waits for that state.
+        // A fanout that is loading a new state serves nothing, and the read waits for that state.
         let is_ahead = confirmed < shown && self.fanout().is_ready();
-        // Written only when it changes: all reads share it.
+        // All reads share this flag, so only write it when it changes.
         let was_ahead = self.shared.is_ahead.load(Ordering::Relaxed);
         if was_ahead != is_ahead {
             self.shared.is_ahead.store(is_ahead, Ordering::Relaxed);
@@ -297,10 +298,10 @@ impl Gateway {
         Err(Fault::Other(Code::Unavailable, text.to_owned()))
     }
 
-    /// Sends reads and watches of what the fanout of this process does not hold to replicas that do.
+    /// Sets the forwarder that sends reads and watches to other replicas if the local fanout doesn't hold their keys.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called more than once.
     pub fn forward_with(&self, forwarder: Forwarder) {
         forwarder.prefer(self.clone());
         assert!(self.shared.forwarder.set(forwarder).is_ok(), "a gateway forwards in one way");
@@ -310,8 +311,8 @@ impl Gateway {
         self.shared.forwarder.get()
     }
 
-    /// Waits until what a gateway in front has answered is visible here. Places of another history don't count, and those that
-    /// were given up don't either.
+    /// Waits until this node reaches the place that a forwarding gateway's clients have already seen. Ignores places
+    /// from another history or a discarded past.
     pub(crate) async fn reach_place(&self, place: Place) -> Result<(), Fault> {
         let here = self.fanout().snapshot().cursor;
         if here.history != place.history || place.is_given_up(here) {
@@ -320,7 +321,7 @@ impl Gateway {
         self.reach(place.position).await
     }
 
-    /// Returns the newest place that answers of this gateway have shown.
+    /// Returns the newest place that any response from this gateway has reflected.
     pub(crate) fn place(&self) -> Place {
         let snapshot = self.fanout().snapshot();
         let Cursor { history, term, .. } = snapshot.cursor;
@@ -343,7 +344,7 @@ impl Gateway {
         self.shared.fanout.snapshot().cursor.position >= position
     }
 
-    /// Proposes a command made of a client's request of `request_bytes` and waits until it is applied.
+    /// Proposes a client's command and waits until it is applied. `request_bytes` is the size of the client's request.
     pub(crate) async fn propose(
         &self,
         credentials: &Credentials,
@@ -355,12 +356,13 @@ impl Gateway {
         }
         check_limits(&command)?;
         let (caller, view) = self.authorize_command(credentials, &command).await?;
-        // The position of an answer belongs to the past in which it was asked for.
+        // The resulting position belongs to the past in which the command was proposed.
         let past = self.fanout().snapshot().past;
         if !view.rules.is_enabled() {
             return self.settle_proposal(past, self.shared.write_plane.propose_as(Some(caller), command).await).await;
         }
-        // Users or roles may have changed where it is applied and not yet be seen here; it had no effect then.
+        // Users or roles may have changed without this node knowing yet. The command then has no effect and can be
+        // retried.
         let again = command.clone();
         match self.shared.write_plane.propose_as(Some(caller), command).await {
             Err(error) if is_stale(&error) => {
@@ -372,8 +374,8 @@ impl Gateway {
         }
     }
 
-    /// Proposes a command that no client may send itself, and waits until it is applied. The caller has checked the rights of
-    /// the client that it is for.
+    /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
+    /// the client's permissions.
     pub(crate) async fn propose_as_system(&self, command: Command) -> Result<Answer, Fault> {
         let past = self.fanout().snapshot().past;
         self.settle_proposal(past, self.shared.write_plane.propose(command).await).await
@@ -392,9 +394,10 @@ impl Gateway {
         Ok(applied.answer)
     }
 
-    /// A leader elsewhere answers before this process has what it did. A client that is answered that early would make the reads
-    /// here wait for it, and when that leader dies they would wait for an election. So the answer waits, as in etcd, where
-    /// a member answers after it has applied; in vain if the leader is gone, for what it did is done.
+    /// Waits until a write is visible on this node. A remote leader responds before the write arrives here. Responding
+    /// to the client that early would make local reads wait for the write, or for an election if the leader dies. So
+    /// the response waits instead, as in etcd, where a member responds after applying. If the leader is gone and the
+    /// wait fails, the error is ignored, because the write has taken effect.
     async fn follow_up(&self, position: Position) {
         if self.write_plane().status().applied < position
             && let Err(fault) = self.reach(position).await
@@ -403,8 +406,8 @@ impl Gateway {
         }
     }
 
-    /// Bytes of the raft request that etcd would make of a request: the request as a field, and a header whose id
-    /// begins with the low 16 bits of the member id.
+    /// Returns the size of the raft request that etcd would build: the client's request as a field, plus a header whose
+    /// ID starts with the low 16 bits of the member ID.
     fn raft_bytes(&self, request_bytes: usize) -> usize {
         let id_bytes = 1 + wire::varint_len(self.shared.config.member_id << 48 | 1 << 40);
         wire::bytes_field_len(1, request_bytes) + wire::bytes_field_len(100, id_bytes)

@@ -15,7 +15,7 @@ use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS,
 use crate::status::Fault;
 use crate::{Gateway, OverTls, caller, clean_path, json};
 
-/// Limits for reading the rest of a body that nobody wants.
+/// Limits for draining an unused request body.
 const DRAINED_BYTES_MAX: usize = 64 << 10;
 const DRAINED_WAIT: Duration = Duration::from_secs(1);
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -43,10 +43,10 @@ impl Check {
     }
 }
 
-/// Answers a client's request that is not gRPC.
+/// Serves a client request that is not gRPC.
 pub(crate) async fn serve(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
     let access = &gateway.config().access;
-    // The holder of the certificate is who it says; a name that was made to resolve here is not.
+    // With TLS, the certificate proves the server's name, so DNS rebinding isn't possible.
     if request.extensions().get::<OverTls>().is_none()
         && let Some(refused) = access.refuse_host(request.headers(), request.uri())
     {
@@ -77,29 +77,31 @@ pub(crate) async fn serve(gateway: &Gateway, request: Request<Body>) -> Response
 }
 
 impl Gateway {
-    /// Whether everybody who reaches the client port may read every key now: there are no users, and this node answers.
+    /// Whether anyone who can reach the client port can currently read every key: auth is disabled and this node is
+    /// ready.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.unready().is_none() && !self.auth().rules.is_enabled()
     }
 
-    /// Whether a request calls this server by a name that it goes by; see [`crate::AccessControl::hosts`].
+    /// Whether the request's host name is allowed. See [`crate::AccessControl::hosts`].
     #[must_use]
     pub fn admits(&self, request: &Request<Body>) -> bool {
         request.extensions().get::<OverTls>().is_some() || self.config().access.admits(request.headers(), request.uri())
     }
 }
 
-/// An answer that does not depend on the body, once that has come: some clients, curl among them, take the end of a
-/// stream that they still send on for an error. Nobody is waited for long, and no large body is taken.
+/// Drains the request body, up to a time and size limit, and then returns `answer`. Some clients, including curl,
+/// report an error if a stream ends while they are still sending.
 async fn behind_body(request: Request<Body>, answer: Response<Body>) -> Response<Body> {
     let drain = Limited::new(request.into_body(), DRAINED_BYTES_MAX).collect();
-    // Whatever becomes of it.
+    // The outcome doesn't matter.
     let _ = tokio::time::timeout(DRAINED_WAIT, drain).await;
     answer
 }
 
-/// Where certificates name users, JSON goes by tokens alone; who shows a name there is told so, as by etcd.
+/// Rejects a JSON request whose client certificate names a user, as etcd does. The JSON API only authenticates by
+/// token.
 fn refuse_named(gateway: &Gateway, request: &Request<Body>) -> Option<Response<Body>> {
     let peer = request.extensions().get::<PeerIdentity>()?;
     peer.common_name.as_ref()?;
@@ -115,7 +117,7 @@ fn refuse_named(gateway: &Gateway, request: &Request<Body>) -> Option<Response<B
     Some(response)
 }
 
-/// Answers what is served on `--listen-metrics-urls` too: metrics and health.
+/// Serves metrics and health checks. These are also available on `--listen-metrics-urls`.
 pub(crate) async fn serve_metrics(gateway: &Gateway, method: &Method, uri: &Uri) -> Response<Body> {
     if let Some(elsewhere) = clean_path::redirect(method, uri) {
         return elsewhere;
@@ -146,7 +148,7 @@ pub(crate) async fn serve_metrics(gateway: &Gateway, method: &Method, uri: &Uri)
     }
 }
 
-/// The refusal of every other method.
+/// Returns an error response for any method other than GET.
 fn only_get(method: &Method) -> Option<Response<Body>> {
     if *method == Method::GET {
         return None;
@@ -156,7 +158,7 @@ fn only_get(method: &Method) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// The probe and the one check that a path like `/readyz/linearizable_read` names.
+/// Parses a path like `/readyz/linearizable_read` into a probe and a single check.
 fn sub_check(path: &str) -> Option<(&'static str, &'static [Check])> {
     let (probe, checks, name) = if let Some(name) = path.strip_prefix("/livez/") {
         ("livez", LIVE_CHECKS, name)
@@ -167,7 +169,7 @@ fn sub_check(path: &str) -> Option<(&'static str, &'static [Check])> {
     Some((probe, &checks[at..=at]))
 }
 
-/// The parameters that health paths know.
+/// The query parameters of the health endpoints.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Query {
     excluded: Vec<String>,
@@ -215,7 +217,7 @@ async fn health(gateway: &Gateway, query: &Query) -> Response<Body> {
     response(status, TEXT, serde_json::to_string(&body).expect("two strings are JSON"))
 }
 
-/// Alarms first, then the leader, then a read, as etcd looks at them.
+/// Returns the reason if the node is unhealthy. Checks in etcd's order: alarms, the leader, then a read.
 async fn unhealthy(gateway: &Gateway, query: &Query) -> Option<String> {
     if let Some(reason) = gateway.unready() {
         return Some(reason.into());
@@ -237,7 +239,7 @@ async fn unhealthy(gateway: &Gateway, query: &Query) -> Option<String> {
     read.err().map(|fault| format!("RANGE ERROR:{}", fault.status().1))
 }
 
-/// A read of one key that is held here, without its value, to see whether reads work.
+/// Tests whether reads work by reading one local key without its value.
 async fn read_one(gateway: &Gateway, serializable: bool) -> Result<(), Fault> {
     gateway.settle(serializable).await?;
     let Some(range) = gateway.fanout().scope().spans().first().cloned() else { return Ok(()) };
@@ -245,7 +247,7 @@ async fn read_one(gateway: &Gateway, serializable: bool) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Asks for any key without its value, or only how many there are.
+/// Builds a query for any one key without its value, or only for the key count.
 pub(crate) fn one_key(count_only: bool) -> RangeQuery {
     RangeQuery {
         range: KeyRange::all(),
@@ -258,7 +260,7 @@ pub(crate) fn one_key(count_only: bool) -> RangeQuery {
     }
 }
 
-/// Shows from the start how often each check has run.
+/// Registers the health check counters, so that they are exported from startup.
 pub(crate) fn register_checks() {
     for (probe, checks) in [("livez", LIVE_CHECKS), ("readyz", READY_CHECKS)] {
         for (check, status) in checks.iter().flat_map(|check| [(check, "success"), (check, "error")]) {
@@ -275,7 +277,7 @@ async fn run_checks(
     query: &Query,
 ) -> Response<Body> {
     if let Some(reason) = gateway.unready() {
-        // Alive, but of no use now: reads would wait for what is not there.
+        // The node is alive but not ready. Skip the checks, whose reads would wait for missing data.
         return match probe {
             "livez" => plain(StatusCode::OK, "ok\n".into()),
             _ => plain(StatusCode::SERVICE_UNAVAILABLE, format!("[-]serving failed: {reason}\n")),
@@ -297,7 +299,7 @@ async fn run_checks(
             }
         }
     }
-    // A draining server takes no new work; kubelets and balancers learn it here.
+    // A draining server wants no new work. This is how kubelets and load balancers find out.
     if path == "/readyz" && !*gateway.serving().borrow() {
         is_well = false;
         lines.push_str("[-]serving failed: server stopping\n");

@@ -1,4 +1,4 @@
-//! gRPC requests whose messages are compressed with gzip. From here on they are as if they had not been.
+//! Decompresses gzip-compressed gRPC requests, so that later code only sees uncompressed messages.
 
 use std::io::Read as _;
 use std::pin::Pin;
@@ -14,24 +14,25 @@ use tailwater_api::grpc::{PREFIX_BYTES, put_prefix};
 use crate::status::{Code, Fault};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// Tells clients what they may compress with.
+/// The header that advertises the supported encodings.
 const ACCEPTED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("grpc-accept-encoding"), HeaderValue::from_static("identity,gzip"));
 
-/// Whether a client compresses, or says that it doesn't.
+/// Whether the request specifies an encoding, even if that is `identity`.
 pub(crate) fn names_encoding(headers: &HeaderMap) -> bool {
     headers.contains_key(ENCODING)
 }
 
-/// Tells the client what it may compress with.
+/// Advertises the supported encodings to the client.
 pub(crate) fn tell(headers: &mut HeaderMap) {
     headers.insert(ACCEPTED.0, ACCEPTED.1);
 }
 
-/// The request as it was before its messages were compressed. None of them has more than `message_bytes_max` bytes then.
+/// Returns the request with its messages decompressed. `message_bytes_max` limits the decompressed size of each
+/// message.
 ///
 /// # Errors
-/// They are compressed in another way.
+/// The request uses an unsupported encoding.
 pub(crate) fn inflated(mut request: Request<Body>, message_bytes_max: usize) -> Result<Request<Body>, Fault> {
     let Some(encoding) = request.headers_mut().remove(ENCODING) else { return Ok(request) };
     match encoding.as_bytes() {
@@ -54,7 +55,7 @@ struct Inflating {
     /// The part of the next message that has arrived.
     held: BytesMut,
     message_bytes_max: usize,
-    /// The rest is no use to anybody, and goes on as it is: anyone who reads it finds out why.
+    /// Set once the input is invalid. The rest is passed through unchanged, so that the reader reports the error.
     is_plain: bool,
 }
 
@@ -66,7 +67,7 @@ impl Inflating {
         let len = u32::from_be_bytes(len) as usize;
         if flag > 1 || len > self.message_bytes_max {
             self.is_plain = true;
-            // Too long is too long, compressed or not.
+            // Clear the compression flag, so that an oversized message is reported as too long.
             self.held[0] &= !1;
             return self.next();
         }
@@ -78,7 +79,7 @@ impl Inflating {
             return Ok(Some(framed));
         }
         let mut message = Vec::new();
-        // One byte more tells that it is too long, to anyone who reads it.
+        // Allow one extra byte, so that the reader can detect an oversized message.
         let inflating = MultiGzDecoder::new(&framed[PREFIX_BYTES..]).take(self.message_bytes_max as u64 + 1);
         { inflating }.read_to_end(&mut message).map_err(axum::Error::new)?;
         let mut out = BytesMut::with_capacity(PREFIX_BYTES + message.len());
@@ -101,7 +102,7 @@ impl http_body::Body for Inflating {
                 return Poll::Ready(Some(Ok(Frame::data(message))));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)?) {
-                // A message that was cut off goes on as it is.
+                // Pass a truncated message through unchanged.
                 None if !self.held.is_empty() => self.is_plain = true,
                 None => return Poll::Ready(None),
                 Some(frame) => match frame.into_data() {

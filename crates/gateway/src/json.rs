@@ -1,8 +1,9 @@
-//! The JSON gateway: every gRPC method as `POST /v3/…` with its messages as JSON, as etcd's grpc-gateway has it.
+//! The JSON gateway. Like etcd's grpc-gateway, it serves every gRPC method as `POST /v3/…` with JSON messages.
 //!
-//! A request becomes the gRPC call that it stands for and takes that way, with the caller's token; messages are read and
-//! written by their descriptors. Answers are written as the client takes them ([`answer`]). Streams are one JSON value per
-//! line, requests as well as answers. A certificate's common name says nothing here, as in etcd, so a call is without it.
+//! Each request is translated into a gRPC call with the caller's token and served like any other. Messages are
+//! converted using their descriptors. Responses are written only as fast as the client reads them ([`answer`]). Streams
+//! have one JSON value per line in both directions. As in etcd, a certificate's common name is not passed on to the
+//! call.
 
 use std::net::SocketAddr;
 
@@ -30,18 +31,18 @@ mod writer;
 use messages::Codec;
 use split::Splitter;
 
-/// In front of headers that become those of the call.
+/// Prefix of the HTTP headers that are passed on as gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// How many times longer a message may be as JSON, where bytes are base64.
+/// How many times larger a message may be in JSON, which encodes bytes as base64.
 const JSON_PER_BYTE: usize = 2;
 
-/// Whether a path is this module's.
+/// Whether a path belongs to the JSON gateway.
 pub(crate) fn is_json(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
-/// Answers a request. `call` makes the call, of which a message is at most `message_bytes_max` long; `memory` is where the
-/// text of its answer counts.
+/// Serves a JSON request. `call` makes the gRPC call, whose messages are limited to `message_bytes_max` bytes. The
+/// response text is charged to `memory`.
 pub(crate) async fn serve(
     request: Request<Body>,
     message_bytes_max: usize,
@@ -93,7 +94,7 @@ async fn answer_to(
     }
 }
 
-/// Copies the headers of a request that belong to the call.
+/// Copies the request headers that apply to the gRPC call.
 fn copy_metadata(head: &request::Parts, call: &mut HeaderMap) {
     for name in ["authorization", "grpc-timeout"] {
         if let Some(value) = head.headers.get(name) {
@@ -108,7 +109,7 @@ fn copy_metadata(head: &request::Parts, call: &mut HeaderMap) {
     }
 }
 
-/// Headers that say how a call travels, which is not the client's to say.
+/// Whether this is a transport header, which clients may not set through metadata.
 fn is_transports(name: &HeaderName) -> bool {
     name.as_str().starts_with("grpc-")
         || name.as_str().starts_with("tailwater-")
@@ -116,7 +117,7 @@ fn is_transports(name: &HeaderName) -> bool {
             .contains(name)
 }
 
-/// The one message of a request; nothing at all stands for an empty one.
+/// Reads the single message of a request. An empty body means an empty message.
 async fn one_request(body: Body, codec: &Codec, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     let json = axum::body::to_bytes(body, bytes_max).await.map_err(|_| {
         Fault::Other(Code::ResourceExhausted, format!("tailwater: a request of more than {bytes_max} bytes of JSON"))
@@ -128,8 +129,8 @@ fn bad_request(reason: String) -> Fault {
     Fault::Other(Code::InvalidArgument, reason)
 }
 
-/// The messages of a stream of requests, as the call's body. Where they can't be read, the stream ends, as in etcd; where
-/// the client is gone, it breaks off.
+/// Converts a stream of JSON requests into a gRPC body. Invalid input ends the stream normally, as in etcd. A client
+/// disconnect ends it with an error.
 fn requests(body: Body, codec: Codec, bytes_max: usize) -> Body {
     let begin = Some(Requests { body: body.into_data_stream(), splitter: Some(Splitter::new(bytes_max)) });
     Body::from_stream(futures_util::stream::unfold(begin, move |requests| {
@@ -153,16 +154,16 @@ fn requests(body: Body, codec: Codec, bytes_max: usize) -> Body {
 /// A stream of requests.
 struct Requests {
     body: BodyDataStream,
-    /// None behind what is no message.
+    /// `None` after invalid input.
     splitter: Option<Splitter>,
 }
 
 impl Requests {
-    /// The next message; none at the end. Behind what is no message the rest is read and passed over: of a body that nobody
-    /// reads nobody learns that its client is gone.
+    /// Returns the next message, or `None` at the end. After invalid input, the rest of the body is read and discarded,
+    /// because reading is the only way to notice a disconnect.
     ///
     /// # Errors
-    /// The client is gone.
+    /// The client has disconnected.
     async fn next(&mut self, codec: &Codec) -> Result<Option<Vec<u8>>, axum::Error> {
         if let Some(splitter) = &mut self.splitter {
             let mut gone = None;
@@ -199,7 +200,7 @@ fn success(body: Body) -> Response<Body> {
     response
 }
 
-/// A refusal with the status that belongs to its code.
+/// Builds an error response with the HTTP status for the fault's gRPC code.
 fn fault_response(fault: &Fault) -> Response<Body> {
     refusal(http_status(fault.status().0), fault)
 }
@@ -217,7 +218,7 @@ fn refusal(status: StatusCode, fault: &Fault) -> Response<Body> {
     response
 }
 
-/// The refusal of a stream that has not begun.
+/// Builds the error response for a stream that fails before its first message.
 fn stream_refusal(fault: &Fault) -> Response<Body> {
     let mut response = refusal(http_status(fault.status().0), fault);
     *response.body_mut() = Body::from(error_line(fault));
@@ -233,7 +234,7 @@ fn status_json(fault: &Fault) -> String {
     format!("{{\"code\":{},\"message\":{}}}", code as i32, serde_json::Value::from(text))
 }
 
-/// grpc-gateway's table.
+/// Maps a gRPC code to an HTTP status, as grpc-gateway does.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -257,7 +258,7 @@ mod tests {
 
     use super::*;
 
-    /// The messages' bytes, or that the stream breaks off.
+    /// Returns the encoded messages, or an error if the stream is aborted.
     async fn read(pieces: Vec<Result<&'static str, std::io::Error>>) -> Result<Bytes, axum::Error> {
         let body = Body::from_stream(futures_util::stream::iter(pieces));
         Ok(requests(body, Codec::of("/etcdserverpb.Watch/Watch"), 64).collect().await?.to_bytes())

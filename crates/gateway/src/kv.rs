@@ -48,7 +48,7 @@ impl Gateway {
         }
     }
 
-    /// `KV.Txn`: one that only reads stays out of the raft log.
+    /// `KV.Txn`. Read-only txns bypass the raft log.
     pub(crate) async fn txn(&self, credentials: &Credentials, request: pb::TxnRequest) -> Result<Answer, Fault> {
         checks::txn(&request, self.config().txn_ops_max)?;
         if txn::is_read_only(&request) {
@@ -66,8 +66,8 @@ impl Gateway {
         }
     }
 
-    /// `KV.Compact`. It returns when the compaction is applied, which makes it effective for every reader, and a physical
-    /// one when the log is folded below it.
+    /// `KV.Compact`. Returns once the compaction is applied, and so in effect for every reader. A physical compaction
+    /// also waits until the log is folded below its revision.
     pub(crate) async fn compact(
         &self,
         credentials: &Credentials,
@@ -83,7 +83,7 @@ impl Gateway {
     }
 }
 
-/// The write plane answered another command than the one proposed: a broken invariant.
+/// Panics because the write plane's response doesn't match the proposed command, which breaks an invariant.
 pub(crate) fn mismatched(command: &str, answer: &Applied) -> ! {
     panic!("the write plane answered a {command} with {answer:?}")
 }

@@ -22,15 +22,15 @@ use crate::kv::mismatched;
 use crate::methods::Method;
 use crate::status::Fault;
 
-/// Granting again with another id when a random one was taken; twice in a row does not happen by chance.
+/// Maximum attempts to grant a lease with a random ID. Even two collisions in a row won't happen by chance.
 const ID_ATTEMPTS_MAX: usize = 4;
-/// Renewals of one stream that are asked for together.
+/// Maximum number of renewals from one stream in a batch.
 const RENEWALS_MAX: usize = 1024;
-/// Leases of one stream whose keys are looked at together.
+/// Maximum number of concurrent lease permission checks per stream.
 const CHECKS_MAX: usize = 32;
 
 impl Gateway {
-    /// `Lease.LeaseGrant`. Id 0 asks for a random one.
+    /// `Lease.LeaseGrant`. If the ID is 0, a random ID is chosen.
     pub(crate) async fn lease_grant(
         &self,
         credentials: &Credentials,
@@ -69,7 +69,8 @@ impl Gateway {
         }
     }
 
-    /// `Lease.LeaseTimeToLive`; an unknown lease has a TTL of -1. Its keys are told to who may read all of them.
+    /// `Lease.LeaseTimeToLive`. An unknown lease has a TTL of -1. Listing a lease's keys requires read permission for
+    /// all of them.
     pub(crate) async fn lease_time_to_live(
         &self,
         credentials: &Credentials,
@@ -97,7 +98,7 @@ impl Gateway {
         })
     }
 
-    /// `Lease.LeaseLeases`: for who may read the keys of all of them.
+    /// `Lease.LeaseLeases`. Requires read permission for the keys of every lease.
     pub(crate) async fn lease_leases(&self, credentials: &Credentials) -> Result<pb::LeaseLeasesResponse, Fault> {
         self.settle(true).await?;
         self.check_lease(credentials, Right::Read, None).await?;
@@ -105,14 +106,14 @@ impl Gateway {
         Ok(pb::LeaseLeasesResponse { header: Some(self.current_header()), leases })
     }
 
-    /// Returns the caller; `None` if it may do everything with every key, because there are no users or it is root.
+    /// Returns the caller, or `None` if the caller has full access because auth is disabled or the caller is root.
     async fn limited_caller(&self, credentials: &Credentials) -> Result<Option<Caller>, Fault> {
         let (caller, view) = self.authorize(credentials, Auth::check_known).await?;
         let may_all = !view.rules.is_enabled() || view.rules.check_root(&caller).is_ok();
         Ok((!may_all).then_some(caller))
     }
 
-    /// Which keys a lease has is known where leases are kept.
+    /// Checks the caller's permission for a lease's keys. This is delegated to the write plane, which knows those keys.
     async fn check_lease(&self, credentials: &Credentials, right: Right, id: Option<LeaseId>) -> Result<(), Fault> {
         let Some(caller) = self.limited_caller(credentials).await? else { return Ok(()) };
         match self.write_plane().check_lease(caller, right, id).await {
@@ -125,14 +126,15 @@ impl Gateway {
         }
     }
 
-    /// Renews leases for a client that may write their keys. Stops at the first that it may not, with the reason.
+    /// Renews leases whose keys the client may write. Stops with an error at the first lease that fails this check.
     async fn keep_alive(self, credentials: Credentials, mut ids: Vec<i64>) -> Renewed {
         let (permitted, refused) = match self.settle(true).await {
             Ok(()) => self.check_leases(&credentials, &ids).await,
             Err(fault) => (0, Some(fault)),
         };
         ids.truncate(permitted);
-        // Before the renewal, as in etcd: its revision is one that the lease was known at.
+        // Build the header before the renewal, as etcd does, so that the lease is known to have existed at its
+        // revision.
         let header = self.current_header();
         let renewed = match ids.is_empty() {
             true => Ok(Vec::new()),
@@ -151,9 +153,10 @@ impl Gateway {
         Renewed { responses: framed_all(responses), fault: refused }
     }
 
-    /// How many of the leases, from the first on, have keys that the client may write; and why the next one has not.
+    /// Checks write permission for each lease's keys. Returns the number of leases before the first failure, and that
+    /// failure.
     async fn check_leases(&self, credentials: &Credentials, ids: &[i64]) -> (usize, Option<Fault>) {
-        // The rules may let the client do anything. Then one look at them is enough.
+        // A client with full access needs no per-lease checks.
         match self.limited_caller(credentials).await {
             Err(fault) => return (0, Some(fault)),
             Ok(None) => return (ids.len(), None),
@@ -173,22 +176,23 @@ impl Gateway {
     }
 }
 
-/// The result of renewals that were asked for together.
+/// The result of a batch of renewals.
 struct Renewed {
-    /// The answers to those before the fault, framed, in the order of the requests.
+    /// The framed responses to the renewals before the fault, in request order.
     responses: Bytes,
-    /// Why the stream ends after them.
+    /// The error that ends the stream after these responses.
     fault: Option<Fault>,
 }
 
-/// One keepalive RPC. What has come while the leader was asked is asked together the next time, and answered in order.
+/// One keepalive RPC. Requests that arrive during a call to the leader form the next batch. Responses are sent in
+/// request order.
 pub(crate) struct KeepAliveCall {
     gateway: Gateway,
     method: Method,
     credentials: Credentials,
     requests: RequestStream<axum::body::Body>,
     pending: Option<Pin<Box<dyn Future<Output = Renewed> + Send>>>,
-    /// How the client's side has ended, once it has. What came before that is still answered.
+    /// How the request stream ended, or `None` while it is open. Earlier requests still get responses.
     end: Option<Result<(), Fault>>,
 }
 
@@ -198,7 +202,7 @@ impl KeepAliveCall {
         Self { gateway, method, credentials, requests, pending: None, end: None }
     }
 
-    /// The leases whose renewals have come, at most as many as are asked for together.
+    /// Returns the lease IDs of the requests received so far, up to one batch.
     fn take_requests(&mut self, cx: &mut Context<'_>) -> Vec<i64> {
         let mut ids = Vec::new();
         while self.end.is_none() && ids.len() < RENEWALS_MAX {

@@ -1,14 +1,17 @@
 //! The etcd v3 API in front of the write plane and the read plane.
 //!
-//! [`Gateway::serve`] answers one HTTP request: gRPC calls, and health, version and metrics on the same port. Writes
-//! and barriers go to the consensus crate, lists and watches to the fanout crate; each failure becomes etcd's code and
-//! text in one table ([`Fault`]). It holds nothing that a restart would lose.
+//! [`Gateway::serve`] handles one HTTP request: a gRPC call, or a health, version or metrics request on the same port.
+//! Writes and barriers go to the consensus crate, and lists and watches go to the fanout crate. One table ([`Fault`])
+//! maps every failure to etcd's code and message. The gateway has no state that must survive a restart.
 //!
-//! Calls are read from gRPC's framing without a codec in between, so that their limits and texts are etcd's. Lists and
-//! watches are bytes that exist already: no `mvccpb` message is built for them.
+//! Calls are read directly from gRPC's framing, without a codec, so that limits and error messages match etcd's. Lists
+//! and watches are served from pre-encoded bytes, without building `mvccpb` messages.
 //!
-//! Invariants: no read, created header or watch "from now on" goes behind the highest position that this gateway has
-//! answered; nothing is read from a stream before there is room for its answer.
+//! Invariants:
+//!
+//! * No read, watch creation header or watch "from now on" uses a position below the highest one that this gateway's
+//!   clients have seen.
+//! * No request is read from a stream until there is room for its response.
 
 mod access;
 mod admin;

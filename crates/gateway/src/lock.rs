@@ -1,7 +1,8 @@
-//! The Lock service, and what it shares with elections: keys under a prefix, one per lease, of which the first made has it.
+//! The Lock service, and the queue that it shares with elections. A queue has one key per lease under a common prefix,
+//! and the oldest key holds the lock.
 //!
-//! Like etcd's, the server is a client of itself here, and its failures come as Unknown with their text. The order of the
-//! calls is that of etcd's client library (`client/v3/concurrency`).
+//! As in etcd, the server acts as its own client here, so errors keep their message but get the code Unknown. Calls are
+//! made in the same order as in etcd's client library (`client/v3/concurrency`).
 
 use http::request::Parts;
 use prost::Message as _;
@@ -13,7 +14,7 @@ use crate::Gateway;
 use crate::caller::{Answers, Caller};
 use crate::status::{Code, Fault};
 
-/// Seconds of a lease that a caller without one is given.
+/// TTL in seconds of the lease that is granted if the caller doesn't provide one.
 const SESSION_TTL: i64 = 60;
 
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -23,7 +24,7 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 
 impl Gateway {
-    /// `Lock.Lock`: waits until the lock is held. Who goes away before that leaves nothing behind.
+    /// `Lock.Lock`: waits until the lock is acquired. If the client gives up first, its key is deleted.
     pub(crate) async fn lock(&self, head: &Parts, request: LockRequest) -> Result<LockResponse, Fault> {
         let caller = Caller::of(self, head);
         let lock = async {
@@ -77,7 +78,7 @@ async fn acquire(queue: &Queue, key: &[u8], lease: i64) -> Result<Acquired, Faul
     Ok(Acquired { own_revision, owner_revision: first_of(1), header: done.header })
 }
 
-/// The lease that is asked for; one of the server's choice for none.
+/// Returns `lease`, or grants a new lease if it is 0.
 pub(crate) async fn session(caller: &Caller, lease: i64) -> Result<i64, Fault> {
     if lease != 0 {
         return Ok(lease);
@@ -86,7 +87,7 @@ pub(crate) async fn session(caller: &Caller, lease: i64) -> Result<i64, Fault> {
     Ok(caller.unary::<pb::LeaseGrantResponse>(GRANT, &grant).await?.id)
 }
 
-/// The keys that wait for the same thing.
+/// The keys that are queued for one lock or election.
 pub(crate) struct Queue {
     pub(crate) caller: Caller,
     prefix: Vec<u8>,
@@ -97,14 +98,14 @@ impl Queue {
         Self { caller: caller.clone(), prefix: [name, b"/"].concat() }
     }
 
-    /// The key of who waits with this lease.
+    /// Returns the queue key for a lease.
     pub(crate) fn key(&self, lease: i64) -> Vec<u8> {
         // Go prints a negative number in hexadecimal with its sign.
         let sign = if lease < 0 { "-" } else { "" };
         [&self.prefix[..], format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat()
     }
 
-    /// Asks for the key that was made first.
+    /// Builds a request for the oldest key in the queue.
     pub(crate) fn first(&self) -> pb::RangeRequest {
         self.ordered(pb::range_request::SortOrder::Ascend)
     }
@@ -131,7 +132,7 @@ impl Queue {
         self.caller.unary(RANGE, request).await
     }
 
-    /// Waits until no key is left that was made at or before this revision.
+    /// Waits until all keys created at or before this revision have been deleted.
     pub(crate) async fn wait_for_first(&self, max_create_revision: i64) -> Result<(), Fault> {
         let last = pb::RangeRequest { max_create_revision, ..self.ordered(pb::range_request::SortOrder::Descend) };
         loop {
@@ -149,7 +150,7 @@ impl Queue {
     }
 }
 
-/// One watch.
+/// A watch opened on a client's behalf.
 pub(crate) struct Watching(Answers);
 
 impl Watching {
@@ -164,7 +165,7 @@ impl Watching {
         Ok(Self(caller.stream(WATCH, &pb::WatchRequest { request_union }).await?))
     }
 
-    /// The next response that says something.
+    /// Returns the next response that contains events.
     pub(crate) async fn next(&mut self) -> Result<pb::WatchResponse, Fault> {
         loop {
             let lost = || Fault::Other(Code::Unknown, "lost watcher waiting for delete".to_owned());
@@ -184,11 +185,11 @@ impl Watching {
     }
 }
 
-/// Takes a key back when its owner goes away before it has what it waited for.
+/// A guard that deletes a queue key if its client stops waiting.
 pub(crate) struct Abandoned {
     caller: Option<Caller>,
     key: Vec<u8>,
-    /// Only the key that was made there.
+    /// If set, the key is only deleted if it was created at this revision.
     create_revision: Option<i64>,
 }
 
@@ -197,7 +198,7 @@ impl Abandoned {
         Self { caller: Some(caller.clone()), key, create_revision }
     }
 
-    /// The key stays.
+    /// Disarms the guard, so that the key is kept.
     pub(crate) fn keep(mut self) {
         self.caller = None;
     }
@@ -210,7 +211,7 @@ impl Drop for Abandoned {
         let txn = pb::TxnRequest { compare, success: vec![delete(&key)], failure: Vec::new() };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
-            // Else the key goes with its lease.
+            // If this fails, the key is deleted when its lease ends.
             if let Err(fault) = caller.unary::<pb::TxnResponse>(TXN, &txn).await {
                 tracing::debug!(reason = fault.status().1, "a key that was waited with was not taken back");
             }
@@ -218,12 +219,12 @@ impl Drop for Abandoned {
     }
 }
 
-/// Reports a failure like a client in etcd's server, which loses the gRPC code on the way.
+/// Converts an error as etcd's in-process client does, which loses the gRPC code.
 pub(crate) fn as_client(fault: Fault) -> Fault {
     Fault::Other(Code::Unknown, fault.status().1.to_owned())
 }
 
-/// The first key of an answer to a range in a txn.
+/// Returns the first key of the range response at index `at` of a txn response.
 pub(crate) fn found(done: &pb::TxnResponse, at: usize) -> Option<&KeyValue> {
     match &done.responses.get(at)?.response {
         Some(pb::response_op::Response::ResponseRange(found)) => found.kvs.first(),
@@ -231,7 +232,7 @@ pub(crate) fn found(done: &pb::TxnResponse, at: usize) -> Option<&KeyValue> {
     }
 }
 
-/// Whether the key was made at this revision; 0: whether there is none.
+/// Builds a comparison that holds if the key was created at `revision`. With 0, it holds if the key doesn't exist.
 pub(crate) fn is_created_at(key: &[u8], revision: i64) -> pb::Compare {
     pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,

@@ -1,4 +1,4 @@
-//! The calls of the Maintenance service that concern a member's store: Hash, HashKV, Defragment; and Downgrade.
+//! The Maintenance methods that use a member's store (Hash, HashKV and Defragment), plus Downgrade.
 
 use std::time::Instant;
 
@@ -16,12 +16,12 @@ use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::status::{Code, Fault};
 
 impl Gateway {
-    /// `Maintenance.HashKV`: of this member, so that members can be compared; without a storage, of any member. Reads
-    /// the whole store.
+    /// `Maintenance.HashKV`. Hashes this member's store, so that members can be compared. A node without a store asks
+    /// any member. Reads the whole store.
     pub(crate) async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Fault> {
         let at = Some(Revision(request.revision)).filter(|at| *at > Revision(0));
         let hash = self.store_hash(at, "HashKV").await?;
-        // etcd counts from -1.
+        // etcd reports -1 before the first compaction.
         let compact_revision = if hash.compacted == Revision(0) { -1 } else { hash.compacted.0 };
         Ok(pb::HashKvResponse {
             header: Some(self.current_header()),
@@ -31,8 +31,8 @@ impl Gateway {
         })
     }
 
-    /// `Maintenance.Hash`: the same of now. etcd adds all else that it stores, such as the IDs of its members, in which no two
-    /// clusters are alike.
+    /// `Maintenance.Hash`. Equivalent to HashKV at the current revision. etcd also hashes the rest of its database,
+    /// such as member IDs, which differ between any two clusters.
     pub(crate) async fn hash(&self, _: pb::HashRequest) -> Result<pb::HashResponse, Fault> {
         let hash = self.store_hash(None, "Hash").await?;
         Ok(pb::HashResponse { header: Some(self.current_header()), hash: hash.hash })
@@ -52,8 +52,8 @@ impl Gateway {
         }
     }
 
-    /// `Maintenance.Defragment`: gives the disk back what it can of this member's files, while everything goes on. A
-    /// process without files has nothing to do.
+    /// `Maintenance.Defragment`. Reclaims disk space from this member's files without interrupting service. Does
+    /// nothing on a node without a store.
     pub(crate) async fn defragment(&self, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse, Fault> {
         let Some(storage) = self.storage().cloned() else { return Ok(pb::DefragmentResponse::default()) };
         tracing::info!("starting defragment");
@@ -78,8 +78,8 @@ impl Gateway {
         }
     }
 
-    /// `Maintenance.Downgrade`: members are to be replaced by those of the version before. Announcing it is all that is
-    /// needed; it ends when the cluster version is that one.
+    /// `Maintenance.Downgrade`. Prepares for replacing the members with the previous version. A downgrade only has to
+    /// be announced, and ends when the cluster version reaches the target.
     pub(crate) async fn downgrade(
         &self,
         by: &Credentials,
@@ -91,8 +91,8 @@ impl Gateway {
             Err(_) => return Err(Fault::Other(Code::Unknown, "etcdserver: unknown method".to_owned())),
         };
         if request.action != DowngradeAction::Validate as i32 {
-            // Released members refuse this command from any client, root too. So the rights are checked here, and the system
-            // proposes it.
+            // Released versions reject this command from any client, even root. So check permissions here, and propose
+            // the command as the system.
             self.require_root(by).await?;
             match self.propose_as_system(Command::SetDowngrade(SetDowngrade { target_version: target })).await? {
                 Answer::Done => {}
@@ -104,7 +104,7 @@ impl Gateway {
         Ok(pb::DowngradeResponse { header: Some(self.current_header()), version })
     }
 
-    /// The version to go to, if the cluster may go there.
+    /// Checks that the cluster may downgrade to `version`, and returns it as "major.minor.0".
     async fn downgrade_target(&self, version: &str) -> Result<String, Fault> {
         self.settle(false).await?;
         let snapshot = self.fanout().snapshot();
@@ -120,7 +120,7 @@ impl Gateway {
     }
 }
 
-/// "major.minor", or a whole version of which the rest does not count.
+/// Parses the major and minor numbers from "major.minor" or from a full version.
 pub(crate) fn major_minor(version: &str) -> Option<(u32, u32)> {
     let (numbers, label) = version.split_once(['-', '+']).unwrap_or((version, ""));
     let parts: Vec<&str> = numbers.split('.').collect();

@@ -1,4 +1,4 @@
-//! The Cluster service and `Maintenance.MoveLeader`. Headers of Cluster's answers have no revision, as in etcd.
+//! The Cluster service and `Maintenance.MoveLeader`. As in etcd, Cluster response headers have no revision.
 
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
@@ -21,7 +21,8 @@ impl Gateway {
         Ok(pb::MemberListResponse { header: Some(self.header(Revision(0))), members })
     }
 
-    /// `Cluster.MemberAdd`. The member's id is random: one that was removed never returns, so URLs can't decide it.
+    /// `Cluster.MemberAdd`. The member ID is random. It can't be derived from the URLs, because a removed member's ID
+    /// must never be reused.
     pub(crate) async fn member_add(
         &self,
         credentials: &Credentials,
@@ -64,7 +65,7 @@ impl Gateway {
     ) -> Result<pb::MemberUpdateResponse, Fault> {
         self.require_root(credentials).await?;
         if let Err(fault) = check_urls(&request.peer_ur_ls) {
-            // Whose they would be, is asked first, as in etcd.
+            // As in etcd, an unknown member takes precedence over invalid URLs.
             self.settle(false).await?;
             let is_member = self.fanout().snapshot().members.iter().any(|member| member.id.0 == request.id);
             return Err(if is_member { fault } else { Fault::MemberNotFound });
@@ -88,10 +89,9 @@ impl Gateway {
         Ok(pb::MemberPromoteResponse { header: Some(self.header(Revision(0))), members })
     }
 
-    /// `Maintenance.MoveLeader`: the leader's own affair, so its answer has no header and a follower
-    /// refuses it.
+    /// `Maintenance.MoveLeader`. This is local to the leader, so followers reject it and the response has no header.
     pub(crate) async fn move_leader(&self, request: pb::MoveLeaderRequest) -> Result<pb::MoveLeaderResponse, Fault> {
-        // A node without a replica hands it on.
+        // A node without a store forwards the request instead.
         if self.storage().is_some() && self.write_plane().status().leader.0 != self.config().member_id {
             return Err(Fault::NotLeader);
         }
@@ -126,7 +126,7 @@ fn members(members: &[Member]) -> Vec<pb::Member> {
     members.iter().map(message).collect()
 }
 
-/// At least one, each a socket in the file system, or a host and a port with nothing behind them.
+/// Requires at least one URL. Each must be a Unix socket path, or a host and port with nothing after them.
 fn check_urls(urls: &[String]) -> Result<(), Fault> {
     let is_good = |url: &String| {
         if socket_path(url).is_some() {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// How messages flow.
+/// A method's streaming mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Unary,
@@ -22,12 +22,12 @@ impl Kind {
     }
 }
 
-/// One method.
+/// A gRPC method.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
-    /// Its place in [`METHODS`].
+    /// The method's index in [`METHODS`].
     pub(crate) index: usize,
-    /// "/package.Service/Method".
+    /// The path, in the form "/package.Service/Method".
     pub(crate) path: &'static str,
     pub(crate) kind: Kind,
 }
@@ -42,7 +42,7 @@ impl Method {
     }
 }
 
-/// Path and kind of each.
+/// The path and kind of every method.
 pub(crate) const METHODS: &[(&str, Kind)] = &[
     ("/etcdserverpb.KV/Range", Kind::Unary),
     ("/etcdserverpb.KV/RangeStream", Kind::ServerStream),
@@ -102,7 +102,7 @@ static BY_PATH: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
     entries.map(|(index, &(path, kind))| (path, Method { index, path, kind })).collect()
 });
 
-/// The method at `path`, or grpc-go's sentence about what is unknown.
+/// Returns the method at `path`, or grpc-go's error message for an unknown service or method.
 pub(crate) fn find(path: &str) -> Result<Method, String> {
     if let Some(method) = BY_PATH.get(path) {
         return Ok(*method);
@@ -122,7 +122,7 @@ pub(crate) fn find(path: &str) -> Result<Method, String> {
 mod tests {
     use super::*;
 
-    /// Compares the table with the services in proto/, so that neither gains a method alone.
+    /// Keeps the table in sync with the services in proto/.
     #[test]
     fn the_table_is_what_the_proto_files_declare() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");

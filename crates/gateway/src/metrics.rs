@@ -1,4 +1,4 @@
-//! Names of the gateway's metrics, and what is counted per call. Names and labels are etcd's.
+//! The gateway's metric names and per-call accounting. Names and labels follow etcd's.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,62 +12,63 @@ use crate::Gateway;
 use crate::methods::{METHODS, Method};
 use crate::status::code_name;
 
-/// Calls that began; labels grpc_type, grpc_service, grpc_method.
+/// Calls started. Labels: grpc_type, grpc_service, grpc_method.
 pub(crate) const STARTED: &str = "grpc_server_started_total";
-/// Calls that ended; also grpc_code.
+/// Calls completed. Labels: grpc_type, grpc_service, grpc_method, grpc_code.
 pub(crate) const HANDLED: &str = "grpc_server_handled_total";
-/// Messages that clients sent; labels grpc_type, grpc_service, grpc_method.
+/// Messages received from clients. Labels: grpc_type, grpc_service, grpc_method.
 pub(crate) const MESSAGES_RECEIVED: &str = "grpc_server_msg_received_total";
-/// Messages that were handed to the transport; the same labels.
+/// Messages passed to the transport. Labels: grpc_type, grpc_service, grpc_method.
 pub(crate) const MESSAGES_SENT: &str = "grpc_server_msg_sent_total";
 /// Bytes of messages to clients, without their prefixes.
 pub(crate) const SENT_BYTES: &str = "etcd_network_client_grpc_sent_bytes_total";
 /// Bytes of messages from clients, without their prefixes.
 pub(crate) const RECEIVED_BYTES: &str = "etcd_network_client_grpc_received_bytes_total";
-/// Calls by the client's version; labels type (unary, stream) and client_api_version.
+/// Calls by client version. Labels: type (unary, stream), client_api_version.
 pub(crate) const CLIENT_REQUESTS: &str = "etcd_server_client_requests_total";
-/// Health checks that found the server well, and that did not.
+/// Successful health checks.
 pub(crate) const HEALTH_SUCCESS: &str = "etcd_server_health_success";
-/// See [`HEALTH_SUCCESS`].
+/// Failed health checks, the counterpart of [`HEALTH_SUCCESS`].
 pub(crate) const HEALTH_FAILURES: &str = "etcd_server_health_failures";
-/// State of each check at its last run, 0 or 1; labels type (livez, readyz) and name.
+/// The latest result of each health check, 0 or 1. Labels: type (livez, readyz), name.
 pub(crate) const HEALTHCHECK: &str = "etcd_server_healthcheck";
-/// Runs of checks; also the label status (success, error).
+/// Health checks run. Labels: type, name, status (success, error).
 pub(crate) const HEALTHCHECKS: &str = "etcd_server_healthchecks_total";
-/// Proposals that were not applied: no leader, no answer in time, or the server stops. A refusal is an answer.
+/// Proposals that failed because of a missing leader, a timeout or a shutdown. Rejected commands aren't counted.
 pub(crate) const PROPOSALS_FAILED: &str = "etcd_server_proposals_failed_total";
-/// Calls that a gateway without a store has passed on; label outcome (forwarded, refused).
+/// Calls handled by a gateway without a store. Label: outcome (forwarded, refused).
 pub(crate) const FORWARDED: &str = "tailwater_gateway_calls_total";
-/// Replicas that a gateway without a store has heard of; label state (known, ready).
+/// Replicas known to a gateway without a store. Label: state (known, ready).
 pub(crate) const REPLICAS: &str = "tailwater_gateway_replicas";
-/// Seconds that lists take until their first byte is there; label success.
+/// Time until the first byte of a range response is ready, in seconds. Label: success.
 pub(crate) const RANGE_SECONDS: &str = "etcd_server_range_duration_seconds";
-/// Seconds that calls take, with `--metrics=extensive`; labels grpc_type, grpc_service, grpc_method.
+/// Call duration in seconds, with `--metrics=extensive`. Labels: grpc_type, grpc_service, grpc_method.
 pub(crate) const HANDLING_SECONDS: &str = "grpc_server_handling_seconds";
-/// Lists that were asked for here.
+/// Range requests received by this node.
 pub(crate) const RANGES: &str = "etcd_mvcc_range_total";
 /// Reads that the leader did not confirm in time.
 const SLOW_BARRIERS: &str = "etcd_server_slow_read_indexes_total";
-/// Renewals of leases that were asked for here.
+/// Lease renewals made through this node.
 const LEASES_RENEWED: &str = "etcd_debugging_lease_renewed_total";
-/// Seconds that hashing the store takes.
+/// Time taken to hash the store, in seconds.
 pub(crate) const HASH_SECONDS: &str = "etcd_mvcc_hash_rev_duration_seconds";
-/// Seconds that merging the files takes.
+/// Time taken to defragment the store's files, in seconds.
 pub(crate) const DEFRAG_SECONDS: &str = "etcd_disk_backend_defrag_duration_seconds";
-/// Whether files are being merged, 0 or 1.
+/// Whether a defragmentation is running, 0 or 1.
 pub(crate) const DEFRAG_INFLIGHT: &str = "etcd_disk_defrag_inflight";
-/// Seconds that a snapshot takes until its client has all of it.
+/// Time taken to send a whole snapshot to a client, in seconds.
 pub(crate) const SNAPSHOT_SECONDS: &str = "etcd_disk_backend_snapshot_duration_seconds";
-/// Alarms, 0 or 1; labels server_id and alarm_type.
+/// Whether each alarm is raised, 0 or 1. Labels: server_id, alarm_type.
 const ALARMS: &str = "etcd_debugging_server_alarms";
-/// gRPC's codes.
+/// All gRPC status codes.
 const CODES: std::ops::RangeInclusive<i32> = 0..=16;
-/// Whether this process would pass `/readyz` for all it knows without a read, 0 or 1.
+/// Whether this process is ready, 0 or 1. Like `/readyz`, but without performing a read.
 const READY: &str = "tailwater_ready";
-/// Different client versions that are counted apart; later ones count as "other", so that a client can't make labels.
+/// Maximum number of distinct client version labels. Further versions count as "other", so that clients can't create
+/// unlimited labels.
 const CLIENT_VERSIONS_MAX: usize = 32;
 
-/// Counters of every method, looked up once.
+/// Cached metric handles for all methods.
 pub(crate) struct Calls {
     methods: Vec<MethodCounters>,
     sent_bytes: Counter,
@@ -77,7 +78,7 @@ pub(crate) struct Calls {
     slow_barriers: Counter,
     ranges: Counter,
     range_seconds: [Histogram; 2],
-    /// By the client's version; of streams, and of other calls.
+    /// Counters by client version: one map for streams and one for unary calls.
     client_versions: [Mutex<BTreeMap<String, Counter>>; 2],
 }
 
@@ -86,16 +87,17 @@ struct MethodCounters {
     succeeded: Counter,
     messages_received: Counter,
     messages_sent: Counter,
-    /// With extensive metrics.
+    /// Call durations. Only set with extensive metrics.
     seconds: Option<Histogram>,
 }
 
 impl Calls {
-    /// With `is_extensive`, the duration of every call is recorded. Those of a store are shown where there is one.
+    /// Registers the metrics. `is_extensive` enables call durations, and `has_store` enables the store's metrics.
     pub(crate) fn new(is_extensive: bool, has_store: bool) -> Self {
         let methods = METHODS.iter().enumerate().map(|(index, &(path, kind))| {
             let method = Method { index, path, kind };
-            // All are there at zero, as in etcd: the rate of a counter that appears with its first failure misses it.
+            // Export every code from zero, as etcd does. If a counter only appeared with its first failure, its rate
+            // would miss that failure.
             for code in CODES {
                 handled(&method, code).increment(0);
             }
@@ -191,19 +193,19 @@ fn handled(method: &Method, code: i32) -> Counter {
         "grpc_code" => code_name(code))
 }
 
-/// Finds the messages in the pieces of an answer, however they are cut.
+/// Counts the messages in a response, however it is split into pieces.
 #[derive(Debug, Default)]
 struct Meter {
-    /// Bytes of the current prefix that have passed.
+    /// Number of bytes of the current prefix seen so far.
     prefix_bytes: usize,
-    /// The length in the current prefix, as far as it has passed.
+    /// The length from the current prefix, as decoded so far.
     len: usize,
     /// Bytes of the current message that are still to come.
     remaining: usize,
 }
 
 impl Meter {
-    /// The messages that begin in `piece`, and the bytes of it that are not prefixes.
+    /// Returns the number of messages that start in `piece`, and its size without prefixes.
     fn push(&mut self, mut piece: &[u8]) -> (u64, u64) {
         let (mut messages, mut payload_bytes) = (0, 0);
         while let Some((&byte, rest)) = piece.split_first() {
@@ -214,7 +216,7 @@ impl Meter {
                 piece = &piece[passed..];
                 continue;
             }
-            // The first byte is the flag, four of length follow.
+            // The first byte is the flag. The next four are the length.
             if self.prefix_bytes > 0 {
                 self.len = self.len << 8 | usize::from(byte);
             }
@@ -229,7 +231,7 @@ impl Meter {
     }
 }
 
-/// One call from its start to its end; dropped before [`Observation::end`] it counts as cancelled.
+/// Tracks one call from start to end. If it is dropped before [`Observation::end`], the call counts as cancelled.
 pub(crate) struct Observation {
     gateway: Gateway,
     method: Method,
@@ -259,7 +261,7 @@ impl Observation {
         self.gateway.calls().received(&self.method, bytes);
     }
 
-    /// Counts a piece of the answer.
+    /// Counts a piece of the response.
     pub(crate) fn sent(&mut self, piece: &[u8]) {
         let (messages, payload_bytes) = self.sent.push(piece);
         self.sent_bytes += payload_bytes;
@@ -289,7 +291,7 @@ impl Observation {
     }
 
     fn warn(&self, duration: Duration, code: i32) {
-        // etcd's names, blanks and all, so that what reads its log reads this one.
+        // Use etcd's field names, including the spaces, so that tools that parse etcd's log also work with ours.
         tracing::warn!(
             "time spent" = format!("{duration:?}"),
             "response type" = self.method.path,
@@ -314,7 +316,7 @@ pub fn tell_whether_ready(is_ready: bool) {
     gauge!(READY).set(f64::from(u8::from(is_ready)));
 }
 
-/// Sets the gauges that are read rather than counted; called before they are rendered.
+/// Updates the gauges that are sampled on demand. Called before the metrics are rendered.
 #[expect(clippy::cast_precision_loss, reason = "gauges are floating point; 2^53 is beyond what they show")]
 pub(crate) fn refresh_gauges(gateway: &Gateway) {
     let status = gateway.write_plane().status();
@@ -348,7 +350,8 @@ pub(crate) fn refresh_gauges(gateway: &Gateway) {
     tell_cluster_version(&snapshot.cluster_version);
 }
 
-/// The version without its patch, as etcd labels it; the one before is shown as 0.
+/// Sets the cluster version gauge. As in etcd, the label omits the patch number. The previous version's gauge is set to
+/// 0.
 fn tell_cluster_version(version: &str) {
     static TOLD: Mutex<String> = Mutex::new(String::new());
     let label = version.rsplit_once('.').map_or(version, |(minor, _)| minor);

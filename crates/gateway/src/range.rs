@@ -1,7 +1,7 @@
-//! Lists: a checked request becomes a query, and the answer is written from event bytes that exist already.
+//! Range requests. A validated request becomes a query, and the response is assembled from pre-encoded events.
 //!
-//! A put event's bytes *are* a `RangeResponse.kvs` field, so no `mvccpb` message is built: the body is the header, the
-//! stored bytes one after the other, and the last fields. The total length is known before the first byte leaves.
+//! A put event's bytes *are* a `RangeResponse.kvs` field, so no `mvccpb` message is built. The body is the header, the
+//! concatenated events and the trailing fields. The total length is known before the first byte is sent.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,16 +24,16 @@ use crate::status::Fault;
 
 mod stream;
 
-/// Small events are gathered up to this, so that one write carries many.
+/// Small events are batched into chunks of about this size, so that one write carries many events.
 const CHUNK_BYTES: usize = 48 * 1024;
-/// An event of this size or more leaves by reference, uncopied.
+/// Events of at least this size are sent by reference instead of being copied.
 const SHARED_BYTES_MIN: usize = 16 * 1024;
-/// Fields of `RangeResponse`.
+/// Field numbers of `RangeResponse`.
 const FIELD_HEADER: u32 = 1;
 const FIELD_KVS: u32 = 2;
 const FIELD_MORE: u32 = 3;
 const FIELD_COUNT: u32 = 4;
-/// The one field of `RangeStreamResponse`.
+/// The number of the only field of `RangeStreamResponse`.
 const FIELD_RANGE_RESPONSE: u32 = 1;
 
 impl Gateway {
@@ -50,8 +50,8 @@ impl Gateway {
         message?.into_chunks()
     }
 
-    /// `KV.RangeStream` with a sort target but no order, which etcd does not refuse: the one message is sorted by it, as
-    /// `KV.Range`'s answer is. (etcd sorts each of its messages by itself.)
+    /// `KV.RangeStream` with a sort target but no sort order, which etcd accepts. The result is a single message,
+    /// sorted like a `KV.Range` response. (etcd sorts each of its messages separately.)
     pub(crate) async fn sorted_range_stream(
         &self,
         credentials: &Credentials,
@@ -78,7 +78,7 @@ impl Gateway {
         Ok(RangeMessage::new(header, answer, request.keys_only))
     }
 
-    /// Reads what `request` asks for at `revision`, for an answer whose other lists hold `beside` bytes.
+    /// Runs `request` at `revision`. `beside` is the number of bytes held by other lists in the same response.
     pub(crate) async fn read(
         &self,
         request: &pb::RangeRequest,
@@ -110,12 +110,13 @@ impl Gateway {
     }
 }
 
-/// How a request's limit and order are served.
+/// How a request's limit and sort order are applied.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
     limit: usize,
     sort: Option<(SortBy, bool)>,
-    /// A sort target without an order: etcd takes the lowest `limit + 1` *keys* and sorts those.
+    /// Set if there is a sort target but no sort order. etcd then reads the lowest `limit + 1` *keys* and sorts only
+    /// those.
     sort_after: Option<SortBy>,
 }
 
@@ -144,7 +145,7 @@ impl Plan {
     }
 }
 
-/// Ascending by one field; equal ones stay in key order.
+/// Sorts by one field in ascending order. Ties stay in key order.
 fn sort(events: &mut [Arc<Event>], by: SortBy) {
     match by {
         SortBy::Key => {}
@@ -157,7 +158,7 @@ fn sort(events: &mut [Arc<Event>], by: SortBy) {
 
 /// A `RangeResponse` that is not encoded yet.
 pub(crate) struct RangeMessage {
-    /// Only the last message of a list in pieces has one.
+    /// In a streamed list, only the last message has a header.
     header: Option<pb::ResponseHeader>,
     events: Vec<Arc<Event>>,
     keys_only: bool,
@@ -178,7 +179,7 @@ impl RangeMessage {
         }
     }
 
-    /// Bytes of the encoded message.
+    /// The encoded size of the message, in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
         let kvs: usize = self.events.iter().map(|event| self.field_len(event)).sum();
         let header = self.header.as_ref();
@@ -188,15 +189,15 @@ impl RangeMessage {
             + wire::int_field_len(FIELD_COUNT, self.count)
     }
 
-    /// The message as the chunks of an answer.
+    /// Converts the message into response chunks.
     ///
     /// # Errors
-    /// Above what gRPC can send in one message.
+    /// The message exceeds gRPC's size limit.
     pub(crate) fn into_chunks(self) -> Result<RangeChunks, Fault> {
         self.framed(false)
     }
 
-    /// The same for a `RangeStreamResponse` that holds the message.
+    /// Like `into_chunks`, but wraps the message in a `RangeStreamResponse`.
     ///
     /// # Errors
     /// See [`RangeMessage::into_chunks`].
@@ -211,7 +212,7 @@ impl RangeMessage {
         Ok(self.chunks(len, if is_wrapped { Lead::Wrapped(inner) } else { Lead::Framed }))
     }
 
-    /// The bare message as chunks behind `lead`, with which its first piece begins.
+    /// Converts the message into chunks that start with `lead` instead of a gRPC prefix.
     pub(crate) fn into_chunks_behind(self, lead: BytesMut) -> RangeChunks {
         let len = self.encoded_len();
         self.chunks(len, Lead::Bytes(lead))
@@ -219,8 +220,8 @@ impl RangeMessage {
 
     fn chunks(mut self, len: usize, lead: Lead) -> RangeChunks {
         let events = std::mem::take(&mut self.events).into_iter();
-        // A list that is held as a whole leaves in pieces. A message of a list in pieces is small, and one that has begun
-        // must not keep the versions behind its bytes.
+        // A list that is held in memory in full is sent in pieces. A message of a streamed list is small, so it is
+        // copied in one go. That way a partly sent message doesn't keep its key versions alive.
         let piece_bytes = if self.permit.is_some() { CHUNK_BYTES } else { usize::MAX };
         RangeChunks { message: self, events, len, lead, piece_bytes, state: ChunkState::Head }
     }
@@ -250,12 +251,12 @@ impl RangeMessage {
     }
 }
 
-/// Bytes of a `KeyValue` without its value.
+/// The encoded size of a `KeyValue` without its value.
 fn key_only_len(event: &Event) -> usize {
     event.key_value_without_value().iter().map(|part| part.len()).sum()
 }
 
-/// Appends a `kvs` field without its value. The lease stays, as in etcd 3.6.
+/// Appends a `kvs` field without its value. The lease is included, as in etcd 3.6.
 fn write_key_only(event: &Event, out: &mut BytesMut) {
     let [before, behind] = event.key_value_without_value();
     wire::put_bytes_header(out, FIELD_KVS, before.len() + behind.len());
@@ -263,17 +264,18 @@ fn write_key_only(event: &Event, out: &mut BytesMut) {
     out.put_slice(behind);
 }
 
-/// Room for the field that makes a piece full; one that is longer lets the buffer grow.
+/// Extra capacity for the last field of a keys-only chunk. A longer field makes the buffer grow.
 const KEY_ONLY_BYTES: usize = 512;
 
-/// A list on its way to the client. Chunks are made when the transport asks for them, and what has left is let go.
+/// A list that is being sent to a client. Chunks are built when the transport asks for them, and events are released
+/// once they are sent.
 pub(crate) struct RangeChunks {
-    /// Without its events.
+    /// The message, with its events moved to `events`.
     message: RangeMessage,
     events: std::vec::IntoIter<Arc<Event>>,
     len: usize,
     lead: Lead,
-    /// A gathered piece is about this large.
+    /// Target size of a chunk of copied events.
     piece_bytes: usize,
     state: ChunkState,
 }
@@ -282,9 +284,9 @@ pub(crate) struct RangeChunks {
 enum Lead {
     /// The prefix of a gRPC message.
     Framed,
-    /// The same, and the head of the field of a `RangeStreamResponse` that holds this many bytes.
+    /// The gRPC prefix, followed by the tag and length of a `RangeStreamResponse` field of this size.
     Wrapped(usize),
-    /// These bytes.
+    /// Bytes provided by the caller.
     Bytes(BytesMut),
 }
 
@@ -329,7 +331,7 @@ impl RangeChunks {
         }
         self.message.write_end(&mut out);
         self.state = ChunkState::Ended;
-        // Empty when a shared event was the last and neither `more` nor `count` is written.
+        // `out` is empty if the last event was sent by reference and both `more` and `count` are omitted.
         (!out.is_empty()).then(|| out.freeze())
     }
 
@@ -337,7 +339,7 @@ impl RangeChunks {
         !self.message.keys_only && event.bytes().len() >= SHARED_BYTES_MIN
     }
 
-    /// Returns the most that the next gathered chunk will hold, so that its buffer is allocated once.
+    /// Returns an upper bound for the size of the next copied chunk, so that its buffer is only allocated once.
     fn capacity(&self, left: &[Arc<Event>]) -> usize {
         if self.message.keys_only {
             return self.len.min(self.piece_bytes).saturating_add(KEY_ONLY_BYTES);

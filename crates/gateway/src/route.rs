@@ -1,13 +1,15 @@
-//! A gateway without a store: each call goes to a replica that covers what it asks for.
+//! A gateway without a store. It routes each call to a replica that holds the requested keys.
 //!
-//! Calls are forwarded as the bytes that came; only what routing needs is decoded. Writes, leases and the like go to any
-//! replica, which has its own way to the leader; a read goes to one that holds all of its ranges, and is never put
-//! together from two. A watch stream is taken apart by [`watch`], since its watchers may need different replicas.
+//! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Writes, lease calls and the like go
+//! to any replica, which forwards them to the leader. A read goes to one replica that holds all of its ranges. Results
+//! from several replicas are never merged. A watch stream is split up by [`watch`], since its watchers may need
+//! different replicas.
 //!
-//! The highest position that was answered goes along with every call and comes back with every answer, so that replicas
-//! that are not equally far show no client an older state than another has seen here.
+//! Every forwarded call and response carries the highest position served so far. So a lagging replica never returns an
+//! older state than any client of this gateway has already seen.
 //!
-//! Nothing is buffered but what HTTP/2 allows to be on its way: an answer is pulled through at the pace of its client.
+//! The only buffering is HTTP/2's flow control window. Responses are read from the replica only as fast as the client
+//! consumes them.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -47,11 +49,11 @@ pub use replica::ReplicaInfo;
 use replica::{Call, Replica};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// Replicas asked for one call.
+/// Maximum number of replicas to try for one call.
 const ATTEMPTS_MAX: usize = 3;
-/// Why a call can't be forwarded.
+/// The error message for a call that no replica can serve.
 const NO_REPLICA: &str = "tailwater: no replica here covers the range";
-/// Methods that change nothing, so that another replica may be asked when one fails.
+/// Read-only methods, which are safe to retry on another replica.
 const READS: &[&str] = &[
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
@@ -61,29 +63,30 @@ const READS: &[&str] = &[
     "/etcdserverpb.Maintenance/Status",
 ];
 
-/// Forwards gRPC calls; clones share what is known of the replicas.
+/// Forwards gRPC calls. Clones share the list of replicas.
 ///
-/// *Invariant*: what was answered never goes back within a history, and every call is held to it.
+/// *Invariant*: the highest position served never decreases within a history, and every call must reach it.
 #[derive(Clone)]
 pub struct Forwarder {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Largest message that is read from a client.
+    /// Maximum size of a message from a client.
     message_bytes_max: usize,
     tls: Option<ClientTls>,
     replicas: RwLock<Vec<Arc<Replica>>>,
-    /// The fanout in this process, where there is one.
+    /// The fanout in this process, if any.
     here: OnceLock<Arc<Replica>>,
     answered: Answered,
     serving: signal::Sender<bool>,
-    /// So that equally loaded replicas take turns.
+    /// Round-robin counter for choosing among equally loaded replicas.
     turn: AtomicUsize,
 }
 
 impl Forwarder {
-    /// Knows no replica yet. A client's message above `message_bytes_max` is refused; `tls` is for https: URLs.
+    /// Creates a forwarder with no replicas. Client messages larger than `message_bytes_max` are rejected. `tls` is
+    /// used for https: URLs.
     #[must_use]
     pub fn new(message_bytes_max: usize, tls: Option<ClientTls>) -> Self {
         for outcome in ["forwarded", "refused"] {
@@ -104,13 +107,13 @@ impl Forwarder {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Prefers the fanout behind `gateway`, in this process, for what it holds.
+    /// Prefers `gateway`'s in-process fanout for the keys that it holds.
     pub(crate) fn prefer(&self, gateway: Gateway) {
         assert!(self.shared.here.set(Arc::new(Replica::here(gateway))).is_ok(), "one fanout is in this process");
     }
 
-    /// Takes over the current list of replicas. Connections to those that stay are kept; calls that are under way at others go
-    /// on. Must be called inside a tokio runtime, which then drives the connections.
+    /// Replaces the list of replicas. Replicas that remain keep their connections, and calls in progress on removed
+    /// replicas continue. Must be called inside a tokio runtime, which then drives the connections.
     pub fn update(&self, found: Vec<ReplicaInfo>) {
         let mut replicas = self.shared.replicas.write();
         let mut known: HashMap<_, _> = replicas.drain(..).map(|replica| (replica.key(), replica)).collect();
@@ -140,15 +143,15 @@ impl Forwarder {
         *self.shared.serving.borrow() && self.shared.replicas.read().iter().any(|replica| replica.is_ready())
     }
 
-    /// Ends watch streams with UNAVAILABLE from now on: clients resume elsewhere.
+    /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
     pub fn drain(&self) {
         self.shared.serving.send_replace(false);
     }
 
-    /// Answers a request that is not gRPC, if it is one of the API as JSON; else gives it back.
+    /// Serves a request to the JSON API.
     ///
     /// # Errors
-    /// The request, which is another's.
+    /// Returns the request itself if its path isn't part of the JSON API.
     pub async fn call_json(
         &self,
         request: Request<Body>,
@@ -173,7 +176,7 @@ impl Forwarder {
         Ok(response)
     }
 
-    /// Answers one gRPC call.
+    /// Serves one gRPC call.
     pub async fn call(&self, request: Request<Body>) -> Response<Body> {
         let request = match inflate::inflated(request, self.shared.message_bytes_max) {
             Ok(request) => request,
@@ -209,7 +212,7 @@ impl Forwarder {
         self.forward_message(method.path, &head.headers, &message, &ranges.ranges, is_read).await
     }
 
-    /// Asks one replica after the other while nothing can have happened.
+    /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.
     async fn forward_message(
         &self,
         path: &'static str,
@@ -227,7 +230,7 @@ impl Forwarder {
             last = replica.call(self.request(path, headers, body)).await;
             let is_final = match &last {
                 Ok(call) => !is_elsewhere(call.response.headers()),
-                // Nobody waits for another answer.
+                // After its deadline the client is no longer waiting, so don't retry.
                 Err(fault) => *fault == Fault::DeadlineExceeded,
             };
             if is_final {
@@ -237,8 +240,8 @@ impl Forwarder {
         last.map(|call| self.deliver(call))
     }
 
-    /// Picks the least busy replica that covers all of `ranges`. Members only when there is no other: watches and
-    /// lists are to stay away from the leader's machine.
+    /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and lists
+    /// off the leader's machine.
     fn pick(&self, ranges: &[KeyRange], excluded: &[u64]) -> Option<Arc<Replica>> {
         let is_fit =
             |replica: &&Arc<Replica>| replica.is_ready() && !excluded.contains(&replica.id()) && replica.covers(ranges);
@@ -254,7 +257,7 @@ impl Forwarder {
         others.filter(is_fit).min_by_key(|replica| (replica.is_member(), replica.load())).cloned()
     }
 
-    /// A call as it goes on: what the client said, and how far its answer must be.
+    /// Builds the forwarded request: the client's headers and body, plus the minimum position for the response.
     fn request(&self, path: &'static str, headers: &HeaderMap, body: Body) -> Request<Body> {
         let mut request = Request::new(body);
         *request.method_mut() = http::Method::POST;
@@ -268,7 +271,7 @@ impl Forwarder {
         request
     }
 
-    /// The answer as it goes to the client.
+    /// Prepares a replica's response for the client.
     fn deliver(&self, call: Call) -> Response<Body> {
         let Call { mut response, guard } = call;
         self.shared.answered.remember(response.headers_mut());
@@ -280,12 +283,12 @@ fn no_replica() -> Fault {
     Fault::Other(Code::Unavailable, NO_REPLICA.to_owned())
 }
 
-/// Whether which replica answers depends on what a call of this method asks for.
+/// Whether calls to this method are routed by the keys that they request.
 pub(crate) fn is_routed(path: &str) -> bool {
     matches!(path, WATCH | "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" | "/etcdserverpb.KV/Txn")
 }
 
-/// Whether the answer is only that another replica should be asked.
+/// Whether the response is an error that calls for a retry on another replica.
 fn is_elsewhere(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     text("grpc-status") == "14"
@@ -302,7 +305,7 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
-/// A message with its prefix.
+/// Adds the gRPC prefix to a message.
 fn framed(message: &Bytes) -> Bytes {
     let mut out = bytes::BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
     grpc::put_prefix(&mut out, message.len());

@@ -1,4 +1,4 @@
-//! From an HTTP request to a method and back: the front of every gRPC call.
+//! The entry point of every gRPC call: dispatches an HTTP request to its method and builds the response.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::{Gateway, inflate};
 
 const AUTH: &str = "etcdserverpb.Auth";
 const RANGE: &str = "/etcdserverpb.KV/Range";
-/// The methods that a member without a vote answers, and of ranges only the serializable ones; etcd's rule.
+/// The methods that a learner serves, as in etcd. Ranges must also be serializable.
 const SERVED_BY_LEARNERS: &[&str] = &[
     RANGE,
     "/etcdserverpb.Maintenance/Status",
@@ -34,12 +34,13 @@ const SERVED_BY_LEARNERS: &[&str] = &[
     "/grpc.health.v1.Health/Watch",
 ];
 
-/// The methods that a node answers before it is ready: they tell what it is, not what it holds.
+/// The methods that a node serves before it is ready. They report its status, not its data.
 const SERVED_UNREADY: &[&str] =
     &["/etcdserverpb.Maintenance/Status", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
 impl Gateway {
-    /// Serves one HTTP request of a client: gRPC is HTTP/2 with its content type, everything else plain HTTP.
+    /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
+    /// HTTP.
     pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
         let content_type = request.headers().get(http::header::CONTENT_TYPE);
         let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
@@ -47,7 +48,7 @@ impl Gateway {
             if inflate::names_encoding(request.headers()) {
                 return Box::pin(self.serve_inflated(request)).await;
             }
-            // What another replica has sent here is not sent on: that could go in a circle.
+            // Never forward a call that has already been forwarded, because that could cause a loop.
             let is_first = !request.headers().contains_key(POSITION_MIN);
             return match self.forwarder().filter(|_| is_first && is_routed(request.uri().path())) {
                 Some(forwarder) => Box::pin(forwarder.call(self.vouch(request))).await,
@@ -66,13 +67,13 @@ impl Gateway {
         response
     }
 
-    /// Serves one HTTP request on a listener for metrics and health alone.
+    /// Serves one HTTP request on a listener that only offers metrics and health checks.
     pub async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
         let (head, _) = request.into_parts();
         crate::http::serve_metrics(self, &head.method, &head.uri).await
     }
 
-    /// Answers a gRPC call from the fanout of this process and the write plane.
+    /// Serves a gRPC call using the local fanout and the write plane.
     pub(crate) async fn call(&self, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         if head.method != http::Method::POST {
@@ -99,7 +100,7 @@ impl Gateway {
         };
         match answer {
             Ok(answer) => {
-                // An answer that is there already is not cut off; a stream goes on until its client's deadline.
+                // A unary response is already complete, so don't cut it off. A stream runs until the client's deadline.
                 let limit = limit.filter(|_| method.kind != Kind::Unary);
                 let mut response = Response::new(Body::new(CallBody::new(answer, limit, observation)));
                 mark_as_grpc(response.headers_mut());
@@ -115,7 +116,7 @@ impl Gateway {
         }
     }
 
-    /// Checks the metadata, then answers.
+    /// Checks the call's metadata, then runs the method.
     async fn answer(
         &self,
         method: &Method,
@@ -133,13 +134,13 @@ impl Gateway {
         if requires_leader && snapshot.leader.is_none() {
             return Err(Fault::NoLeader);
         }
-        // As the tail says: the write plane's own status is behind a lock that its threads need.
+        // Use the membership from the tail. Reading the write plane's status would take a lock that its threads need.
         let own = MemberId(self.config().member_id);
         let is_learner = snapshot.members.iter().any(|member| member.id == own && member.is_learner);
         if is_learner && !SERVED_BY_LEARNERS.contains(&method.path) {
             return Err(Fault::NotSupportedForLearner);
         }
-        // Another replica may have shown this client more than what is visible here.
+        // The client may have seen a newer state on another replica.
         if let Some(place) = Place::asked(headers) {
             self.reach_place(place).await?;
         }
@@ -158,7 +159,7 @@ impl Gateway {
         let message = grpc::collect_unary(body, self.config().message_bytes_max()).await?;
         observation.received(message.len());
         if is_learner && method.path == RANGE {
-            // Decoded twice, which only a learner's clients pay for.
+            // This decodes the request twice, but only on learners.
             let request: pb::RangeRequest = decode(message.clone())?;
             if !request.serializable {
                 return Err(Fault::NotSupportedForLearner);
@@ -170,7 +171,7 @@ impl Gateway {
         }
     }
 
-    /// Answers the methods that consist of other calls.
+    /// Dispatches the election and lock methods, which are built from other calls.
     async fn dispatch_recipe(&self, method: &Method, head: &Parts, message: bytes::Bytes) -> Result<Answer, Fault> {
         Ok(match method.path {
             "/v3electionpb.Election/Campaign" => Answer::message(&self.campaign(head, decode(message)?).await?)?,
@@ -277,7 +278,7 @@ fn mark_as_grpc(headers: &mut HeaderMap) {
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
 }
 
-/// An answer that consists of its status alone.
+/// Builds a trailers-only error response.
 pub(crate) fn refusal(fault: &Fault) -> Response<Body> {
     let (code, text) = fault.status();
     let mut response = Response::new(Body::empty());
@@ -286,14 +287,14 @@ pub(crate) fn refusal(fault: &Fault) -> Response<Body> {
     response
 }
 
-/// The refusal of a request that isn't gRPC as the transport knows it.
+/// Builds the error response for a request that violates gRPC's transport rules.
 pub(crate) fn http_refusal(status: StatusCode, text: String) -> Response<Body> {
     let mut response = refusal(&Fault::Other(Code::Internal, text));
     *response.status_mut() = status;
     response
 }
 
-/// gRPC's `grpc-timeout`: up to eight digits and a unit; the error is grpc-go's sentence.
+/// Parses `grpc-timeout`: up to eight digits and a unit. The error messages match grpc-go's.
 pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, String> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());

@@ -1,8 +1,8 @@
-//! `Maintenance.Snapshot`: the store of a member at one revision, as a file that etcd's tools take.
+//! `Maintenance.Snapshot`: exports a member's store at one revision, as a file that etcd's tools can read.
 //!
-//! A thread reads the store twice, once for lengths and once to write, and hands over pieces as the client takes them. So
-//! a snapshot costs a bounded amount of memory whatever its size, and no write waits for it. The way back, from such a
-//! file or one of etcd to a store, is [`restore`](mod@restore).
+//! A thread reads the store twice, first to compute sizes and then to write, and produces pieces as the client consumes
+//! them. So a snapshot of any size uses bounded memory and never blocks writes. [`restore`](mod@restore) does the
+//! reverse: it builds a store from one of our snapshots or one of etcd's.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -27,23 +27,24 @@ mod restore;
 use facts::{check_names, facts};
 pub use restore::{RestoreError, Restored, Restoring, restore};
 
-/// Bytes of a message, as etcd has it.
+/// Snapshot bytes per message, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
-/// Messages between the thread and the client's connection.
+/// Maximum number of messages queued between the thread and the client's connection.
 const PIECES_MAX: usize = 4;
-/// Snapshots under way at a time.
+/// Maximum number of concurrent snapshots.
 const SNAPSHOTS_MAX: usize = 4;
-/// A client that takes nothing for this long is left.
+/// A snapshot is aborted if its client reads nothing for this long.
 const STALL_MAX: Duration = Duration::from_secs(300);
-/// When the state is replaced or folded on under a snapshot's feet, it begins again as long as nothing was sent.
+/// Maximum attempts per snapshot. If the state is replaced or folded before anything has been sent, the snapshot
+/// restarts.
 const ATTEMPTS_MAX: usize = 3;
-/// The version of the schema that the file names; every etcd since 3.5 reads it.
+/// The schema version recorded in the file. etcd 3.5 and later can read it.
 const STORAGE_VERSION: &str = "3.6.0";
 
-/// The messages of a snapshot as they come.
+/// The stream of messages that make up a snapshot.
 pub type SnapshotPieces = mpsc::Receiver<Result<pb::SnapshotResponse, Fault>>;
 
-/// Makes snapshots of a store; clones share the bound on how many at a time.
+/// Takes snapshots of a store. Clones share the concurrency limit.
 #[derive(Clone)]
 pub struct Snapshots {
     log: EventLog,
@@ -52,11 +53,11 @@ pub struct Snapshots {
 
 /// Why a snapshot ends early.
 enum Ended {
-    /// Nobody takes it.
+    /// The client has disconnected or stopped reading.
     Gone,
-    /// The store's state moved on under its feet; another attempt may succeed.
+    /// The store's state was replaced or folded during the snapshot. A retry may succeed.
     Moved(CopyError),
-    /// The client is told.
+    /// An error to report to the client.
     Failed(Fault),
 }
 
@@ -67,10 +68,10 @@ impl Snapshots {
         Self { log, slots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)) }
     }
 
-    /// Begins one of this moment. Must be called inside a tokio runtime.
+    /// Starts a snapshot of the current state. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// Too many are under way.
+    /// Too many snapshots are in progress.
     pub fn open(&self) -> Result<SnapshotPieces, Fault> {
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot =
@@ -107,7 +108,7 @@ impl SnapshotThread {
             Err(Ended::Failed(fault)) => fault,
         };
         tracing::warn!(reason = fault.status().1, "failed to send database snapshot");
-        // The client may be gone as well.
+        // The client may already have disconnected.
         let _ = self.runtime.block_on(self.pieces.send_timeout(Err(fault), STALL_MAX));
     }
 
@@ -125,14 +126,14 @@ impl SnapshotThread {
         Ok(planned.plan.snapshot_bytes())
     }
 
-    /// Waits until the client takes a message.
+    /// Queues a message for the client, blocking while the queue is full.
     fn hand_over(&self, piece: pb::SnapshotResponse) -> Result<(), Ended> {
         let sent = self.runtime.block_on(self.pieces.send_timeout(Ok(piece), STALL_MAX));
         sent.map_err(|_| Ended::Gone)
     }
 }
 
-/// A snapshot after its first pass, over lengths.
+/// A snapshot after its first pass, which computes the sizes.
 struct Planned {
     backup: Backup,
     facts: Facts,
@@ -160,7 +161,7 @@ impl Planned {
         Ok(Self { backup, facts, leases, plan })
     }
 
-    /// The second pass.
+    /// Runs the second pass, which writes the file.
     fn write<W: Write>(&self, sink: W) -> Result<W, Ended> {
         let mut writer = SnapshotWriter::new(sink, self.plan, &self.facts)?;
         each_event(&self.backup, |at, event| match event.kind() {
@@ -187,11 +188,11 @@ fn each_event(
     Ok(())
 }
 
-/// Where a snapshot is written to: messages, of which the trailer is one of its own.
+/// A sink that splits a snapshot into messages. The trailer gets a separate message.
 struct Pieces<'a> {
     thread: &'a SnapshotThread,
     buffer: BytesMut,
-    /// Bytes of the database that were not handed over yet.
+    /// Number of database bytes not yet sent.
     left: u64,
 }
 
@@ -214,7 +215,7 @@ impl Pieces<'_> {
 
 impl Write for Pieces<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Up to the end of a message, and of the database.
+        // Stop at the end of the message or of the database, whichever comes first.
         let end = PIECE_BYTES.min(usize::try_from(self.left).unwrap_or(PIECE_BYTES));
         let room = end.saturating_sub(self.buffer.len());
         let taken = if self.left == 0 { bytes.len() } else { bytes.len().min(room) };
@@ -252,7 +253,7 @@ fn unknown(error: impl std::fmt::Display) -> Fault {
     Fault::Other(Code::Unknown, format!("tailwater: {error}"))
 }
 
-/// The answer to the call.
+/// The response stream of a Snapshot RPC.
 pub(crate) struct SnapshotCall {
     pieces: SnapshotPieces,
     fault: Option<Fault>,

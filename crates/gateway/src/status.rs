@@ -1,13 +1,13 @@
-//! The one table from our errors to etcd's codes and texts.
+//! The single table that maps our errors to etcd's codes and messages.
 //!
-//! etcd's Go client tells errors apart by their text, so each text here is etcd's to the byte (its
-//! `api/v3rpc/rpctypes/error.go`); the codes steer retries and balancing.
+//! etcd's Go client identifies errors by their message, so each message matches etcd's `api/v3rpc/rpctypes/error.go`
+//! byte for byte. The codes control retries and load balancing.
 
 use tailwater_api::grpc::FrameError;
 use tailwater_consensus::{ApplyError, AuthError, LimitError, ProposeError};
 use tailwater_fanout::ReadError;
 
-/// gRPC's status codes, as far as they are sent.
+/// gRPC status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
 #[expect(missing_docs, reason = "gRPC's own names")]
@@ -32,7 +32,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// The name that grpc-go prints and metrics carry.
+    /// The code's name, as used by grpc-go and in metric labels.
     #[must_use]
     pub fn name(self) -> &'static str {
         code_name(self as i32)
@@ -40,7 +40,7 @@ impl Code {
 }
 
 impl Code {
-    /// From the number on the wire.
+    /// Converts a numeric code from the wire.
     #[must_use]
     pub(crate) fn from_number(number: i32) -> Self {
         match number {
@@ -95,12 +95,12 @@ macro_rules! faults {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Fault {
             $($(#[$doc])* $name,)*
-            /// A failure without an entry in etcd's table: gRPC's own, or one that etcd sends with a free text.
+            /// An error that isn't in etcd's table: a gRPC error, or one that etcd sends with a free-form message.
             Other(Code, String),
         }
 
         impl Fault {
-            /// gRPC code and text.
+            /// Returns the gRPC code and message.
             #[must_use]
             pub fn status(&self) -> (Code, &str) {
                 match self {
@@ -119,25 +119,25 @@ macro_rules! faults {
 }
 
 faults! {
-    /// An empty key.
+    /// The key is empty.
     EmptyKey => InvalidArgument, "etcdserver: key is not provided";
-    /// `ignore_value` or `ignore_lease` on a missing key; an operation of a txn without a request.
+    /// `ignore_value` or `ignore_lease` is set for a missing key, or a txn operation has no request.
     KeyNotFound => InvalidArgument, "etcdserver: key not found";
-    /// A value beside `ignore_value`.
+    /// A value was given together with `ignore_value`.
     ValueProvided => InvalidArgument, "etcdserver: value is provided";
-    /// A lease beside `ignore_lease`.
+    /// A lease was given together with `ignore_lease`.
     LeaseProvided => InvalidArgument, "etcdserver: lease is provided";
-    /// Above `--max-txn-ops`.
+    /// The txn exceeds `--max-txn-ops`.
     TooManyOps => InvalidArgument, "etcdserver: too many operations in txn request";
     /// A txn writes a key twice.
     DuplicateKey => InvalidArgument, "etcdserver: duplicate key given in txn request";
-    /// The metadata `client-api-version` is not text.
+    /// The `client-api-version` metadata is not valid UTF-8.
     InvalidClientApiVersion => InvalidArgument, "etcdserver: invalid client api version";
     /// Unknown sort order or target.
     InvalidSortOption => InvalidArgument, "etcdserver: invalid sort option";
-    /// Below the compacted revision.
+    /// The requested revision is below the compacted revision.
     Compacted => OutOfRange, "etcdserver: mvcc: required revision has been compacted";
-    /// Above the current revision.
+    /// The requested revision is above the current revision.
     FutureRevision => OutOfRange, "etcdserver: mvcc: required revision is a future revision";
     /// A NOSPACE alarm is raised.
     NoSpace => ResourceExhausted, "etcdserver: mvcc: database space exceeded";
@@ -145,21 +145,22 @@ faults! {
     LeaseNotFound => NotFound, "etcdserver: requested lease not found";
     /// The chosen lease id is taken.
     LeaseExists => FailedPrecondition, "etcdserver: lease already exists";
-    /// Above 9,000,000,000 s.
+    /// The TTL exceeds 9,000,000,000 s.
     LeaseTtlTooLarge => OutOfRange, "etcdserver: too large lease TTL";
     /// The client cancelled the watch stream.
     WatchCanceled => Canceled, "etcdserver: watch canceled";
-    /// Above `--max-request-bytes`.
+    /// The request exceeds `--max-request-bytes`.
     RequestTooLarge => InvalidArgument, "etcdserver: request is too large";
-    /// Overload. etcd's table says ResourceExhausted, but its server sends the client-side value: Unknown.
+    /// The server is overloaded. etcd's table says ResourceExhausted, but its server returns the client-side error
+    /// value, which is sent as Unknown.
     TooManyRequests => Unknown, "etcdserver: too many requests";
     /// No leader is known.
     NoLeader => Unavailable, "etcdserver: no leader";
     /// The leader changed while the request waited.
     LeaderChanged => Unavailable, "etcdserver: leader changed";
-    /// The server stops.
+    /// The server is shutting down.
     Stopped => Unavailable, "etcdserver: server stopped";
-    /// No answer in time.
+    /// The request timed out.
     Timeout => Unavailable, "etcdserver: request timed out";
     /// A CORRUPT alarm is raised, or the data can't be read.
     Corrupt => DataLoss, "etcdserver: corrupt cluster";
@@ -167,103 +168,106 @@ faults! {
     MemberExists => FailedPrecondition, "etcdserver: member ID already exist";
     /// A peer URL belongs to another member.
     PeerUrlExists => FailedPrecondition, "etcdserver: Peer URLs already exists";
-    /// No such member, or one that was removed.
+    /// The member doesn't exist or was removed.
     MemberNotFound => NotFound, "etcdserver: member not found";
-    /// The member votes already.
+    /// The member is already a voter.
     MemberNotLearner => FailedPrecondition, "etcdserver: can only promote a learner member";
-    /// The learner is not yet near the leader.
+    /// The learner hasn't caught up with the leader yet.
     LearnerNotReady => FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader";
-    /// One learner at a time.
+    /// The cluster already has the maximum number of learners.
     TooManyLearners => FailedPrecondition, "etcdserver: too many learner members in cluster";
-    /// etcd's table says FailedPrecondition, but its server sends the client-side value: Unknown.
+    /// Too few members have started. etcd's table says FailedPrecondition, but its server returns the client-side error
+    /// value, which is sent as Unknown.
     NotEnoughStarted => Unknown, "etcdserver: re-configuration failed due to not enough started members";
-    /// Members that vote are not heard from.
+    /// Some voting members aren't responding.
     Unhealthy => Unavailable, "etcdserver: unhealthy cluster";
-    /// A peer URL without a scheme, a host or a port, or none at all.
+    /// No peer URL was given, or one lacks a scheme, host or port.
     MemberBadUrls => InvalidArgument, "etcdserver: given member URLs are invalid";
-    /// Only the leader does this.
+    /// The request must be sent to the leader.
     NotLeader => FailedPrecondition, "etcdserver: not leader";
     /// The successor did not take over in time. Not in etcd's table, so its code is Unknown.
     TransferTimeout => Unknown, "etcdserver: request timed out, leader transfer took too long";
-    /// A learner serves status, serializable reads and snapshots.
+    /// Learners only serve status requests, serializable reads and snapshots.
     NotSupportedForLearner => FailedPrecondition, "etcdserver: rpc not supported for learner";
-    /// Leadership for a learner or a stranger.
+    /// The target of a leadership transfer is a learner or not a member.
     BadLeaderTransferee => FailedPrecondition, "etcdserver: bad leader transferee";
-    /// No credentials where some are needed, or a user without a name.
+    /// Required credentials are missing, or the user name is empty.
     UserEmpty => InvalidArgument, "etcdserver: user name is empty";
     /// No such user.
     UserNotFound => FailedPrecondition, "etcdserver: user name not found";
     /// The user name is taken.
     UserExists => FailedPrecondition, "etcdserver: user name already exists";
-    /// A role without a name.
+    /// The role name is empty.
     RoleEmpty => InvalidArgument, "etcdserver: role name is empty";
     /// No such role.
     RoleNotFound => FailedPrecondition, "etcdserver: role name not found";
     /// The role name is taken.
     RoleExists => FailedPrecondition, "etcdserver: role name already exists";
-    /// Auth needs a user root.
+    /// Auth can't be enabled without a root user.
     NoRootUser => FailedPrecondition, "etcdserver: root user does not exist";
-    /// Auth needs a user root with the role root.
+    /// Auth can't be enabled unless the root user has the root role.
     NoRootRole => FailedPrecondition, "etcdserver: root user does not have root role";
-    /// The user may not.
+    /// The user lacks the required permission.
     PermissionDenied => PermissionDenied, "etcdserver: permission denied";
-    /// A grant without a permission.
+    /// A grant request contains no permission.
     PermissionNotGiven => InvalidArgument, "etcdserver: permission not given";
     /// The role does not have the permission to be revoked.
     PermissionNotGranted => FailedPrecondition, "etcdserver: permission is not granted to the role";
     /// The user does not have the role to be revoked.
     RoleNotGranted => FailedPrecondition, "etcdserver: role is not granted to the user";
-    /// It would break auth.
+    /// The change would leave auth in an invalid state.
     InvalidAuthManagement => InvalidArgument, "etcdserver: invalid auth management";
-    /// Users or roles have changed since the token was made, or while the call was served.
+    /// Users or roles changed after the token was issued, or during the call.
     AuthOldRevision => InvalidArgument, "etcdserver: revision of auth store is old";
-    /// A login while auth is off.
+    /// A client tried to log in while auth is disabled.
     AuthNotEnabled => FailedPrecondition, "etcdserver: authentication is not enabled";
-    /// A login with a wrong name or password.
+    /// The user name or password is wrong.
     AuthFailed => InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
-    /// A login of a user without a password; a password that can't be read. Not in etcd's table, so its code is Unknown.
+    /// A user without a password tried to log in, or a password can't be decoded. Not in etcd's table, so its code is
+    /// Unknown.
     NoPasswordUser => Unknown, "auth: authentication failed, password was given for no password user";
-    /// The token is none of this cluster's, or not any more.
+    /// The token wasn't issued for this cluster, or is no longer valid.
     InvalidAuthToken => Unauthenticated, "etcdserver: invalid auth token";
     /// The cluster version is not decided yet.
     ClusterVersionUnavailable => FailedPrecondition, "etcdserver: cluster version not found during downgrade";
-    /// A downgrade names no version.
+    /// The downgrade target is not a valid version.
     WrongDowngradeVersionFormat => InvalidArgument, "etcdserver: wrong downgrade target version format";
-    /// A downgrade goes one minor version back, and no further.
+    /// The downgrade target is not the previous minor version.
     InvalidDowngradeTargetVersion => InvalidArgument, "etcdserver: invalid downgrade target version";
-    /// One is under way.
+    /// A downgrade is already in progress.
     DowngradeInProcess => FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
-    /// A login where only the key that checks tokens is known. Not in etcd's table, so its code is Unknown.
+    /// A client tried to log in, but this node's key can only verify tokens. Not in etcd's table, so its code is
+    /// Unknown.
     VerifyOnly => Unknown, "auth: token signing attempted with verify-only key";
     /// The caller's own deadline passed.
     DeadlineExceeded => DeadlineExceeded, "context deadline exceeded";
 }
 
 impl Fault {
-    /// A method that this version does not serve.
+    /// The error for a method that this version does not serve.
     #[must_use]
     pub fn unserved(service: &str, method: &str) -> Self {
         Self::Other(Code::Unimplemented, format!("tailwater: {service}/{method} is not served by this version"))
     }
 
-    /// Returns the text for use inside an answer, where etcd writes what Go prints of an error.
+    /// Formats the error as Go prints it. etcd uses this form for errors inside a response message.
     #[must_use]
     pub fn in_band(&self) -> String {
         let (code, text) = self.status();
         format!("rpc error: code = {} desc = {text}", code.name())
     }
 
-    /// A payload that is not the expected message; grpc-go's sentence, our reason.
+    /// The error for a request that can't be decoded. Uses grpc-go's wording, followed by our decoder's reason.
     #[must_use]
     pub fn malformed(error: &prost::DecodeError) -> Self {
-        // Of all requests only txns hold themselves. prost tells its errors apart by their text alone.
+        // Txns are the only recursive requests. prost's errors can only be distinguished by their text.
         if error.to_string().ends_with("recursion limit reached") {
             return LimitError::TxnLevels.into();
         }
         Self::Other(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
     }
 
-    /// The same in a stream, where grpc-go words it differently.
+    /// Like `malformed`, with the wording that grpc-go uses for streams.
     #[must_use]
     pub fn malformed_in_stream(error: &prost::DecodeError) -> Self {
         Self::Other(Code::Internal, format!("grpc: failed to unmarshal the received message: {error}"))
@@ -313,7 +317,7 @@ impl From<AuthError> for Fault {
     }
 }
 
-/// etcd has no such limits, and so no texts for them.
+/// etcd doesn't have these limits, so it has no messages for them.
 impl From<LimitError> for Fault {
     fn from(error: LimitError) -> Self {
         Self::Other(Code::InvalidArgument, format!("tailwater: {error}"))
@@ -345,7 +349,7 @@ impl From<ReadError> for Fault {
             ReadError::FutureRevision => Self::FutureRevision,
             ReadError::Compacted => Self::Compacted,
             ReadError::Stopped => Self::Stopped,
-            // Where etcd refuses a proposal it sends a client-side value, as Unknown; here the table's code fits.
+            // etcd only sends this error as Unknown when it rejects a proposal. For reads, use the code from its table.
             ReadError::TooManyRequests => {
                 Self::Other(Code::ResourceExhausted, Self::TooManyRequests.status().1.to_owned())
             }

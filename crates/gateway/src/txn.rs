@@ -1,4 +1,4 @@
-//! Transactions that only read: evaluated against one revision, without a raft entry.
+//! Read-only transactions. They are evaluated at a single revision, without a raft entry.
 
 use bytes::BytesMut;
 use prost::Message;
@@ -17,7 +17,7 @@ use crate::body::{Answer, check_len};
 use crate::range::RangeMessage;
 use crate::status::Fault;
 
-/// A compaction may pass the revision that is being read; each retry reads at a newer one.
+/// Maximum attempts per txn. If a compaction passes the revision being read, the txn is retried at a newer revision.
 const ATTEMPTS_MAX: usize = 8;
 
 /// Whether every operation of both branches is a range.
@@ -25,7 +25,7 @@ pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
     operations(request).all(|op| matches!(op.request, Some(pb::request_op::Request::RequestRange(_))))
 }
 
-/// Whether it may be answered without a barrier. A txn of compares alone may.
+/// Whether the txn can be served without a barrier. This is true of a txn that only has comparisons.
 fn is_serializable(request: &pb::TxnRequest) -> bool {
     ranges(operations(request)).all(|range| range.serializable)
 }
@@ -42,7 +42,7 @@ fn ranges<'a>(ops: impl Iterator<Item = &'a pb::RequestOp>) -> impl Iterator<Ite
 }
 
 impl Gateway {
-    /// Answers a read-only txn. Everything is read at the newest revision of one moment, which is the header's.
+    /// Serves a read-only txn. All reads use the same current revision, which is reported in the header.
     pub(crate) async fn read_txn(&self, credentials: &Credentials, request: &pb::TxnRequest) -> Result<Answer, Fault> {
         self.settle(is_serializable(request)).await?;
         let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, request, &|_| None);
@@ -84,7 +84,7 @@ impl Gateway {
         encode(&self.header(revision), succeeded, responses)
     }
 
-    /// Whether all compares hold at a revision, and the operations that they choose.
+    /// Evaluates the comparisons at a revision. Returns whether they all hold, and the chosen branch.
     pub(crate) async fn branch<'a>(
         &self,
         request: &'a pb::TxnRequest,
@@ -110,14 +110,15 @@ impl Gateway {
         };
         let answer = self.fanout().range(query).await?;
         if answer.events.is_empty() {
-            // A missing key has no value to compare; its numbers count as 0.
+            // A missing key has no value to compare. Its numeric fields count as 0.
             return Ok(compare.target != CompareTarget::Value as i32 && holds(compare, Compared::default()));
         }
         Ok(answer.events.iter().all(|event| holds(compare, compared(event))))
     }
 }
 
-/// etcd's check of a range inside a txn. Before the first compaction its compacted revision is -1.
+/// Checks the revision of a range inside a txn, as etcd does. etcd's compacted revision is -1 before the first
+/// compaction.
 fn check_revision(asked: i64, current: Revision, compacted: Revision) -> Result<(), Fault> {
     let compacted = if compacted.0 == 0 { -1 } else { compacted.0 };
     if asked > current.0 {
@@ -129,7 +130,7 @@ fn check_revision(asked: i64, current: Revision, compacted: Revision) -> Result<
     Ok(())
 }
 
-/// A version as comparisons see it.
+/// Extracts the fields that comparisons use from a key version.
 fn compared(event: &Event) -> Compared<'_> {
     let envelope = event.envelope();
     Compared {
@@ -141,7 +142,8 @@ fn compared(event: &Event) -> Compared<'_> {
     }
 }
 
-/// A `TxnResponse{header = 1, succeeded = 2, responses = 3}` of `ResponseOp{response_range = 1}`s.
+/// Encodes a `TxnResponse{header = 1, succeeded = 2, responses = 3}` in which each response is a
+/// `ResponseOp{response_range = 1}`.
 fn encode(header: &pb::ResponseHeader, succeeded: bool, ranges: Vec<RangeMessage>) -> Result<Answer, Fault> {
     if ranges.is_empty() {
         return Answer::message(&pb::TxnResponse { header: Some(*header), succeeded, responses: Vec::new() });

@@ -1,7 +1,7 @@
-//! The Watch RPC: requests are read, and responses pulled, by one body.
+//! The Watch RPC. A single response body both reads the requests and produces the responses.
 //!
-//! The body reads a request only when the transport has room for an answer. So a client that sends and doesn't
-//! receive holds back itself and nothing else, and no stream needs a task or a queue of its own.
+//! The body only reads a request when the transport has room for a response. So a client that sends without receiving
+//! only stalls itself, and streams don't need their own tasks or queues.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -27,9 +27,9 @@ use crate::body::Chunks;
 use crate::methods::Method;
 use crate::status::Fault;
 
-/// Requests read in one turn, so that a flood of them can't keep events back.
+/// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
-/// Election timeouts without a leader after which a stream that requires one ends, as in etcd.
+/// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
 const LEADERLESS_TICKS_MAX: u32 = 3;
 
 /// One watch RPC.
@@ -37,19 +37,20 @@ pub(crate) struct WatchCall {
     gateway: Gateway,
     method: Method,
     credentials: Credentials,
-    /// The state that all watchers were permitted by.
+    /// The auth state that all watchers were last checked against.
     view: Arc<AuthView>,
-    /// The user that the stream's watchers were permitted for; a token counts while they are created.
+    /// The user that the stream's watchers were authorized for. The token only has to be valid when a watcher is
+    /// created.
     caller: Option<Caller>,
     requests: RequestStream<axum::body::Body>,
-    /// Whether the client has ended its side; its watches go on, as in etcd.
+    /// Whether the client has closed its side. Its watches continue, as in etcd.
     half_closed: bool,
     control: WatchControl,
     stream: Pin<Box<WatchStream>>,
-    /// A create that waits until its start is not behind what this gateway has answered.
+    /// A create request that is waiting for this node to reach the highest position that clients have seen.
     waiting: Option<Waiting>,
     leader: Option<LeaderWatch>,
-    /// Why the stream ends on our side.
+    /// The error with which the server is ending the stream.
     fault: Option<Fault>,
 }
 
@@ -58,7 +59,7 @@ struct Waiting {
     create: CreateWatch,
 }
 
-/// For streams with the metadata `hasleader`.
+/// Tracks how long there has been no leader, for streams with the `hasleader` metadata.
 struct LeaderWatch {
     interval: Interval,
     leaderless_ticks: u32,
@@ -96,7 +97,7 @@ impl WatchCall {
         }
     }
 
-    /// Reads and hands over requests until none is there.
+    /// Reads and handles the available requests.
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Fault> {
         for _ in 0..REQUESTS_PER_TURN {
             if let Some(waiting) = &mut self.waiting {
@@ -130,7 +131,7 @@ impl WatchCall {
             Some(RequestUnion::CreateRequest(request)) => self.create(request),
             Some(RequestUnion::CancelRequest(request)) => self.control.cancel(request.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.control.progress(),
-            // A kind of request that a newer client may know; etcd passes over it too.
+            // Possibly a request type from a newer client. etcd ignores these too.
             None => {}
         }
         Ok(())
@@ -148,7 +149,7 @@ impl WatchCall {
         self.waiting = Some(Waiting { reached, create });
     }
 
-    /// A watcher begins if its range may be read now.
+    /// Starts a watcher if the client currently has permission to read its range.
     fn begin(&mut self, create: CreateWatch) {
         self.recheck();
         let (key, range_end) = create.range.to_etcd();
@@ -163,8 +164,8 @@ impl WatchCall {
         self.control.create(create, denied);
     }
 
-    /// Ends the watchers whose ranges may not be read any more, before anything more is given to them. Which state counts
-    /// is the one at what is visible; etcd goes on with them.
+    /// Cancels watchers that have lost read permission, before they receive more events. Uses the auth state that is
+    /// currently visible on this node. etcd lets such watchers continue.
     fn recheck(&mut self) {
         if self.gateway.is_auth_at(&self.view) {
             return;
@@ -173,10 +174,10 @@ impl WatchCall {
         let Some(caller) = &mut self.caller else { return };
         let rules = &self.view.rules;
         if caller.user.is_empty() {
-            // Auth was off when the watchers began.
+            // Auth was disabled when the watchers were created.
             *caller = self.gateway.identify(&self.view, &self.credentials).unwrap_or_default();
         } else {
-            // The user is known since then; what it may is what counts now.
+            // The user is already authenticated. Only the current permissions matter.
             caller.auth_revision = rules.revision();
         }
         self.control.deny(&|range| {
@@ -218,7 +219,7 @@ impl Chunks for WatchCall {
     }
 }
 
-/// From the wire: an empty key means the lowest one.
+/// Converts a create request from its wire form. An empty key means the lowest possible key.
 fn decode_create(request: pb::WatchCreateRequest) -> CreateWatch {
     let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
     let has = |kind: FilterType| request.filters.contains(&(kind as i32));

@@ -1,10 +1,10 @@
-//! Lists in the answers to writes.
+//! Reserves memory for lists in write responses.
 //!
-//! A txn that writes may read lists too, and a deletion can return what it deletes. The members read these lists while they
-//! apply the command. There every member must do the same, so none can refuse a list for want of memory.
+//! A txn that writes may also read ranges, and a delete can return the deleted keys. Members read these lists while
+//! applying the command. All members must get the same result, so none may reject a list for lack of memory.
 //!
-//! So the node that the client has asked does it first: it reads the lists as they are now, and keeps their shares of
-//! `--list-memory-bytes` until the answer has left.
+//! So the node that received the request checks beforehand. It reads the lists at the current revision, and reserves
+//! their share of `--list-memory-bytes` until the response has been sent.
 
 use std::sync::Arc;
 
@@ -20,11 +20,11 @@ use crate::auth::Credentials;
 use crate::body::check_len;
 use crate::status::{Code, Fault};
 
-/// The memory that the lists of one answer may take, until this is dropped.
+/// The memory reserved for the lists of one response. Released on drop.
 #[derive(Default)]
 pub(crate) struct WriteLists(Vec<Arc<ListPermit>>);
 
-/// An encoded answer and the memory that it may take.
+/// An encoded response together with its memory reservation.
 struct Counted {
     answer: Bytes,
     _lists: WriteLists,
@@ -37,7 +37,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 impl WriteLists {
-    /// Frees the memory once `answer` has left.
+    /// Attaches the reservation to `answer`, so that it is released once the response has been sent.
     pub(crate) fn keep_for(self, answer: Bytes) -> Bytes {
         if self.0.is_empty() { answer } else { Bytes::from_owner(Counted { answer, _lists: self }) }
     }
@@ -48,10 +48,11 @@ impl WriteLists {
 }
 
 impl Gateway {
-    /// Makes room for the lists in the answer to `command`.
+    /// Reserves memory for the lists in the response to `command`.
     ///
     /// # Errors
-    /// The caller may not send the command, other answers hold too much, or gRPC can't send that much in one message.
+    /// The caller isn't authorized for the command, other responses hold too much memory, or the lists exceed gRPC's
+    /// message size limit.
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
         let mut lists = WriteLists::default();
         let has_lists = match command {
@@ -95,14 +96,14 @@ impl Gateway {
         match self.read(&request, Some(at), lists.bytes()).await {
             Ok(answer) => lists.0.push(answer.permit),
             Err(fault) if fault.status().0 == Code::ResourceExhausted => return Err(fault),
-            // The members say what is wrong with it, or this node holds other keys.
+            // Either the members will report this error, or this node simply doesn't hold these keys.
             Err(_) => {}
         }
         check_len(lists.bytes())
     }
 }
 
-/// Whether a branch of the txn, or of one within it, may return a list.
+/// Whether any branch of the txn, or of a nested txn, may return a list.
 fn has_lists(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {
         Some(Request::RequestTxn(request)) => has_lists(request),
@@ -111,7 +112,7 @@ fn has_lists(request: &pb::TxnRequest) -> bool {
     })
 }
 
-/// The read that finds the list which an operation returns, if it returns one.
+/// If the operation returns a list, returns the range request that reads that list.
 fn list(request: &Request) -> Option<pb::RangeRequest> {
     match request {
         Request::RequestRange(range) if !range.range_end.is_empty() && !range.count_only => Some(range.clone()),
@@ -120,7 +121,7 @@ fn list(request: &Request) -> Option<pb::RangeRequest> {
     }
 }
 
-/// The same for a deletion.
+/// If the delete returns a list of previous values, returns the range request that reads them.
 fn deleted(request: &pb::DeleteRangeRequest) -> Option<pb::RangeRequest> {
     let pb::DeleteRangeRequest { key, range_end, prev_kv } = request;
     let returns_list = *prev_kv && !range_end.is_empty();

@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 
 use crate::wake::SlotWaker;
 
-/// So much was read and not yet told to the client before its stream is looked at for that alone.
+/// Once this many consumed bytes are unreported, the stream is woken just to return flow control credit.
 const CREDIT_MIN: usize = 32 << 10;
 
-/// The client has left, or has given the call up.
+/// The client disconnected or cancelled the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client gave up the call")]
 pub struct Abandoned;
@@ -23,7 +23,7 @@ pub struct Abandoned;
 pub struct Incoming(Source);
 
 enum Source {
-    /// Everything was there when the call began, as it is for most.
+    /// The whole body arrived before the call started. This is the common case.
     Whole(Option<Bytes>),
     Arriving(Arc<Inbound>),
 }
@@ -65,7 +65,7 @@ impl Drop for Incoming {
     }
 }
 
-/// The side of a body that the connection fills while the service reads.
+/// The shared buffer of a request body. The connection fills it while the service reads from it.
 pub(crate) struct Inbound {
     state: Mutex<State>,
     stream: Arc<SlotWaker>,
@@ -74,13 +74,13 @@ pub(crate) struct Inbound {
 #[derive(Default)]
 struct State {
     pieces: VecDeque<Bytes>,
-    /// The client has ended its side.
+    /// The client has closed its side of the stream.
     has_ended: bool,
-    /// The client has given the call up, or has left.
+    /// The client cancelled the call or disconnected.
     is_abandoned: bool,
-    /// Nobody reads any more.
+    /// The service has dropped the body.
     is_ignored: bool,
-    /// Bytes that were read, or will not be, which the client has not been told yet.
+    /// Number of bytes read or discarded whose flow control credit hasn't been returned yet.
     credit: usize,
     reader: Option<Waker>,
 }
@@ -108,7 +108,7 @@ impl Inbound {
         self.change(|state| state.is_abandoned = true);
     }
 
-    /// Bytes for which the client may send others.
+    /// Takes the accumulated flow control credit, in bytes.
     pub(crate) fn take_credit(&self) -> usize {
         std::mem::take(&mut self.state.lock().credit)
     }

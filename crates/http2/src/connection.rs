@@ -1,4 +1,4 @@
-//! A connection: reads frames, lets streams work, writes what they have, in one task.
+//! An HTTP/2 connection. A single task reads frames, polls the streams and writes their output.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -26,44 +26,47 @@ use crate::wake::{SlotWaker, Woken};
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 64 << 10;
-/// Nothing is read while this much waits to be written: answers to a client's pings and resets are bounded by it.
+/// Reading pauses while this many bytes are waiting to be written. This bounds the queued replies to a client's pings
+/// and resets.
 const OUT_BYTES_MAX: usize = 4 * GATHER_BYTES;
-/// A header block in pieces may be so large.
+/// Maximum size of a header block that spans several frames.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
-/// Rounds of reading, working and writing before it is the turn of other connections.
+/// Maximum rounds of reading, polling and writing before yielding to other connections.
 const ROUNDS_MAX: usize = 16;
-/// A client has this long to take the reason why its connection ends.
+/// How long a failed connection tries to send its GOAWAY.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// Streams that ended before their clients had ended them: what those had sent by then is passed over.
+/// How many streams to remember that we reset before the client closed them. Frames still in flight for these streams
+/// are ignored.
 const EARLY_MAX: usize = 256;
 /// Payload of the ping before the last GOAWAY.
 const LEAVING: [u8; 8] = *b"leaving.";
-/// Payload of pings that ask whether a client lives.
+/// Payload of keepalive pings.
 const ASKING: [u8; 8] = *b"alive?..";
-/// The stream id that stands for all.
+/// The highest stream ID. In a GOAWAY it covers all streams.
 const ALL_STREAMS: u32 = u32::MAX >> 1;
 
 thread_local! {
-    /// Shared by the connections of a thread, since none keeps anything in it: an idle connection has no buffer.
+    /// A read buffer shared by all connections on a thread. Nothing stays in it between reads, so an idle connection
+    /// needs no buffer.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; HEAD_BYTES + PAYLOAD_MAX + READ_BYTES]);
 }
 
-/// How a connection is served.
+/// Connection settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Bytes that a client may send on one stream before they are read.
+    /// Receive window per stream: how many unread bytes a client may have sent.
     pub stream_window_bytes: u32,
-    /// The same on all streams of the connection together.
+    /// Receive window for all streams of the connection combined.
     pub connection_window_bytes: u32,
-    /// Streams at a time; the largest number: no limit.
+    /// Maximum number of concurrent streams. `u32::MAX` means no limit.
     pub streams_max: u32,
-    /// Bytes of a request's headers, 32 more for each.
+    /// Maximum size of a request's headers, counting 32 extra bytes per header.
     pub headers_bytes_max: u32,
-    /// A client's pings must be so far apart; zero: no limit.
+    /// Minimum interval between a client's pings. Zero means no limit.
     pub pings_apart: Duration,
-    /// A client that is silent for this long is asked whether it lives; zero: never.
+    /// A client that is silent for this long is sent a keepalive ping. Zero disables keepalives.
     pub keepalive_interval: Duration,
-    /// It has this long to answer.
+    /// How long a client has to respond to a keepalive ping.
     pub keepalive_timeout: Duration,
 }
 
@@ -73,13 +76,13 @@ pub enum ConnectionError {
     /// The socket failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The client broke the protocol.
+    /// The client violated the protocol.
     #[error("{1} ({0:?})")]
     Protocol(Reason, &'static str),
-    /// It asked too often whether we live.
+    /// The client sent pings too often.
     #[error("too many pings from the client")]
     TooManyPings,
-    /// It did not answer a ping.
+    /// The client didn't respond to a keepalive ping.
     #[error("the client is silent")]
     Silent,
 }
@@ -88,39 +91,40 @@ fn broken<T>(reason: Reason, text: &'static str) -> Result<T, ConnectionError> {
     Err(ConnectionError::Protocol(reason, text))
 }
 
-/// How far a connection is on its way to its end.
+/// The shutdown state of a connection.
 enum State {
     Open,
-    /// The client was told to open no more streams; those that it opened before it knew are served.
+    /// The first GOAWAY has been sent. Streams that the client opened before receiving it are still served.
     Leaving,
-    /// It knows. Streams that are open go on.
+    /// The client has seen the GOAWAY. Open streams continue, but new ones are ignored.
     Left,
-    /// The reason is on its way; nothing else is done.
+    /// The connection has failed. It only flushes its output, which ends with the reason.
     Failed(Option<ConnectionError>, Pin<Box<Sleep>>),
 }
 
 struct Slot<B> {
     stream: Option<Stream<B>>,
     waker: Arc<SlotWaker>,
-    /// The same, as streams are given it.
+    /// `waker` as a standard `Waker`, for polling the stream.
     task: Waker,
-    /// It is among those that wait for room or for a window, however often it was woken since.
+    /// Whether the slot is on a wait list for buffer space or window. Keeps repeated wakeups from adding it twice.
     is_waiting: bool,
 }
 
-/// A header block whose end has not arrived.
+/// An incomplete header block.
 struct Block {
     stream: u32,
     ends_stream: bool,
     bytes: Vec<u8>,
 }
 
-/// Serves one client from the first byte after the preface until it, or we, have left. To be polled by one task.
+/// Serves one client, from the end of the preface until either side closes the connection. Must be polled by a single
+/// task.
 pub struct Connection<IO, S, B> {
     io: IO,
     service: S,
     config: Config,
-    /// The beginning of a frame.
+    /// The received part of an incomplete frame.
     partial: Vec<u8>,
     /// The client's settings have arrived.
     is_greeted: bool,
@@ -130,21 +134,21 @@ pub struct Connection<IO, S, B> {
     free: Vec<usize>,
     by_id: HashMap<u32, usize>,
     newest: u32,
-    /// Streams that ended before their client had ended them, the newest last.
+    /// Streams that we reset before the client closed them, oldest first.
     early: VecDeque<u32>,
-    /// There were more than are remembered.
+    /// Set once `early` no longer lists all such streams.
     forgets_early: bool,
     woken: Arc<Woken>,
-    /// Slots that have something to do.
+    /// Slots that are ready to be polled.
     queue: VecDeque<usize>,
-    /// Slots that wait until something is written.
+    /// Slots waiting for space in the output buffer.
     waiting_for_room: Vec<usize>,
-    /// Slots that wait until the client takes more on the connection.
+    /// Slots waiting for the connection's send window to open.
     waiting_for_window: Vec<usize>,
     sending: Sending,
-    /// Bytes that the client may still send.
+    /// Number of bytes that the client may still send.
     receive_window: i64,
-    /// Bytes that it may send again, but was not told yet.
+    /// Receive window that has been freed but not yet announced to the client, in bytes.
     released: usize,
     keepalive: Option<Keepalive>,
     state: State,
@@ -156,7 +160,7 @@ where
     S: Service<B>,
     B: Body<Data = Bytes> + Unpin,
 {
-    /// Serves what comes behind the client's preface.
+    /// Creates a connection. The client's preface must already have been read from `io`.
     pub fn new(io: IO, config: Config, service: S) -> Self {
         let mut sending = Sending::new(Strikes::new(config.pings_apart));
         let mut settings = Vec::new();
@@ -201,8 +205,8 @@ where
         }
     }
 
-    /// Tells the client to open no more streams here. Those that are open go on; the connection ends with the last of them.
-    /// The client is told before anything that is answered after this call.
+    /// Sends GOAWAY, so that the client opens no more streams. Open streams continue, and the connection closes after
+    /// the last one ends. The GOAWAY precedes any response written after this call.
     pub fn graceful_shutdown(&mut self) {
         if matches!(self.state, State::Open) {
             self.goaway(ALL_STREAMS, Reason::NoError, "");
@@ -218,7 +222,7 @@ where
         self.sending.out.frame(kind::GOAWAY, 0, 0, &payload);
     }
 
-    /// Says why, and ends.
+    /// Drops all streams and starts closing the connection, with a GOAWAY that gives the reason.
     fn fail(&mut self, error: ConnectionError) {
         match &error {
             ConnectionError::Io(_) | ConnectionError::Silent => {}
@@ -238,7 +242,7 @@ where
                     return Poll::Pending;
                 }
                 let error = error.take();
-                // Neither waits for the client.
+                // Don't wait for the client during shutdown either.
                 let _ = Pin::new(&mut self.io).poll_shutdown(cx);
                 return Poll::Ready(error.map_or(Ok(()), Err));
             }
@@ -306,7 +310,7 @@ where
         })
     }
 
-    /// Lets every stream work that was woken, once.
+    /// Polls each woken stream once.
     fn poll_streams(&mut self) {
         self.woken.take(&mut self.queue);
         for _ in 0..self.queue.len() {
@@ -338,7 +342,7 @@ where
             }
             match turn {
                 Turn::Finished if client_ended => {}
-                // What it still sends is not wanted.
+                // The rest of the request is no longer needed.
                 Turn::Finished => self.reset_early(id, Reason::NoError),
                 Turn::Failed if client_ended => self.reset(id, Reason::InternalError),
                 Turn::Failed => self.reset_early(id, Reason::InternalError),
@@ -352,7 +356,7 @@ where
         self.sending.out.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
-    /// The client may send this much anew; it is told when it is worth a frame.
+    /// Returns bytes to the connection's receive window. A WINDOW_UPDATE is sent once enough have accumulated.
     fn release(&mut self, bytes: usize) {
         self.released += bytes;
         if self.released >= (self.config.connection_window_bytes / 4) as usize {
@@ -366,7 +370,7 @@ where
         self.sending.out.frame(kind::RST_STREAM, 0, stream, &(reason as u32).to_be_bytes());
     }
 
-    /// Resets a stream that the client may not have ended.
+    /// Resets a stream on which the client may still be sending.
     fn reset_early(&mut self, stream: u32, reason: Reason) {
         self.reset(stream, reason);
         self.early.push_back(stream);
@@ -376,12 +380,12 @@ where
         }
     }
 
-    /// Whether a client may still have sent something of a stream that is not open when it heard of its end.
+    /// Whether a frame for a closed stream may have been sent before the client learned that it was closed.
     fn may_be_late(&self, stream: u32) -> bool {
         self.forgets_early || self.early.contains(&stream)
     }
 
-    /// Ends a stream's work.
+    /// Drops a stream and frees its slot.
     fn remove(&mut self, at: usize) {
         if let Some(stream) = self.slots[at].stream.take() {
             self.by_id.remove(&stream.id);
@@ -408,7 +412,7 @@ where
         }
     }
 
-    /// Takes the whole frames at the beginning of `bytes`; how long they are.
+    /// Handles all complete frames at the start of `bytes`. Returns the number of bytes consumed.
     fn parse(&mut self, bytes: &[u8]) -> Result<usize, ConnectionError> {
         let mut at = 0;
         while let Some((head, rest)) = bytes[at..].split_first_chunk::<HEAD_BYTES>() {
@@ -446,7 +450,7 @@ where
             kind::HEADERS => self.on_headers(head, payload),
             kind::CONTINUATION => self.on_continuation(head, payload),
             kind::PRIORITY => {
-                // Not made use of.
+                // Priorities are validated but otherwise ignored.
                 if payload.len() != 5 {
                     self.fail_stream(head.stream, Reason::FrameSizeError);
                 } else if number(payload).is_some_and(|on| on & ALL_STREAMS == head.stream) {
@@ -459,7 +463,7 @@ where
             kind::PUSH_PROMISE => broken(Reason::ProtocolError, "clients do not push"),
             kind::PING => self.on_ping(head, payload),
             kind::WINDOW_UPDATE => self.on_window_update(head, payload),
-            // A client that leaves ends its streams by itself; kinds that are not known are passed over.
+            // Ignore GOAWAY, since the client ends its own streams, and unknown frame types.
             _ => Ok(()),
         }
     }
@@ -530,7 +534,7 @@ where
         let Some(mut block) = self.block.take() else {
             return broken(Reason::ProtocolError, "nothing is to be continued");
         };
-        // Empty pieces are no work for the client, but some for us.
+        // Empty CONTINUATION frames cost the client nothing, but make work for us.
         if payload.is_empty() && !head.has(flag::END_HEADERS) || block.bytes.len() + payload.len() > BLOCK_BYTES_MAX {
             return broken(Reason::EnhanceYourCalm, "a header block is too large");
         }
@@ -542,11 +546,11 @@ where
         Ok(())
     }
 
-    /// A whole header block: of a new stream, or trailers.
+    /// Handles a complete header block, which either opens a stream or contains trailers.
     fn on_block(&mut self, id: u32, ends_stream: bool, block: &[u8]) -> Result<(), ConnectionError> {
         const UNREADABLE: &str = "a header block is malformed";
         if id <= self.newest {
-            // Read all the same, for what it adds to the table.
+            // Decode the block anyway, because it may update the HPACK table.
             let mut are_trailers = ends_stream;
             let read = self.decoder.decode(block, |field, _| are_trailers &= matches!(field, Field::Regular(..)));
             if read.is_err() {
@@ -572,7 +576,7 @@ where
             return broken(Reason::CompressionError, UNREADABLE);
         }
         if matches!(self.state, State::Left) {
-            // Opened after it was told; there may be more of it.
+            // The stream was opened after the GOAWAY. More of its frames may follow.
             self.forgets_early = true;
             return Ok(());
         }
@@ -608,7 +612,7 @@ where
         });
         self.slots[at].stream = Some(stream);
         self.by_id.insert(id, at);
-        // Called when everything that was read has been looked at: most requests are whole then.
+        // The service is called after all received frames are handled. By then most requests are complete.
         self.enqueue(at);
     }
 
@@ -622,7 +626,7 @@ where
         if let Some(at) = self.by_id.get(&head.stream) {
             self.remove(*at);
         }
-        // Nothing of it is on its way any more.
+        // No more frames are in flight for this stream.
         self.early.retain(|early| *early != head.stream);
         Ok(())
     }
@@ -646,7 +650,7 @@ where
                     if !(PAYLOAD_MAX..=PAYLOAD_LIMIT).contains(&bytes) {
                         return broken(Reason::ProtocolError, "MAX_FRAME_SIZE is out of range");
                     }
-                    // Not made use of: larger frames would keep small ones of other streams back for longer.
+                    // The value is ignored, because larger frames would delay the small frames of other streams.
                 }
                 _ => {}
             }
@@ -655,7 +659,7 @@ where
         Ok(())
     }
 
-    /// The client changes what it takes on every stream.
+    /// Applies the client's new initial window size to every stream.
     fn set_stream_window(&mut self, bytes: i64) -> Result<(), ConnectionError> {
         if bytes > WINDOW_MAX {
             return broken(Reason::FlowControlError, "a window is larger than allowed");
@@ -748,8 +752,8 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         this.woken.begin(cx);
-        // The runtime lets a task take this many steps in a turn, then nothing in it is ready any more. That is meant for one
-        // future; here are many, and a bound of their own.
+        // tokio's cooperative budget makes everything in a task return `Pending` after a fixed number of operations.
+        // That suits a single future. This task drives many futures and has its own limit.
         let polled = pin!(tokio::task::unconstrained(poll_fn(|cx| this.drive(cx)))).poll(cx);
         if this.woken.end() && polled.is_pending() {
             cx.waker().wake_by_ref();

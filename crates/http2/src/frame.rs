@@ -1,17 +1,17 @@
-//! The frames of HTTP/2: heads, kinds, flags and error codes (RFC 9113, §4, §6 and §7).
+//! HTTP/2 frame headers, types, flags and error codes (RFC 9113, §4, §6 and §7).
 
-/// Bytes of a frame's head.
+/// Size of a frame header.
 pub(crate) const HEAD_BYTES: usize = 9;
-/// Largest payload that is taken and, until a client allows more, sent. It is HTTP/2's default; larger frames gain
-/// nothing for messages of a few kilobytes.
+/// Maximum payload size of received and sent frames. This is HTTP/2's default. Larger frames gain nothing for messages
+/// of a few kilobytes.
 pub(crate) const PAYLOAD_MAX: usize = 16 << 10;
-/// Largest value that a client may set for the payloads it takes.
+/// The largest MAX_FRAME_SIZE that a client may set.
 pub(crate) const PAYLOAD_LIMIT: usize = (1 << 24) - 1;
-/// A flow control window may not exceed it.
+/// Maximum size of a flow control window.
 pub(crate) const WINDOW_MAX: i64 = (1 << 31) - 1;
-/// Both sides' windows until they say otherwise.
+/// The initial window size in both directions.
 pub(crate) const WINDOW_DEFAULT: i64 = 65_535;
-/// The first bytes of every client.
+/// The connection preface, which every client sends first.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub(crate) mod kind {
@@ -47,27 +47,27 @@ pub(crate) mod setting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Reason {
-    /// Nothing is wrong.
+    /// No error.
     NoError = 0,
-    /// The other side broke a rule.
+    /// The peer violated the protocol.
     ProtocolError = 1,
-    /// This side can't go on.
+    /// An internal error prevents this side from continuing.
     InternalError = 2,
-    /// More was sent than there was room for.
+    /// The peer exceeded a flow control window.
     FlowControlError = 3,
-    /// A frame of a stream whose sender had ended it.
+    /// A frame arrived after its sender had closed the stream.
     StreamClosed = 5,
-    /// A frame of an impossible size.
+    /// A frame has an invalid size.
     FrameSizeError = 6,
-    /// The stream was not looked at.
+    /// The stream was rejected before any processing.
     RefusedStream = 7,
-    /// A header block can't be read; nothing after it can.
+    /// A header block can't be decoded, so later blocks can't be either.
     CompressionError = 9,
-    /// The other side asks for more work than is sensible.
+    /// The peer is causing excessive load.
     EnhanceYourCalm = 11,
 }
 
-/// The head of a frame.
+/// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) len: usize,
@@ -99,7 +99,7 @@ impl Head {
     }
 }
 
-/// The first four bytes as a number, big endian.
+/// Reads the first four bytes as a big-endian number.
 pub(crate) fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(..4)?.try_into().ok()?))
 }

@@ -1,4 +1,4 @@
-//! A request's head, from its fields: RFC 9113, §8.
+//! Builds a request head from its header fields (RFC 9113, §8).
 
 use http::header::HOST;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -6,19 +6,19 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 
 use crate::hpack::{Field, is_of_a_connection};
 
-/// Headers of a usual call, and some room.
+/// The number of headers in a typical call, plus a margin.
 const HEADERS_USUAL: usize = 12;
 
-/// Why a request is not looked at.
+/// Why a request is rejected without being processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// It breaks the protocol's rules.
+    /// The request violates the protocol.
     Malformed,
-    /// Its headers are larger than this server takes.
+    /// The headers exceed the size limit.
     TooLarge,
 }
 
-/// The part of a request's head that has been read.
+/// Collects the fields of a request head.
 pub(crate) struct HeadBuilder {
     method: Option<Method>,
     scheme: Option<Scheme>,
@@ -30,7 +30,7 @@ pub(crate) struct HeadBuilder {
 }
 
 impl HeadBuilder {
-    /// For heads of at most `bytes_max`, as [`Decoder`](crate::hpack::Decoder) counts them.
+    /// Creates a builder for a head of up to `bytes_max` bytes, as counted by [`Decoder`](crate::hpack::Decoder).
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             method: None,
@@ -76,7 +76,7 @@ impl HeadBuilder {
     }
 
     /// # Errors
-    /// The request must not be looked at.
+    /// The request is malformed or its headers are too large.
     pub(crate) fn finish(self) -> Result<Request<()>, Refused> {
         if let Some(refused) = self.refused {
             return Err(refused);
@@ -88,9 +88,9 @@ impl HeadBuilder {
         let mut parts = http::uri::Parts::default();
         parts.path_and_query = Some(path);
         match self.authority {
-            // An absolute form has both.
+            // An absolute URI needs both a scheme and an authority.
             Some(Some(authority)) => (parts.scheme, parts.authority) = (Some(scheme), Some(authority)),
-            // Something is there that is no name of a host, and compares to none.
+            // The authority isn't a valid host name. Use a placeholder that matches no real host.
             Some(None) if !headers.contains_key(HOST) => {
                 headers.insert(HOST, HeaderValue::from_static("invalid"));
             }

@@ -1,7 +1,7 @@
 //! Header compression: RFC 7541.
 //!
-//! Fields are kept as they are used, parsed once: a client that repeats its headers costs a few reference counts a call.
-//! Answers are written without a table of their own; gRPC's are so short that there is little to gain.
+//! Fields are parsed once and stored in parsed form, so repeated headers only cost a few reference count updates per
+//! call. Responses are encoded without a dynamic table, because gRPC's response headers are too short to benefit.
 
 use std::collections::VecDeque;
 
@@ -14,16 +14,16 @@ mod huffman;
 pub(crate) use field::Field;
 use field::STATIC;
 
-/// Room of the table that a client's encoder may use: HTTP/2's default.
+/// Maximum size of a client's dynamic table. This is HTTP/2's default.
 const TABLE_BYTES: usize = 4096;
 /// Bytes that the standard adds to each entry for bookkeeping.
 const ENTRY_BYTES: usize = 32;
-/// Room for decoding strings that is kept between blocks.
+/// Maximum capacity of the string decoding buffers that is kept between blocks.
 const SCRATCH_BYTES_MAX: usize = 1024;
-/// Longest integer that is taken; a header block is far shorter.
+/// The largest integer accepted. Header blocks are far smaller than this.
 const INTEGER_MAX: usize = 1 << 24;
 
-/// A header block can't be read, nor can those after it.
+/// A header block can't be decoded, so later blocks can't be either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -33,10 +33,10 @@ impl From<huffman::Malformed> for Malformed {
     }
 }
 
-/// Reads header blocks, in the order in which they came.
+/// Decodes header blocks, which must be passed in the order received.
 #[derive(Debug)]
 pub(crate) struct Decoder {
-    /// The newest first, each with its size.
+    /// The dynamic table's fields and their sizes, newest first.
     entries: VecDeque<(Field, usize)>,
     bytes: usize,
     bytes_max: usize,
@@ -50,10 +50,10 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Hands on the fields of a whole block, each with its size as limits on header lists count it.
+    /// Decodes a complete block. Calls `on_field` with each field and its size, as counted for the header list limit.
     ///
     /// # Errors
-    /// The block is malformed; the connection can't go on then.
+    /// The block is malformed, which is fatal for the connection.
     pub(crate) fn decode(&mut self, block: &[u8], mut on_field: impl FnMut(Field, usize)) -> Result<(), Malformed> {
         let mut rest = block;
         let mut is_begun = false;
@@ -90,7 +90,7 @@ impl Decoder {
 
     fn literal(&mut self, rest: &mut &[u8], prefix_bits: u32) -> Result<(Field, usize), Malformed> {
         let index = integer(rest, prefix_bits)?;
-        // Taken out, so that the table can be looked at meanwhile.
+        // Move the buffers out of `self`, so that the table can be borrowed at the same time.
         let (mut name_scratch, mut value_scratch) = std::mem::take(&mut self.scratch);
         let read = if index == 0 {
             let name = string(rest, &mut name_scratch)?;
@@ -109,7 +109,7 @@ impl Decoder {
 
     fn insert(&mut self, field: Field, bytes: usize) {
         self.evict(bytes);
-        // What is larger than the table empties it, and that is all.
+        // An entry that is larger than the table empties it and isn't inserted.
         if bytes <= self.bytes_max {
             self.entries.push_front((field, bytes));
             self.bytes += bytes;
@@ -126,7 +126,7 @@ impl Decoder {
     }
 }
 
-/// RFC 7541, §5.1.
+/// Decodes an integer (RFC 7541, §5.1).
 fn integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize, Malformed> {
     let mask = (1_usize << prefix_bits) - 1;
     let (first, mut behind) = rest.split_first().ok_or(Malformed)?;
@@ -150,7 +150,7 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Result<usize, Malformed> {
     Ok(value)
 }
 
-/// RFC 7541, §5.2; decoded into `scratch` where it is coded.
+/// Decodes a string (RFC 7541, §5.2). A Huffman-coded string is decoded into `scratch`.
 fn string<'s, 'b: 's>(rest: &mut &'b [u8], scratch: &'s mut Vec<u8>) -> Result<&'s [u8], Malformed> {
     let is_coded = rest.first().is_some_and(|first| first & 0x80 != 0);
     let len = integer(rest, 7)?;
@@ -164,9 +164,9 @@ fn string<'s, 'b: 's>(rest: &mut &'b [u8], scratch: &'s mut Vec<u8>) -> Result<&
     Ok(scratch)
 }
 
-/// Appends the block of an answer's head.
+/// Appends the header block of a response.
 pub(crate) fn encode_head(out: &mut BytesMut, status: StatusCode, headers: &HeaderMap) {
-    // Places of the standard's table.
+    // Indexes in the static table.
     let index = match status.as_u16() {
         200 => 8,
         204 => 9,
@@ -187,7 +187,7 @@ pub(crate) fn encode_head(out: &mut BytesMut, status: StatusCode, headers: &Head
     encode(out, headers);
 }
 
-/// Appends a block of headers, or of trailers. Those that HTTP/2 does not have are left out.
+/// Appends a block of headers or trailers. Omits the headers that HTTP/2 forbids.
 pub(crate) fn encode(out: &mut BytesMut, headers: &HeaderMap) {
     for (name, value) in headers.iter().filter(|(name, _)| !is_of_a_connection(name)) {
         put_field(out, name, value);
@@ -196,7 +196,7 @@ pub(crate) fn encode(out: &mut BytesMut, headers: &HeaderMap) {
 
 fn put_field(out: &mut BytesMut, name: &HeaderName, value: &HeaderValue) {
     if *name == http::header::CONTENT_TYPE {
-        // The name of entry 31: fifteen, and sixteen more.
+        // The name of entry 31, encoded as 15 + 16.
         out.put_slice(&[0x0f, 0x10]);
     } else {
         out.put_u8(0);
@@ -221,7 +221,7 @@ fn put_string(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// Headers that say how a connection of HTTP/1.1 is used.
+/// Whether this is one of HTTP/1.1's connection-specific headers.
 pub(crate) fn is_of_a_connection(name: &HeaderName) -> bool {
     const NAMES: [&str; 5] = ["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"];
     NAMES.contains(&name.as_str())
@@ -297,15 +297,15 @@ mod tests {
     fn what_can_not_be_read_is_refused() {
         let blocks: [&[u8]; 10] = [
             &[0x80],                               // entry 0
-            &[0xbe],                               // an entry that is not there
-            &[0xff],                               // a number without its end
-            &[0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], // a number beyond all limits
+            &[0xbe],                               // a nonexistent entry
+            &[0xff],                               // a truncated integer
+            &[0xff, 0xff, 0xff, 0xff, 0xff, 0x7f], // an integer that is too large
             &[0x00],                               // a field without a name
-            &[0x00, 0x01],                         // a name without its bytes
+            &[0x00, 0x01],                         // a truncated name
             &[0x00, 0x01, b'a'],                   // a field without a value
-            &[0x82, 0x20],                         // a size after a field
-            &[0x3f, 0xe2, 0x1f],                   // a size above ours
-            &[0x00, 0x82, 0xff, 0xff, 0x00],       // a name that is no Huffman code
+            &[0x82, 0x20],                         // a table size update after a field
+            &[0x3f, 0xe2, 0x1f],                   // a table size above our limit
+            &[0x00, 0x82, 0xff, 0xff, 0x00],       // a name with an invalid Huffman code
         ];
         for block in blocks {
             assert_eq!(decode(&mut Decoder::default(), block), Err(Malformed), "{block:x?}");
@@ -325,7 +325,7 @@ mod tests {
             encode_head(&mut block, status, &headers);
             let mut read = Vec::new();
             Decoder::default().decode(&block, |field, bytes| read.push((field, bytes))).unwrap();
-            // A request can't have a status; that it is one is all that the field tells.
+            // `:status` is invalid in a request, so the decoder only reports the length of its name.
             assert!(matches!(read[0].0, Field::Malformed(7)), "{:?}", read[0]);
             assert_eq!(read[1], (regular("content-type", "application/grpc"), 60));
             assert_eq!(read[2], (regular("grpc-message", &long), 40_044));

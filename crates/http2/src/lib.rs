@@ -1,23 +1,27 @@
-//! HTTP/2 for the client port: connections on which many small calls, and many streams that are seldom at rest, are
-//! answered by one task.
+//! HTTP/2 for the client port. One task per connection serves many small calls and many busy streams.
 //!
-//! A call costs a gateway little; what it costs to get there was most of it with a general HTTP/2 server, which has a task,
-//! a lock and a few hand-offs for each stream, and a write for each frame. Here all streams of a connection are polled by the
-//! connection's own task: requests that arrive together are read together, answers that become ready together (a batch of
-//! writes is answered at once, an event goes to many watches) are gathered and leave in one write, and anyone who wakes a
-//! stream wakes the task once for all of them. An idle connection has no buffers.
+//! Calls are cheap for the gateway. With a general-purpose HTTP/2 server, most of their cost was transport overhead: a
+//! task, a lock and several handoffs per stream, and a write per frame.
+//!
+//! Here the connection's task polls all of its streams. Requests that arrive together are read together. Responses that
+//! become ready together are sent in one write, for example when a batch of writes commits or an event goes to many
+//! watches. Waking many streams only wakes the task once. An idle connection has no buffers.
 //!
 //! ```text
-//!   socket → parse → streams ─ Call (the service's future) → Body (pulled as the client takes it) → Out → socket
-//!                       ↑ Woken: slots of streams that have something to do
+//!   socket → parse → streams ─ Call (the service's future) → Body (polled as the client reads) → Out → socket
+//!                       ↑ Woken: slots of streams that need polling
 //! ```
 //!
-//! [`Connection`] is the whole of it: a future that ends with the connection. What it does not have: server push, priorities,
-//! CONNECT and trailers of requests (they are passed over). Bounds: headers by [`Config::headers_bytes_max`], request bodies
-//! by the two windows, answers by what the client takes and 64 KiB gathered, control frames by not reading while 256 KiB
-//! wait to be written.
+//! The entry point is [`Connection`], a future that completes when the connection closes. It doesn't support server
+//! push, priorities, CONNECT or request trailers, which are ignored. Memory use is bounded:
 //!
-//! Rules are those of RFC 9113 and RFC 7541; limits on pings and the two GOAWAYs of an end in good order are grpc-go's.
+//! * Headers are limited by [`Config::headers_bytes_max`].
+//! * Request bodies are limited by the stream and connection windows.
+//! * Responses are limited by the client's windows and a 64 KiB write batch.
+//! * Control frames are limited because reading pauses while 256 KiB are waiting to be written.
+//!
+//! The protocol follows RFC 9113 and RFC 7541. The ping limits and the graceful shutdown with two GOAWAYs follow
+//! grpc-go.
 
 mod body;
 mod connection;
@@ -34,5 +38,5 @@ pub use connection::{Config, Connection, ConnectionError};
 pub use frame::Reason;
 pub use stream::{Call, Service};
 
-/// The first bytes of every client.
+/// The connection preface, which every client sends first.
 pub const PREFACE: &[u8] = frame::PREFACE;

@@ -1,4 +1,5 @@
-//! The output of a connection: frames in order, small ones together, large payloads by reference, all in one write.
+//! A connection's output buffer. Small frames are copied together, large payloads are held by reference, and all are
+//! sent in order in one write.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -10,24 +11,24 @@ use tokio::io::AsyncWrite;
 
 use crate::frame::{HEAD_BYTES, Head, PAYLOAD_MAX, flag, kind};
 
-/// Payloads up to this are copied behind the heads of their frames: a slice of its own costs more.
+/// Payloads up to this size are copied after their frame header, which is cheaper than a separate slice.
 const COPY_BYTES_MAX: usize = 256;
-/// Slices of one write.
+/// Maximum number of slices in a vectored write.
 const SLICES_MAX: usize = 64;
-/// An empty buffer of at most this much is kept.
+/// An empty buffer is kept for reuse if its capacity is at most this.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
-/// Bytes on their way to the socket.
+/// Bytes waiting to be written to the socket.
 #[derive(Default)]
 pub(crate) struct Out {
     queue: VecDeque<Bytes>,
-    /// Follows the queue.
+    /// Bytes to be written after those in `queue`.
     tail: BytesMut,
     len: usize,
 }
 
 impl Out {
-    /// Bytes that are not yet written.
+    /// Number of bytes not yet written.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -39,7 +40,7 @@ impl Out {
         self.len += HEAD_BYTES + payload.len();
     }
 
-    /// Appends a frame of data.
+    /// Appends a DATA frame.
     pub(crate) fn data(&mut self, stream: u32, flags: u8, payload: Bytes) {
         self.tail.put_slice(&Head { len: payload.len(), kind: kind::DATA, flags, stream }.to_bytes());
         self.len += HEAD_BYTES + payload.len();
@@ -74,7 +75,7 @@ impl Out {
         }
     }
 
-    /// Writes until nothing is left, or the socket takes no more.
+    /// Writes until the buffer is empty or the socket is full.
     pub(crate) fn poll_write<W: AsyncWrite + Unpin>(
         &mut self,
         io: &mut W,
@@ -117,7 +118,7 @@ impl Out {
 mod tests {
     use super::*;
 
-    /// Takes a few bytes at a time.
+    /// A writer that only accepts a few bytes at a time.
     struct Slow(Vec<u8>);
 
     impl AsyncWrite for Slow {
@@ -136,7 +137,7 @@ mod tests {
         }
     }
 
-    /// Kind, flags and payload of each frame.
+    /// Returns the kind, flags and payload of each frame.
     fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
         let mut frames = Vec::new();
         while let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() {

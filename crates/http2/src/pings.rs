@@ -1,7 +1,8 @@
-//! Pings: those of clients that ask too often, and ours to clients that are silent.
+//! Rate limits for client pings, and keepalive pings to silent clients.
 //!
-//! The first rule is grpc-go's: a ping is a strike when it follows the one before too soon, or, while no call is open,
-//! within two hours; whatever the server sends of a call forgives all strikes; the third one ends the connection.
+//! The rate limit follows grpc-go. A ping counts as a strike if it comes too soon after the previous one, which means
+//! within two hours if no call is open. Sending any part of a response clears all strikes. The third strike closes the
+//! connection.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,19 +10,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Pings that come too soon, in a row, which are put up with.
+/// Number of consecutive strikes that are tolerated.
 const STRIKES_MAX: u32 = 2;
-/// Between pings of a connection without calls.
+/// Minimum interval between pings on a connection with no open calls.
 const IDLE_PINGS_APART: Duration = Duration::from_secs(2 * 3600);
 
-/// The record of a client's pings.
+/// Tracks a client's pings.
 #[derive(Debug)]
 pub(crate) struct Strikes {
-    /// Zero: they may come as they like.
+    /// Minimum interval between pings. Zero means no limit.
     pings_apart: Duration,
     last: Option<Instant>,
     count: u32,
-    /// Whether anything of a call was sent since the last ping.
+    /// Whether any part of a response has been sent since the last ping.
     is_forgiven: bool,
 }
 
@@ -30,12 +31,12 @@ impl Strikes {
         Self { pings_apart, last: None, count: 0, is_forgiven: false }
     }
 
-    /// Something of a call was sent.
+    /// Records that part of a response was sent.
     pub(crate) fn forgive(&mut self) {
         self.is_forgiven = true;
     }
 
-    /// Whether the client has asked too often.
+    /// Records a ping. Returns true if the client has sent too many.
     pub(crate) fn add(&mut self, has_calls: bool, now: Instant) -> bool {
         let last = self.last.replace(now);
         if self.pings_apart.is_zero() {
@@ -57,11 +58,11 @@ impl Strikes {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Due {
     Ping,
-    /// The client has not answered in time.
+    /// The client didn't respond in time.
     End,
 }
 
-/// Asks a silent client whether it lives.
+/// Pings a silent client to check that it is still alive.
 pub(crate) struct Keepalive {
     interval: Duration,
     timeout: Duration,
@@ -71,7 +72,7 @@ pub(crate) struct Keepalive {
 }
 
 impl Keepalive {
-    /// `None` for an interval of zero: clients are not asked.
+    /// Returns `None` if the interval is zero, which disables keepalives.
     pub(crate) fn new(interval: Duration, timeout: Duration) -> Option<Self> {
         let timer = || Box::pin(sleep(interval));
         (!interval.is_zero()).then(|| Self {
@@ -83,7 +84,7 @@ impl Keepalive {
         })
     }
 
-    /// Something was read.
+    /// Records that data was received from the client.
     pub(crate) fn heard(&mut self) {
         self.heard = Instant::now();
     }

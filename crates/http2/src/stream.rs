@@ -1,4 +1,5 @@
-//! One stream: a request that arrives, the call that answers it, and the answer that leaves as the client takes it.
+//! An HTTP/2 stream: the incoming request, the call that handles it, and the response, which is sent at the client's
+//! pace.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,17 +18,17 @@ use crate::out::Out;
 use crate::pings::Strikes;
 use crate::wake::SlotWaker;
 
-/// Bytes gathered for one write. While this much waits, bodies are not asked for more.
+/// Target size of one write. Response bodies aren't polled while this many bytes are buffered.
 pub(crate) const GATHER_BYTES: usize = 64 << 10;
-/// Bytes that a stream may add before another one has its turn.
+/// Number of bytes that a stream may output before it yields to other streams.
 const TURN_BYTES: usize = 16 << 10;
 
-/// Answers a request.
+/// A future that produces the response to a request.
 pub type Call<B> = Pin<Box<dyn Future<Output = Response<B>> + Send>>;
 
-/// Answers the requests of a connection.
+/// Handles the requests of a connection.
 pub trait Service<B> {
-    /// Begins to answer; the call is dropped when its client gives it up.
+    /// Starts handling a request. The future is dropped if the client cancels the call.
     fn call(&self, request: Request<Incoming>) -> Call<B>;
 }
 
@@ -40,9 +41,9 @@ impl<B, F: Fn(Request<Incoming>) -> Call<B>> Service<B> for F {
 /// The output that all streams of a connection share.
 pub(crate) struct Sending {
     pub(crate) out: Out,
-    /// Bytes that the client takes on all streams together.
+    /// The connection's send window, in bytes.
     pub(crate) window: i64,
-    /// Bytes that it takes on a new stream.
+    /// The initial send window of a new stream, in bytes.
     pub(crate) stream_window: i64,
     pub(crate) strikes: Strikes,
 }
@@ -53,28 +54,28 @@ impl Sending {
     }
 }
 
-/// The next work for a stream.
+/// The current phase of a stream.
 enum Work<B> {
-    /// Call the service. Data that arrived with the head goes into the request.
+    /// The service hasn't been called yet. Holds the request and any data that arrived with its headers.
     Opened(Box<Request<()>>, Option<Bytes>),
     Call(Call<B>),
     Answer(B),
 }
 
-/// Why a stream does not go on now, or ever.
+/// The outcome of polling a stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// Its waker or a window update of its own goes on with it.
+    /// The stream is waiting for its waker or for a stream-level window update.
     Waits,
-    /// It is the turn of others.
+    /// The stream has more to send, but yields to other streams.
     Again,
-    /// The gathered bytes must be written first.
+    /// The output buffer is full and must be written first.
     NoRoom,
-    /// The client takes no more on any stream.
+    /// The connection's send window is exhausted.
     NoWindow,
-    /// Everything is on its way.
+    /// The whole response has been queued.
     Finished,
-    /// It can't go on.
+    /// The stream has failed.
     Failed,
 }
 
@@ -83,24 +84,24 @@ pub(crate) struct Stream<B> {
     work: Work<B>,
     inbound: Option<Arc<Inbound>>,
     is_head: bool,
-    /// The client has ended its side.
+    /// The client has closed its side of the stream.
     pub(crate) client_ended: bool,
-    /// Bytes of data by `content-length`, and those that came.
+    /// The body size declared in `content-length`, to be compared with `received`.
     announced: Option<u64>,
     received: u64,
-    /// Bytes that the client takes on this stream; below zero after it lowered the windows of all.
+    /// The stream's send window, in bytes. It can become negative if the client lowers the initial window size.
     pub(crate) window: i64,
-    /// Bytes that it may still send.
+    /// Number of bytes that the client may still send on this stream.
     pub(crate) receive_window: i64,
-    /// Bytes from it that still count against the connection's window.
+    /// Number of received bytes that still count against the connection's window.
     pub(crate) unreleased: usize,
-    /// Bytes that it may send again, but was not told yet.
+    /// Receive window that has been freed but not yet announced to the client, in bytes.
     untold: usize,
-    /// The part of `unreleased` that need not be read.
+    /// The part of `unreleased` that is padding, which the service never reads.
     pub(crate) padding: usize,
-    /// Data that the answer has yielded and the client has had no room for.
+    /// Response data that is waiting for window or buffer space.
     pending: Bytes,
-    /// Nothing follows it.
+    /// Whether `pending` is the end of the response.
     is_last: bool,
 }
 
@@ -109,7 +110,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         let announced = request.headers().get(CONTENT_LENGTH);
         Self {
             id,
-            // What is no number is none that can be reached.
+            // Treat an unparsable length as one that can never match.
             announced: announced.map(|bytes| bytes.to_str().ok().and_then(|b| b.parse().ok()).unwrap_or(u64::MAX)),
             received: 0,
             is_head: request.method() == Method::HEAD,
@@ -126,7 +127,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         }
     }
 
-    /// The client has sent data.
+    /// Adds data received from the client.
     pub(crate) fn push(&mut self, data: Bytes, waker: &Arc<SlotWaker>) {
         self.received += data.len() as u64;
         if let (Work::Opened(_, early @ None), None) = (&mut self.work, &self.inbound) {
@@ -136,7 +137,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         self.inbound(waker).push(data);
     }
 
-    /// The client has ended its side; whether it has sent as much as it said that it would.
+    /// Records that the client has closed its side. Returns false if the body size doesn't match `content-length`.
     pub(crate) fn end(&mut self) -> bool {
         self.client_ended = true;
         if let Some(inbound) = &self.inbound {
@@ -145,13 +146,13 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         self.announced.is_none_or(|announced| announced == self.received)
     }
 
-    /// Returns the bytes read since the last call, which the client may now send again on the connection.
+    /// Returns the number of bytes consumed since the last call, to be added back to the connection's window.
     pub(crate) fn take_credit(&mut self) -> usize {
         let mut credit = std::mem::take(&mut self.padding);
         match (&self.inbound, &self.work) {
             (Some(inbound), _) => credit += inbound.take_credit(),
             (None, Work::Opened(..)) => {}
-            // The call has everything.
+            // The whole body was passed to the call at the start.
             (None, _) => credit = self.unreleased,
         }
         self.unreleased -= credit;
@@ -159,7 +160,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         credit
     }
 
-    /// Returns the bytes that the client should be told it may send again on this stream; `None` while they are fewer than `worth`.
+    /// Takes the increment for this stream's next WINDOW_UPDATE. Returns `None` while it is below `worth`.
     pub(crate) fn take_untold(&mut self, worth: usize) -> Option<u32> {
         if self.client_ended || self.untold < worth {
             return None;
@@ -169,7 +170,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         Some(untold)
     }
 
-    /// The body that arrives piece by piece.
+    /// Returns the buffer for a streamed request body, creating it if necessary.
     fn inbound(&mut self, waker: &Arc<SlotWaker>) -> &Arc<Inbound> {
         let Self { inbound, work, .. } = self;
         inbound.get_or_insert_with(|| {
@@ -198,7 +199,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         Incoming::arriving(inbound.clone())
     }
 
-    /// Does what can be done. `cx` wakes this stream.
+    /// Advances the stream as far as possible. `cx` must wake this stream.
     pub(crate) fn poll(
         &mut self,
         service: &impl Service<B>,
@@ -241,7 +242,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
             if self.is_last {
                 return Turn::Finished;
             }
-            // Not asked for more while the client has no room for it.
+            // Don't poll the body while the client has no room for more data.
             if self.window <= 0 {
                 return Turn::Waits;
             }
@@ -282,7 +283,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         }
     }
 
-    /// Sends what waits, as far as there is room; why not all of it.
+    /// Sends as much of `pending` as fits. If any is left, returns the reason.
     fn send_pending(&mut self, sending: &mut Sending) -> Option<Turn> {
         while !self.pending.is_empty() {
             if self.window <= 0 {
@@ -308,7 +309,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
 
 impl<B> Drop for Stream<B> {
     fn drop(&mut self) {
-        // Anyone who still reads it elsewhere must not wait for more.
+        // Another task may still be reading the body, and must not wait forever.
         if let Some(inbound) = &self.inbound {
             inbound.abandon();
         }

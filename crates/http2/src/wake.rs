@@ -1,4 +1,4 @@
-//! Which streams have something to do. Anyone who wakes one of them wakes the connection's task once for all of them.
+//! Tracks which streams need polling. Waking any number of streams only wakes the connection's task once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,21 +10,21 @@ use parking_lot::Mutex;
 /// The streams of a connection that were woken.
 #[derive(Default)]
 pub(crate) struct Woken {
-    /// Each slot once.
+    /// The woken slots, without duplicates.
     slots: Mutex<Vec<usize>>,
     task: AtomicWaker,
-    /// The connection is at work, and looks here again before it sleeps.
+    /// Set while the connection is being polled. It checks `slots` again before it sleeps.
     is_busy: AtomicBool,
 }
 
 impl Woken {
-    /// The connection begins to work.
+    /// Marks the start of a poll of the connection.
     pub(crate) fn begin(&self, cx: &Context<'_>) {
         self.task.register(cx.waker());
         self.is_busy.store(true, Ordering::SeqCst);
     }
 
-    /// The connection sleeps, unless this says that something came meanwhile.
+    /// Marks the end of a poll. Returns true if a stream was woken in the meantime, so another poll is needed.
     pub(crate) fn end(&self) -> bool {
         self.is_busy.store(false, Ordering::SeqCst);
         !self.slots.lock().is_empty()
@@ -48,11 +48,11 @@ impl Woken {
     }
 }
 
-/// Wakes one stream. It belongs to a slot and is used by one stream after another: to be woken for nothing costs little.
+/// Wakes one stream. The waker belongs to a slot and is reused by successive streams, since spurious wakeups are cheap.
 pub(crate) struct SlotWaker {
     woken: Arc<Woken>,
     slot: usize,
-    /// It is among the woken, or in the connection's own queue.
+    /// Whether the slot is in `Woken` or in the connection's own queue.
     is_queued: AtomicBool,
 }
 
@@ -61,12 +61,12 @@ impl SlotWaker {
         Arc::new(Self { woken, slot, is_queued: AtomicBool::new(false) })
     }
 
-    /// Whether the connection has to put the slot into its queue, which the caller then does.
+    /// Marks the slot as queued. Returns true if it wasn't already, in which case the caller must queue it.
     pub(crate) fn queue(&self) -> bool {
         !self.is_queued.swap(true, Ordering::AcqRel)
     }
 
-    /// It has left the queue; what wakes it from now on counts anew.
+    /// Marks the slot as dequeued, so that the next wakeup queues it again.
     pub(crate) fn leave(&self) {
         self.is_queued.store(false, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! Connections beside a client of somebody else's (hyper), and beside frames that no good client sends.
+//! Tests connections with a third-party client (hyper), and with frames that no well-behaved client sends.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -32,7 +32,7 @@ const CONFIG: Config = Config {
     keepalive_timeout: Duration::ZERO,
 };
 
-/// Calls that are being answered.
+/// Counts the calls in progress.
 #[derive(Clone, Default)]
 struct Open(Arc<AtomicUsize>);
 
@@ -54,8 +54,14 @@ fn full(bytes: impl Into<Bytes>) -> Answer {
     Box::pin(Full::new(bytes.into()))
 }
 
-/// `/echo` answers with the request, as it arrives; `/whole` once all of it is there; `/ignore` without reading it;
-/// `/never` does not answer; `/empty` has no body; `/bytes` answers with as many as the query says, in pieces.
+/// The test service:
+///
+/// * `/echo` streams the request body back as it arrives.
+/// * `/whole` returns the request body once it is complete.
+/// * `/ignore` responds without reading the request body.
+/// * `/never` never responds.
+/// * `/empty` responds without a body.
+/// * `/bytes` streams as many bytes as the query specifies.
 fn service(open: Open) -> impl Fn(Request<Incoming>) -> Call<Answer> + Send + Unpin {
     move |request| {
         open.0.fetch_add(1, Ordering::SeqCst);
@@ -227,14 +233,14 @@ async fn an_end_in_good_order() {
     raw.send(&raw.request(1, "/echo", false)).await;
     assert_eq!(raw.next_of(HEADERS).await.0, 1);
     leave.send(()).await.unwrap();
-    // The first says no number: what the client has sent meanwhile is served.
+    // The first GOAWAY has the maximum stream ID, so requests that are already in flight are still served.
     assert_eq!(raw.next_of(GOAWAY).await.1, [0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]);
     let (_, payload) = raw.next_of(PING).await;
     raw.send(&raw.request(3, "/ignore", true)).await;
     assert_eq!(raw.next_of(HEADERS).await.0, 3);
     raw.send(&frame(PING, ACK, 0, &payload)).await;
     assert_eq!(raw.next_of(GOAWAY).await.1, [0, 0, 0, 3, 0, 0, 0, 0]);
-    // Too late; it is passed over. The first call goes on to its end, and with it the connection.
+    // This request is too late and is ignored. The first call finishes, and then the connection closes.
     raw.send(&raw.request(5, "/ignore", true)).await;
     raw.send(&frame(DATA, END_STREAM, 1, b"last")).await;
     assert_eq!(raw.next_of(DATA).await, (1, b"last".to_vec()));
@@ -383,7 +389,7 @@ async fn broken_streams_end_alone() {
         raw.send(&frame(DATA, END_STREAM, stream, data)).await;
         assert_eq!(raw.next_of(RST_STREAM).await, (stream, vec![0, 0, 0, 1]), "another length than announced");
     }
-    // Padding and a priority are passed over, and what the client sends on ended streams.
+    // Padding, priorities and frames on closed streams are ignored.
     let mut padded = vec![3, 0, 0, 0, 0, 16];
     padded.extend(raw.block("/whole"));
     padded.extend([0; 3]);
@@ -399,7 +405,7 @@ async fn bodies_in_many_pieces_stay_in_order() {
     for (pieces, path) in (1..8).flat_map(|pieces| [(pieces, "/whole"), (pieces, "/echo")]) {
         let (io, _task) = serve(CONFIG, Open::default());
         let mut raw = Raw::new(io).await;
-        // All of it arrives at once, the end by itself or with the last piece.
+        // All frames arrive at once. END_STREAM is either on the last piece or in a separate frame.
         let mut sent = raw.request(1, path, false);
         let body: Vec<u8> = (0..pieces).flat_map(|piece| vec![piece; 10]).collect();
         for (nth, piece) in body.chunks(10).enumerate() {
@@ -454,13 +460,13 @@ async fn many_calls_that_become_ready_together_are_polled_once_more() {
 async fn windows_are_kept_to() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut raw = Raw::new(io).await;
-    // Streams take ten bytes from now on, the connection as much as before.
+    // Set the stream window to ten bytes. The connection window is unchanged.
     raw.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 10])).await;
     raw.send(&raw.request(1, "/bytes?65545", true)).await;
     assert_eq!(raw.next_of(DATA).await, (1, vec![7; 10]));
     raw.send(&frame(WINDOW_UPDATE, 0, 1, &5_u32.to_be_bytes())).await;
     assert_eq!(raw.next_of(DATA).await, (1, vec![7; 5]));
-    // Less than nothing, then all that the connection has.
+    // Make the stream window negative, then large enough to exhaust the connection window.
     raw.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])).await;
     raw.send(&frame(WINDOW_UPDATE, 0, 1, &9_u32.to_be_bytes())).await;
     raw.send(&frame(WINDOW_UPDATE, 0, 1, &100_000_u32.to_be_bytes())).await;
@@ -536,7 +542,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Kind, stream and payload.
+/// Returns the kind, stream and payload of each frame.
 fn raw_frames(mut bytes: &[u8]) -> Vec<(u8, u32, Vec<u8>)> {
     let mut frames = Vec::new();
     while bytes.len() >= 9 {
@@ -548,7 +554,7 @@ fn raw_frames(mut bytes: &[u8]) -> Vec<(u8, u32, Vec<u8>)> {
     frames
 }
 
-/// A client that sends frames as they are given.
+/// A client that sends raw frames.
 struct Raw {
     io: DuplexStream,
     read: BytesMut,
@@ -565,7 +571,7 @@ impl Raw {
         self.io.write_all(bytes).await.unwrap();
     }
 
-    /// `POST` of a path, without compression.
+    /// Builds an uncompressed header block for a `POST` to `path`.
     fn block(&self, path: &str) -> Vec<u8> {
         let mut block = vec![0x83, 0x86, 0x04, u8::try_from(path.len()).unwrap()];
         block.extend(path.as_bytes());
@@ -576,7 +582,7 @@ impl Raw {
         frame(HEADERS, END_HEADERS | if ends { END_STREAM } else { 0 }, stream, &self.block(path))
     }
 
-    /// Stream and payload of the next frame of this kind; others are passed over.
+    /// Returns the stream and payload of the next frame of this kind, skipping other frames.
     async fn next_of(&mut self, kind: u8) -> (u32, Vec<u8>) {
         loop {
             while self.read.len() < 9 || self.read.len() < 9 + raw_len(&self.read) {

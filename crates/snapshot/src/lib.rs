@@ -1,13 +1,14 @@
 //! etcd's snapshot files, written in one stream and read page by page.
 //!
-//! A snapshot is a bbolt database and the 32 bytes of its SHA-256 behind it. `etcdctl snapshot save` stores what a
-//! server streams to it, `etcdutl` checks and restores the file; so this is the way from etcd to Tailwater and back.
+//! A snapshot is a bbolt database followed by its 32-byte SHA-256. `etcdctl snapshot save` stores the stream from a
+//! server, and `etcdutl` checks and restores the file. So snapshots are how data moves between etcd and Tailwater, in
+//! both directions.
 //!
-//! * [`SnapshotWriter`] takes the rows of one revision, in the order of their revisions, and writes the file to any
-//!   sink while they come. Its size is known before, from a pass over the rows' lengths ([`SnapshotPlanner`]).
-//! * [`SnapshotReader`] gives history, leases and [`Facts`] of a snapshot, or of the `member/snap/db` of a data
-//!   directory, also one whose etcd was killed. It trusts no byte.
-//! * [`bolt`] below them knows pages and trees, [`schema`] which rows etcd keeps in them.
+//! * [`SnapshotWriter`] takes the rows of a store at one revision, in revision order, and streams the file to any sink.
+//!   The size is known in advance from a pass over the row lengths ([`SnapshotPlanner`]).
+//! * [`SnapshotReader`] reads the history, leases and [`Facts`] from a snapshot, or from `member/snap/db` in a data
+//!   directory, even if etcd was killed. It treats all input as untrusted.
+//! * Both build on [`bolt`], which handles pages and trees, and [`schema`], which describes the rows that etcd stores.
 //!
 //! ```
 //! use tailwater_snapshot::{Facts, RowRevision, SnapshotPlanner, SnapshotReader, SnapshotWriter};
@@ -35,10 +36,9 @@
 //! # }
 //! ```
 //!
-//! Why not a bbolt crate: what there is (`bbolt-rs`, a port of the whole database) maps the file into memory through
-//! `unsafe` code, takes a damaged page for a broken promise and panics, and writes by transactions into a file that it
-//! seeks in. A file that is written once needs none of the machinery that makes a database hard, and a reader of
-//! backups must above all survive bad ones.
+//! Why not use a bbolt crate? The existing one (`bbolt-rs`, a port of the whole database) memory-maps the file with
+//! `unsafe` code, panics on corrupt pages, and writes through transactions to a seekable file. A write-once file needs
+//! none of a database's complex machinery, and a backup reader must above all survive corrupt backups.
 //!
 //! This crate does not know where rows come from or go to, and opens no file or socket.
 

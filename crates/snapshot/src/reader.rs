@@ -1,4 +1,4 @@
-//! Keys with history, leases and the rest, from a snapshot or from the database of a data directory.
+//! Reads key history, leases and other state from a snapshot or from the database in a data directory.
 
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -9,30 +9,30 @@ use crate::bolt::{BoltFile, Limits, ReadAt, ReadError, Rows};
 use crate::schema::{Facts, FactsReader, RowError, RowKey, RowRevision, bucket};
 use crate::writer::TRAILER_BYTES;
 
-/// The limit for facts in memory. A cluster of Tailwater has at most half of this in users and roles.
+/// Maximum size of the facts held in memory. A Tailwater cluster's users and roles take at most half of this.
 const FACTS_BYTES_MAX: usize = 1 << 30;
-/// etcd tells a snapshot from a database by this: pages are multiples of 512 bytes.
+/// A database's size is a multiple of this. etcd uses the remainder to detect a snapshot's trailer.
 const SECTOR_BYTES: u64 = 512;
 
 /// Why a snapshot can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The database is broken or the file fails.
+    /// The database is corrupt, or an IO error occurred.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A row is not what etcd writes.
+    /// A row doesn't match etcd's schema.
     #[error(transparent)]
     Row(#[from] RowError),
-    /// The database has not the bucket that every etcd has.
+    /// A bucket that every etcd database has is missing.
     #[error("no bucket {0:?}: this is not a database of etcd")]
     NoBucket(&'static str),
-    /// Users, roles, members and alarms take more memory than any cluster has.
+    /// Users, roles, members and alarms are larger than in any real cluster.
     #[error("users, roles, members and alarms take more than {FACTS_BYTES_MAX} bytes")]
     FactsTooLong,
-    /// The file has no trailer: it was copied from a data directory, or cut off.
+    /// The file has no trailer. It was copied from a data directory or is truncated.
     #[error("no SHA-256 behind the database: the file was not made by a snapshot, or is cut off")]
     NoTrailer,
-    /// The trailer does not fit the file.
+    /// The checksum in the trailer doesn't match the file.
     #[error("the SHA-256 behind the database does not fit it: the file is damaged")]
     Checksum,
 }
@@ -45,7 +45,7 @@ pub struct SnapshotReader<R> {
 }
 
 impl<R: ReadAt> SnapshotReader<R> {
-    /// Opens it. Neither the trailer nor the pages are looked through yet.
+    /// Opens a snapshot without verifying its trailer or checking all of its pages.
     ///
     /// # Errors
     /// See [`BoltFile::open`], and [`SnapshotError::NoBucket`] for another program's database.
@@ -58,13 +58,13 @@ impl<R: ReadAt> SnapshotReader<R> {
         Ok(Self { bolt, bytes })
     }
 
-    /// The database below the schema.
+    /// The underlying bbolt database.
     #[must_use]
     pub fn bolt(&self) -> &BoltFile<R> {
         &self.bolt
     }
 
-    /// Whether the file's length is that of a snapshot with its trailer.
+    /// Whether the file's length indicates that it has a trailer.
     #[must_use]
     pub fn has_trailer(&self) -> bool {
         self.bytes % SECTOR_BYTES == TRAILER_BYTES
@@ -95,7 +95,7 @@ impl<R: ReadAt> SnapshotReader<R> {
         if found == trailer { Ok(()) } else { Err(SnapshotError::Checksum) }
     }
 
-    /// Everything but keys and leases.
+    /// Reads everything except keys and leases.
     ///
     /// # Errors
     /// [`SnapshotError::Read`], [`SnapshotError::Row`] and [`SnapshotError::FactsTooLong`].
@@ -116,12 +116,12 @@ impl<R: ReadAt> SnapshotReader<R> {
         Ok(reader.finish())
     }
 
-    /// The history, in the order of revisions. The current revision is that of the last row, or
-    /// [`Facts::compacted`] when that is above, and never below 1.
+    /// Returns the history in revision order. The current revision is the maximum of the last row's revision,
+    /// [`Facts::compacted`] and 1.
     ///
-    /// At and below the compacted revision there may be rows that were superseded or deleted: etcd removes them in the
-    /// background, and a file may hold what it had not removed yet. They are no longer part of the history; what is
-    /// live at the compacted revision is each key's newest row up to it, if that is no delete.
+    /// There may be superseded or deleted rows at and below the compacted revision, because etcd removes them in the
+    /// background. They are no longer part of the history. A key is live at the compacted revision if its newest row up
+    /// to that revision is not a delete.
     ///
     /// # Errors
     /// [`SnapshotError::Read`].
@@ -130,7 +130,7 @@ impl<R: ReadAt> SnapshotReader<R> {
         Ok(History { rows: self.bolt.rows(&bucket) })
     }
 
-    /// The leases, in the order of their ids.
+    /// Returns the leases in ID order.
     ///
     /// # Errors
     /// [`SnapshotError::Read`].
@@ -140,14 +140,14 @@ impl<R: ReadAt> SnapshotReader<R> {
     }
 }
 
-/// One change of one key.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change<'a> {
-    /// The key got a value.
+    /// The key was put.
     Put {
-        /// The message, decoded.
+        /// The decoded message.
         key_value: KeyValue,
-        /// Its bytes as they are stored.
+        /// The message's stored bytes.
         encoded: &'a [u8],
     },
     /// The key was deleted.
@@ -155,7 +155,7 @@ pub enum Change<'a> {
         /// The key.
         key: Vec<u8>,
     },
-    /// No change: the revision was raised to this one.
+    /// No key changed, but the revision was bumped to this row's.
     Bump,
 }
 
@@ -166,11 +166,11 @@ pub struct History<'f, R> {
 }
 
 impl<R: ReadAt> History<'_, R> {
-    /// The next row; none behind the last.
+    /// Returns the next row, or `None` at the end.
     ///
     /// # Errors
-    /// [`SnapshotError::Read`], and [`SnapshotError::Row`] for a row that etcd would not write: one without a key, or
-    /// one whose revisions don't fit its place.
+    /// [`SnapshotError::Read`], or [`SnapshotError::Row`] if a row has no key or its revisions are inconsistent with
+    /// its position in the history.
     #[expect(clippy::should_implement_trait, reason = "a row borrows from the walk, which an iterator's item can't")]
     pub fn next(&mut self) -> Result<Option<(RowRevision, Change<'_>)>, SnapshotError> {
         let Some(row) = self.rows.next()? else { return Ok(None) };
@@ -196,14 +196,14 @@ impl<R: ReadAt> History<'_, R> {
     }
 }
 
-/// The leases.
+/// The leases of a snapshot.
 #[derive(Debug)]
 pub struct Leases<'f, R> {
     rows: Option<Rows<'f, R>>,
 }
 
 impl<R: ReadAt> Leases<'_, R> {
-    /// The next lease; none behind the last.
+    /// Returns the next lease, or `None` at the end.
     ///
     /// # Errors
     /// [`SnapshotError::Read`] and [`SnapshotError::Row`].

@@ -1,13 +1,13 @@
-//! The rows of etcd's database, as etcd 3.6 writes and 3.5 to 3.7 read them.
+//! The schema of etcd's database, as written by etcd 3.6 and read by 3.5 to 3.7.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
-//! | `key` | revision: main (8 bytes, big endian), `_`, sub (8, big endian), and `t` when the key was deleted | `mvccpb.KeyValue`; of a delete only its `key`. An empty value stands for no change: `etcdutl snapshot restore --bump-revision` writes such a row at the revision that it jumps to |
+//! | `key` | revision: main (8 bytes, big endian), `_`, sub (8, big endian), and `t` when the key was deleted | `mvccpb.KeyValue`, with only `key` set for a delete. An empty value means no change: `etcdutl snapshot restore --bump-revision` writes such a row at the revision that it jumps to |
 //! | `lease` | id (8, big endian) | `leasepb.Lease` |
 //! | `alarm` | `etcdserverpb.AlarmMember` | empty |
 //! | `auth` | `authEnabled`, `authRevision` | 1 byte, 0 or 1; 8 bytes, big endian |
 //! | `authUsers`, `authRoles` | name | `authpb.User`, `authpb.Role` |
-//! | `members` | id, 16 hexadecimal digits as text, fewer when it begins with 0 | JSON, see [`Member`] |
+//! | `members` | id, as up to 16 hexadecimal digits without leading zeros | JSON, see [`Member`] |
 //! | `members_removed` | id, as above | `removed` |
 //! | `cluster` | `clusterVersion`, `downgrade` | version as text; JSON, see [`Downgrade`] |
 //! | `meta` | `consistent_index`, `term` | 8 bytes, big endian |
@@ -15,8 +15,8 @@
 //! | | `scheduledCompactRev`, `finishedCompactRev` | a revision as in `key`, sub 0 |
 //! | | `storageVersion` | version as text |
 //!
-//! All ten buckets are written, the empty ones too: etcd's tools take some of them for granted. Rows that are not in
-//! this table are passed over when reading.
+//! All ten buckets are written, even if empty, because etcd's tools assume that some of them exist. The reader ignores
+//! rows that aren't in this table.
 
 mod facts;
 mod members;
@@ -30,7 +30,7 @@ pub use revision::{RowKey, RowRevision};
 
 use std::fmt;
 
-/// The buckets by name.
+/// Bucket names.
 pub(crate) mod bucket {
     pub(crate) const ALARM: &str = "alarm";
     pub(crate) const AUTH: &str = "auth";
@@ -42,11 +42,11 @@ pub(crate) mod bucket {
     pub(crate) const MEMBERS: &str = "members";
     pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
     pub(crate) const META: &str = "meta";
-    /// Those that [`super::Facts`] holds.
+    /// The buckets that make up [`super::Facts`].
     pub(crate) const FACTS: [&str; 8] = [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, MEMBERS, MEMBERS_REMOVED, META];
 }
 
-/// A row that is not what etcd writes.
+/// A row that doesn't match etcd's schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("bucket {bucket}, row {key}: {what}")]
 pub struct RowError {
@@ -54,13 +54,13 @@ pub struct RowError {
     pub bucket: &'static str,
     /// The row's key, escaped.
     pub key: String,
-    /// The fault in it.
+    /// A description of the problem.
     pub what: String,
 }
 
 impl RowError {
     pub(crate) fn new(bucket: &'static str, key: &[u8], what: impl fmt::Display) -> Self {
-        // A key is up to 32 KiB long; a message need not be.
+        // Keys can be up to 32 KiB long, so truncate the key for the message.
         let shown = &key[..key.len().min(64)];
         Self { bucket, key: shown.escape_ascii().to_string(), what: what.to_string() }
     }

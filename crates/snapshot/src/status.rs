@@ -10,26 +10,26 @@ use crate::bolt::ReadAt;
 use crate::reader::{SnapshotError, SnapshotReader};
 use crate::schema::{RowError, RowKey, bucket};
 
-/// A summary of a snapshot, number for number that of `etcdutl snapshot status`.
+/// A summary of a snapshot. Every number matches the output of `etcdutl snapshot status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
     /// CRC-32C over all buckets: name, then keys and values.
     pub hash: u32,
-    /// The revision of the last row; 0 without one.
+    /// The revision of the last row, or 0 if there are no rows.
     pub revision: i64,
-    /// Keys that are live at that revision.
+    /// Number of live keys at the last revision.
     pub keys: u64,
-    /// Bytes of the database, free pages included, without the trailer.
+    /// Size of the database, including free pages but not the trailer.
     pub database_bytes: u64,
-    /// The schema's version; etcd 3.5 has none.
+    /// The schema version. etcd 3.5 doesn't write one.
     pub storage_version: Option<String>,
 }
 
 impl<R: ReadAt> SnapshotReader<R> {
-    /// Looks through the file, and sums it up. Takes 16 bytes of memory per live key, and one bit per page.
+    /// Checks the whole file and summarizes it. Uses 16 bytes of memory per live key, and one bit per page.
     ///
     /// # Errors
-    /// Those of [`BoltFile::check`](crate::bolt::BoltFile::check), and [`SnapshotError::Row`].
+    /// The errors of [`BoltFile::check`](crate::bolt::BoltFile::check), and [`SnapshotError::Row`].
     pub fn status(&self) -> Result<SnapshotStatus, SnapshotError> {
         self.bolt().check()?;
         let mut sum = Sum::default();
@@ -42,7 +42,7 @@ impl<R: ReadAt> SnapshotReader<R> {
             let mut rows = self.bolt().rows(&bucket);
             while let Some(row) = rows.next()? {
                 sum.add(row.key);
-                // A bucket within the bucket has no value for anyone who lists it.
+                // When bbolt iterates, it reports no value for a nested bucket.
                 sum.add(if row.is_bucket { &[] } else { row.value });
                 if is_history {
                     sum.event(row.key, row.value)?;
@@ -85,7 +85,7 @@ impl Sum {
     }
 }
 
-/// 128 bits of a key, so that two of a billion keys fall together once in 10^20 files.
+/// A 128-bit hash of a key. With a billion keys per file, about one file in 10^20 has a collision.
 fn fingerprint(key: &[u8]) -> [u64; 2] {
     [0_u8, 1].map(|half| {
         let mut hasher = DefaultHasher::new();

@@ -1,4 +1,4 @@
-//! Whole snapshots through memory.
+//! In-memory round trips of whole snapshots.
 
 use proptest::prelude::*;
 use prost::Message;
@@ -8,7 +8,7 @@ use crate::{
     Change, Facts, Lease, Limits, RowRevision, SnapshotError, SnapshotPlanner, SnapshotReader, SnapshotWriter,
 };
 
-/// A row of history: the key's number, and the length of its value or none for a delete.
+/// A history row: its revision, the key's number, and the value's length or `None` for a delete.
 type Event = (RowRevision, u8, Option<usize>);
 
 fn put_of(at: RowRevision, key: u8, value: usize) -> Vec<u8> {
@@ -53,10 +53,10 @@ fn write(events: &[Event], revision: i64, leases: &[Lease], facts: &Facts) -> Ve
     snapshot
 }
 
-/// History, the revision that it was raised to, leases and the rest.
+/// The history, the bumped revision if any, the leases and the facts.
 type Content = (Vec<Event>, Option<i64>, Vec<Lease>, Facts);
 
-/// Everything that is in a snapshot, or the first error.
+/// Reads all contents of a snapshot, or returns the first error.
 fn read(snapshot: &[u8]) -> Result<Content, SnapshotError> {
     let reader = SnapshotReader::open(snapshot, Limits { value_bytes_max: 1 << 20, ..Limits::default() })?;
     let (mut events, mut bump, mut leases) = (Vec::new(), None, Vec::new());

@@ -1,4 +1,4 @@
-//! A snapshot from rows in the order of their revisions.
+//! Writes a snapshot from rows in revision order.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use tailwater_api::leasepb::Lease;
 use crate::bolt::{BoltPlan, BoltPlanner, BoltWriter, Pass, Value, WriteError};
 use crate::schema::{FactRows, Facts, RowKey, RowRevision, bucket};
 
-/// Bytes of the trailer: SHA-256 of all before it.
+/// Size of the trailer, which is the SHA-256 of everything before it.
 pub const TRAILER_BYTES: u64 = 32;
 
 /// The result of the first pass.
@@ -16,26 +16,26 @@ pub const TRAILER_BYTES: u64 = 32;
 pub struct SnapshotPlan(BoltPlan);
 
 impl SnapshotPlan {
-    /// Bytes of the database, which come first. Their SHA-256 follows.
+    /// Size of the database in bytes, excluding the SHA-256 that follows it.
     #[must_use]
     pub fn database_bytes(&self) -> u64 {
         self.0.file_bytes()
     }
 
-    /// Bytes of database and trailer.
+    /// Total size of the database and the trailer, in bytes.
     #[must_use]
     pub fn snapshot_bytes(&self) -> u64 {
         self.database_bytes() + TRAILER_BYTES
     }
 }
 
-/// The first pass: lengths in, [`SnapshotPlan`] out. Takes the same calls in the same order as [`SnapshotWriter`]; see
-/// there.
+/// The first pass, which computes a [`SnapshotPlan`] from row lengths. It must get the same sequence of calls as
+/// [`SnapshotWriter`], which documents the order.
 #[derive(Debug)]
 pub struct SnapshotPlanner(Snapshot<BoltPlanner>);
 
 impl SnapshotPlanner {
-    /// Begins.
+    /// Starts planning a snapshot with these facts.
     ///
     /// # Errors
     /// See [`SnapshotWriter::new`].
@@ -43,7 +43,7 @@ impl SnapshotPlanner {
         Ok(Self(Snapshot::new(BoltPlanner::default(), facts)?))
     }
 
-    /// A key got a value; its encoded `mvccpb.KeyValue` has `key_value_bytes`.
+    /// Plans a put whose encoded `mvccpb.KeyValue` is `key_value_bytes` long.
     ///
     /// # Errors
     /// See [`SnapshotWriter::put`].
@@ -51,7 +51,7 @@ impl SnapshotPlanner {
         self.0.event(RowKey { revision: at, is_tombstone: false }, Value::Length(key_value_bytes))
     }
 
-    /// A key of `key_bytes` was deleted.
+    /// Plans the deletion of a key that is `key_bytes` long.
     ///
     /// # Errors
     /// See [`SnapshotWriter::delete`].
@@ -67,7 +67,7 @@ impl SnapshotPlanner {
         self.0.end_history(revision, Value::Length(0))
     }
 
-    /// A lease.
+    /// Plans a lease.
     ///
     /// # Errors
     /// See [`SnapshotWriter::lease`].
@@ -84,24 +84,24 @@ impl SnapshotPlanner {
     }
 }
 
-/// Writes a snapshot that etcd and its tools take, in one stream and with the memory of a few pages.
+/// Streams a snapshot that etcd and its tools can read, using only a few pages of memory.
 ///
-/// Calls come in this order, first to a [`SnapshotPlanner`] and then, with the plan, here; both times for the same
-/// state, so the caller holds a snapshot of its own store meanwhile:
+/// Make the following calls first on a [`SnapshotPlanner`], and then on a writer created with its plan. Both passes
+/// must see the same state, so the caller has to hold a snapshot of its own store throughout.
 ///
 /// 1. [`put`](Self::put) and [`delete`](Self::delete) for each row of history, in the order of revisions;
 /// 2. [`end_history`](Self::end_history) with the current revision;
 /// 3. [`lease`](Self::lease) for each lease, in the order of ids;
 /// 4. [`finish`](Self::finish).
 ///
-/// Which rows of history: for a compacted revision C, each key's newest row at or below C unless that is a delete below
-/// C, under its own revision, and everything above C. Rows below C that are superseded do no harm but are never served.
-/// With `finished_compaction` and `scheduled_compaction` of the [`Facts`] both at C, etcd serves what is above.
+/// With a compacted revision C, write every row above C. Also write each key's newest row at or below C, under its
+/// original revision, unless that row is a delete below C. Superseded rows below C are harmless, but never served. If
+/// `finished_compaction` and `scheduled_compaction` in the [`Facts`] are both C, etcd serves the history above C.
 #[derive(Debug)]
 pub struct SnapshotWriter<W>(Snapshot<BoltWriter<W>>);
 
 impl<W: Write> SnapshotWriter<W> {
-    /// Begins: the first pages go to `sink`.
+    /// Creates a writer, and writes the first pages to `sink`.
     ///
     /// # Errors
     /// [`WriteError::Sink`].
@@ -109,59 +109,59 @@ impl<W: Write> SnapshotWriter<W> {
         Ok(Self(Snapshot::new(BoltWriter::new(sink, plan.0)?, facts)?))
     }
 
-    /// A key got a value: the bytes of its `mvccpb.KeyValue`, whole.
+    /// Writes a put. `key_value` is the complete encoded `mvccpb.KeyValue`.
     ///
     /// # Errors
     /// [`WriteError::OutOfOrder`], [`WriteError::ValueLength`], [`WriteError::Sink`], and [`WriteError::NotAsPlanned`]
     /// as soon as the rows exceed the plan.
     ///
     /// # Panics
-    /// After [`end_history`](Self::end_history).
+    /// If called after [`end_history`](Self::end_history).
     pub fn put(&mut self, at: RowRevision, key_value: &[u8]) -> Result<(), WriteError> {
         self.0.event(RowKey { revision: at, is_tombstone: false }, Value::Bytes(key_value))
     }
 
-    /// A key was deleted.
+    /// Writes the deletion of a key.
     ///
     /// # Errors
     /// See [`put`](Self::put).
     ///
     /// # Panics
-    /// After [`end_history`](Self::end_history).
+    /// If called after [`end_history`](Self::end_history).
     pub fn delete(&mut self, at: RowRevision, key: &[u8]) -> Result<(), WriteError> {
         self.0.tombstone(at, key)
     }
 
-    /// Ends the history at `revision`. etcd takes its revision from the newest row or the compaction; when neither
-    /// reaches `revision`, a row without a change is written there, as `etcdutl` does when it bumps a revision.
+    /// Ends the history at `revision`. etcd derives its revision from the newest row or the last compaction. If both
+    /// are below `revision`, an empty row is written at `revision`, as `etcdutl` does when it bumps the revision.
     ///
     /// # Errors
     /// See [`put`](Self::put).
     ///
     /// # Panics
-    /// When it was called before, or `revision` is below a row.
+    /// If called more than once, or if a row has a higher revision than `revision`.
     pub fn end_history(&mut self, revision: i64) -> Result<(), WriteError> {
         self.0.end_history(revision, Value::Bytes(&[]))
     }
 
-    /// A lease.
+    /// Writes a lease.
     ///
     /// # Errors
     /// See [`put`](Self::put).
     ///
     /// # Panics
-    /// Before [`end_history`](Self::end_history).
+    /// If called before [`end_history`](Self::end_history).
     pub fn lease(&mut self, lease: &Lease) -> Result<(), WriteError> {
         self.0.lease(lease)
     }
 
-    /// Writes the rest and the trailer. The sink is not flushed.
+    /// Writes the remaining pages and the trailer. Doesn't flush the sink.
     ///
     /// # Errors
-    /// [`WriteError::Sink`], and [`WriteError::NotAsPlanned`] when the rows were others than those of the plan.
+    /// [`WriteError::Sink`], or [`WriteError::NotAsPlanned`] if the rows don't match the plan.
     ///
     /// # Panics
-    /// Before [`end_history`](Self::end_history).
+    /// If called before [`end_history`](Self::end_history).
     pub fn finish(self) -> Result<W, WriteError> {
         let (mut sink, digest) = self.0.finish()?.finish()?;
         sink.write_all(&digest)?;
@@ -169,13 +169,13 @@ impl<W: Write> SnapshotWriter<W> {
     }
 }
 
-/// The steps of both passes.
+/// The logic shared by both passes.
 #[derive(Debug)]
 struct Snapshot<P> {
     pass: P,
     facts: FactRows,
     compacted: i64,
-    /// Up to where the rows have come; none when the history has ended.
+    /// The revision of the latest row, or `None` once the history has ended.
     reached: Option<i64>,
     row: Vec<u8>,
 }
@@ -183,7 +183,7 @@ struct Snapshot<P> {
 impl<P: Pass> Snapshot<P> {
     fn new(mut pass: P, facts: &Facts) -> Result<Self, WriteError> {
         pass.bucket(bucket::KEY.as_bytes())?;
-        // A store without a row is at revision 1.
+        // An empty store is at revision 1.
         let compacted = facts.compacted().unwrap_or(0);
         Ok(Self { pass, facts: facts.rows(), compacted, reached: Some(1), row: Vec::new() })
     }
@@ -231,7 +231,7 @@ impl<P: Pass> Snapshot<P> {
     }
 }
 
-/// Field `key` of `mvccpb.KeyValue`, the only one of a tombstone.
+/// Field number of `key` in `mvccpb.KeyValue`. A tombstone has no other fields.
 const KV_KEY: u32 = 1;
 
 fn tombstone_bytes(key_bytes: usize) -> usize {

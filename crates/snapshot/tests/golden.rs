@@ -1,4 +1,4 @@
-//! Files that are kept: one that etcd wrote, and what is written here, byte for byte.
+//! Golden tests: read a file that etcd wrote, and check our own output byte for byte.
 
 use sha2::{Digest, Sha256};
 use tailwater_snapshot::{
@@ -75,11 +75,11 @@ fn a_flipped_byte_of_it_is_survived() {
         let mut flipped = ETCD.to_vec();
         flipped[at] ^= 0xff;
         let Ok(reader) = SnapshotReader::open(flipped.as_slice(), Limits::default()) else { continue };
-        // Not at each of them: a checksum takes long in a build without optimisation.
+        // Only verify some offsets, because the checksum is slow in a debug build.
         if at % 300 == 0 {
             assert!(matches!(reader.verify_trailer(), Err(SnapshotError::Checksum)), "byte {at}");
         }
-        // An answer or an error, but an end.
+        // These may succeed or fail, but must not hang or panic.
         let _ = reader.status();
         let _ = reader.facts();
     }
@@ -113,7 +113,7 @@ fn what_is_written_stays_the_same_byte_for_byte() -> Result<(), Box<dyn std::err
     Ok(())
 }
 
-/// The form that etcdutl prints.
+/// The snapshot's hash, as etcdutl prints it.
 const HASH: u32 = 3_355_203_762;
-/// Changes when the layout of pages does. Then let etcd judge it again (`tests/etcd`), and note the new one.
+/// This changes when the page layout does. Validate the new layout against etcd (`tests/etcd`) before updating it.
 const DIGEST: &str = "772df23fb5740445c97815375d7f8009f64df64340fb64c264aa19dd14ee2a05";

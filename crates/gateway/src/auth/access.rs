@@ -1,19 +1,20 @@
-//! The rights that each method requires before its request is read; one place, so that no method is forgotten.
+//! The permissions that each method requires before its request is read. They are kept in one place so that no method
+//! is forgotten.
 
 /// The callers that a method accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Everybody.
+    /// Any client.
     Anybody,
     /// Clients that have logged in. The method then checks its request.
     Known,
-    /// Users with the role root.
+    /// Users with the root role.
     Root,
-    /// The method asks for what its request needs.
+    /// The method does its own checks, depending on the request.
     Own,
 }
 
-/// The methods that don't require the role root.
+/// The methods that don't require the root role.
 const OPEN: &[(&str, Access)] = &[
     ("/etcdserverpb.KV/Range", Access::Own),
     ("/etcdserverpb.KV/RangeStream", Access::Own),
@@ -23,23 +24,23 @@ const OPEN: &[(&str, Access)] = &[
     ("/etcdserverpb.Watch/Watch", Access::Own),
     ("/etcdserverpb.Lease/LeaseGrant", Access::Known),
     ("/etcdserverpb.Lease/LeaseRevoke", Access::Known),
-    // Per request of the stream.
+    // Checked for each request on the stream.
     ("/etcdserverpb.Lease/LeaseKeepAlive", Access::Own),
     ("/etcdserverpb.Lease/LeaseTimeToLive", Access::Known),
     ("/etcdserverpb.Lease/LeaseLeases", Access::Known),
-    // Malformed URLs are refused first.
+    // Malformed URLs are rejected before permissions are checked.
     ("/etcdserverpb.Cluster/MemberAdd", Access::Own),
     ("/etcdserverpb.Cluster/MemberUpdate", Access::Own),
     ("/etcdserverpb.Cluster/MemberList", Access::Known),
-    // Listing; to raise and to disarm is root's.
+    // Applies to listing alarms. Raising and disarming them requires root.
     ("/etcdserverpb.Maintenance/Alarm", Access::Known),
     ("/etcdserverpb.Maintenance/Status", Access::Known),
     ("/etcdserverpb.Auth/AuthStatus", Access::Anybody),
     ("/etcdserverpb.Auth/Authenticate", Access::Anybody),
-    // One's own.
+    // Users may read their own entry and their own roles.
     ("/etcdserverpb.Auth/UserGet", Access::Own),
     ("/etcdserverpb.Auth/RoleGet", Access::Own),
-    // Made of calls to the services above, with the same credentials.
+    // Implemented as calls to the services above, with the same credentials.
     ("/v3electionpb.Election/Campaign", Access::Own),
     ("/v3electionpb.Election/Proclaim", Access::Own),
     ("/v3electionpb.Election/Leader", Access::Own),
@@ -51,7 +52,7 @@ const OPEN: &[(&str, Access)] = &[
     ("/grpc.health.v1.Health/Watch", Access::Anybody),
 ];
 
-/// Returns the callers that the method at `path` accepts. A method that is not named above is root's.
+/// Returns the callers that the method at `path` accepts. Methods not listed in `OPEN` require root.
 pub(crate) fn of(path: &str) -> Access {
     OPEN.iter().find(|(open, _)| *open == path).map_or(Access::Root, |(_, access)| *access)
 }

@@ -1,4 +1,4 @@
-//! Settings of auth.
+//! Auth settings.
 
 use std::time::Duration;
 
@@ -6,29 +6,29 @@ use super::jwt::{JwtConfig, JwtTokens};
 use super::simple::SimpleTokens;
 use super::{Passwords, Tokens};
 
-/// etcd's default work factor of bcrypt, which also stands in for one that can't be.
+/// etcd's default bcrypt cost. Also used if the configured cost is out of range.
 const BCRYPT_COST_DEFAULT: u32 = 10;
 const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=31;
-/// Stands in for a TTL of nothing.
+/// The default token TTL. Also used if the configured TTL is zero.
 const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// How clients show who they are.
+/// How clients authenticate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthConfig {
     /// The kind of token that a login returns. Default: simple tokens.
     pub token: TokenConfig,
-    /// Work factor of password hashes, 4 to 31; another one counts as 10. Default 10.
+    /// The bcrypt cost of password hashes, from 4 to 31. Other values are treated as 10. Default 10.
     pub bcrypt_cost: u32,
 }
 
 /// The kinds of tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenConfig {
-    /// None: only certificates tell who a client is.
+    /// No tokens. Clients can only authenticate by certificate.
     None,
-    /// Signed with a secret of the cluster. They live for this long after their last use; zero: 300 s.
+    /// Tokens signed with the cluster's secret. They expire this long after their last use. Zero means 300 s.
     Simple(Duration),
-    /// Signed with a key that the operator gives.
+    /// Tokens signed with a key that the operator provides.
     Jwt(JwtConfig),
 }
 
@@ -38,13 +38,13 @@ impl Default for AuthConfig {
     }
 }
 
-/// The keys of tokens can't be used; the text says why.
+/// The token keys are unusable. The message gives the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("auth: {0}")]
 pub struct AuthConfigError(String);
 
 impl AuthConfig {
-    /// Reads the keys that tokens are made and checked with.
+    /// Parses the keys that sign and verify tokens.
     ///
     /// # Errors
     /// See [`AuthConfigError`].
@@ -62,7 +62,7 @@ impl AuthConfig {
         }
     }
 
-    /// Whether the keys can be used.
+    /// Checks that the token keys are usable.
     ///
     /// # Errors
     /// See [`AuthConfigError`].

@@ -1,4 +1,4 @@
-//! Checks that must hold for tokens, whatever bytes come.
+//! Token properties that must hold for arbitrary input.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -36,11 +36,11 @@ fn jwt() -> JwtTokens {
     JwtTokens::new(&config).expect("a shared secret")
 }
 
-/// A token that nobody with the secret has made: it is nobody's. One byte says where the token of a user is changed, the
-/// rest is also taken for a token as it stands.
+/// Checks that tokens created without the secret are rejected. The input is first tried as a token itself. Then it is
+/// used to corrupt a valid token, at the offset given by its first byte.
 ///
 /// # Panics
-/// It is somebody's.
+/// If such a token is accepted.
 #[must_use]
 pub fn token(data: &[u8]) -> bool {
     let (rules, simple, jwt) = (rules(), SimpleTokens::new(1000), jwt());
@@ -69,7 +69,8 @@ pub fn token(data: &[u8]) -> bool {
     true
 }
 
-/// Claims under a signature that is right: those of another maker with the same secret. `true` when they name somebody.
+/// Verifies arbitrary claims with a valid signature, as another issuer with the same secret might send. Returns `true`
+/// if they identify a user.
 #[must_use]
 pub fn claims(data: &[u8]) -> bool {
     use base64::Engine as _;

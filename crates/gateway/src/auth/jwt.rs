@@ -1,7 +1,7 @@
-//! JSON web tokens: signed by a key that the operator gives, so that they can also be made elsewhere.
+//! JSON web tokens. They are signed with a key that the operator provides, so other systems can issue them too.
 //!
-//! A token names a user and the auth revision that it was made at. Once users or roles have changed it is refused with
-//! "revision of auth store is old", and its client logs in again; so it is in etcd, too.
+//! A token contains a user name and the auth revision at which it was issued. Once users or roles change, it is
+//! rejected with "revision of auth store is old", and the client logs in again. etcd does the same.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -19,18 +19,18 @@ use super::keys;
 pub struct JwtConfig {
     /// RS, PS or HS with 256, 384 or 512; ES256, ES384; EdDSA.
     pub sign_method: String,
-    /// The file of the public key; alone it can check tokens and make none.
+    /// Contents of the public key file. With only this key, tokens can be verified but not issued.
     pub public_key: Option<Vec<u8>>,
-    /// The file of the private key, or of the shared secret of an HS method.
+    /// Contents of the private key file, or the shared secret for an HS method.
     pub private_key: Option<Vec<u8>>,
-    /// Seconds that a token lives. Default 300.
+    /// Token lifetime in seconds. Default 300.
     pub ttl_seconds: u64,
 }
 
-/// The methods that are known. etcd's ES512 is missing: the library that signs does not know its curve.
+/// The supported signing methods. etcd also has ES512, but the signing library doesn't support its curve.
 const SIGN_METHODS: &str = "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 HS256 HS384 HS512 EdDSA";
 
-/// Makes and checks tokens.
+/// Issues and verifies JSON web tokens.
 pub(crate) struct JwtTokens {
     method: String,
     signer: Option<Signer>,
@@ -55,7 +55,7 @@ struct Header {
     alg: String,
 }
 
-/// In the order in which Go writes them.
+/// The claims of an issued token, in the order in which Go writes them.
 #[derive(Serialize)]
 struct Claims<'a> {
     exp: u64,
@@ -74,7 +74,7 @@ struct Claimed {
 
 impl JwtTokens {
     /// # Errors
-    /// The method is unknown, or the keys are missing, unreadable, or none of one pair.
+    /// The method is unknown, or the keys are missing, are unreadable or don't match.
     pub(super) fn new(config: &JwtConfig) -> Result<Self, String> {
         let method = config.sign_method.clone();
         let (signer, verifier) = match method.as_str() {
@@ -101,7 +101,7 @@ impl JwtTokens {
         Ok(Self { method, signer, verifier, ttl_seconds: config.ttl_seconds })
     }
 
-    /// A token of a user. `None`: there is no key to sign with.
+    /// Issues a token for a user. Returns `None` if there is no signing key.
     pub(super) fn assign(&self, user: &str, revision: u64, now_seconds: u64) -> Option<String> {
         let signer = self.signer.as_ref()?;
         let claims = Claims { exp: now_seconds.saturating_add(self.ttl_seconds), revision, username: user };
@@ -112,12 +112,12 @@ impl JwtTokens {
         Some(format!("{signed}.{}", BASE64.encode(signature)))
     }
 
-    /// Returns the user of a token that is valid now.
+    /// Returns the token's user if the token is currently valid.
     pub(super) fn caller(&self, token: &str, now_seconds: u64) -> Option<Caller> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (head, claims) = signed.split_once('.')?;
         let header: Header = serde_json::from_slice(&BASE64.decode(head).ok()?).ok()?;
-        // Never what the token says, always what was agreed on.
+        // Always verify with the configured method. The token must not choose it.
         if header.alg != self.method || !self.verifier.holds(signed.as_bytes(), &BASE64.decode(signature).ok()?) {
             return None;
         }
@@ -221,7 +221,8 @@ fn private_block(config: &JwtConfig) -> Result<Option<(String, Vec<u8>)>, String
     keys::pem_block(file).map(Some).ok_or_else(|| "the priv-key is no PEM file".to_owned())
 }
 
-/// The key that tokens are checked with: of the private key, which the other must match, else the other.
+/// Returns the verification key: `own`, which is derived from the private key, or else the configured public key. If
+/// both exist, they must match.
 fn one_public_key(own: Option<Vec<u8>>, config: &JwtConfig) -> Result<Vec<u8>, String> {
     let given = match &config.public_key {
         None => None,
@@ -229,7 +230,7 @@ fn one_public_key(own: Option<Vec<u8>>, config: &JwtConfig) -> Result<Vec<u8>, S
             let (label, der) = keys::pem_block(file).ok_or("the pub-key is no PEM file")?;
             let key = match label.as_str() {
                 "RSA PUBLIC KEY" => Some(der),
-                // etcd takes the key out of a certificate, too.
+                // etcd also accepts a certificate as the public key.
                 "CERTIFICATE" => PeerCertificate::public_key_info(&der).and_then(|info| keys::public_key(&info)),
                 _ => keys::public_key(&der),
             };

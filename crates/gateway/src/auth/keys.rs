@@ -1,4 +1,4 @@
-//! Keys as files hold them: PEM around DER, as far as tokens need it.
+//! Parses key files: just enough PEM and DER for tokens.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -7,28 +7,28 @@ const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
 const OCTET_STRING: u8 = 0x04;
-/// Where an EC private key holds its public one.
+/// Tag of the public key inside an EC private key.
 const PUBLIC_IN_PRIVATE: u8 = 0xa1;
 
-/// The first block of a PEM file: its label and what it holds.
+/// Returns the label and decoded contents of the first block in a PEM file.
 pub(super) fn pem_block(text: &[u8]) -> Option<(String, Vec<u8>)> {
     let text = std::str::from_utf8(text).ok()?;
     let (_, rest) = text.split_once("-----BEGIN ")?;
     let (label, rest) = rest.split_once("-----")?;
     let (body, _) = rest.split_once(&format!("-----END {label}-----"))?;
-    // "Proc-Type" and the like stand before an encrypted key, which is of no use here.
+    // Headers such as "Proc-Type" aren't handled. They precede encrypted keys, which can't be used anyway.
     let body: String = body.split_whitespace().collect();
     Some((label.to_owned(), BASE64.decode(body).ok()?))
 }
 
-/// The key inside a SubjectPublicKeyInfo, in the form of its algorithm.
+/// Extracts the key from a SubjectPublicKeyInfo, in its algorithm's format.
 pub(super) fn public_key(spki: &[u8]) -> Option<Vec<u8>> {
     let mut fields = Der(spki).take(SEQUENCE)?;
     fields.take(SEQUENCE)?;
     bits(fields.take(BIT_STRING)?)
 }
 
-/// Private and public part of an EC key, in PKCS#8 or SEC 1.
+/// Returns the private and public parts of an EC key in PKCS#8 or SEC 1 format.
 pub(super) fn ec_private_key(label: &str, der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut fields = Der(der).take(SEQUENCE)?;
     fields.take(INTEGER)?;
@@ -52,7 +52,7 @@ fn bits(content: Der<'_>) -> Option<Vec<u8>> {
     Some(bytes.to_vec())
 }
 
-/// The rest of a row of DER elements.
+/// The unread part of a sequence of DER elements.
 #[derive(Clone, Copy)]
 struct Der<'a>(&'a [u8]);
 

@@ -1,4 +1,4 @@
-//! Passwords: hashed and compared beside the threads that serve, a bounded number at a time.
+//! Hashes and verifies passwords off the serving threads, with limited concurrency.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use tokio::sync::Semaphore;
 
 use crate::status::{Code, Fault};
 
-/// bcrypt reads no more; etcd refuses a longer one.
+/// bcrypt ignores bytes beyond this length, and etcd rejects longer passwords.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// Hashes and compares. Each takes a tenth of a second of CPU, and anybody can ask for it: more than a few at a
-/// time would slow down everything else.
+/// Hashes and verifies passwords. Each operation takes a tenth of a second of CPU time, and any client can trigger one.
+/// Running more than a few at a time would slow down everything else.
 #[derive(Clone)]
 pub(crate) struct Passwords {
     cost: u32,
@@ -20,12 +20,12 @@ pub(crate) struct Passwords {
 }
 
 impl Passwords {
-    /// With this work factor; `at_once` of them run at a time, the others wait.
+    /// Uses the given bcrypt cost. Up to `at_once` operations run concurrently, and the rest wait.
     pub(crate) fn new(cost: u32, at_once: usize) -> Self {
         Self { cost, permits: Arc::new(Semaphore::new(at_once)) }
     }
 
-    /// A hash as it travels in requests.
+    /// Hashes a password. The result is in base64, as used in requests.
     ///
     /// # Errors
     /// The password is too long.
@@ -37,23 +37,23 @@ impl Passwords {
         let cost = self.cost;
         let hashed = self.run(move || bcrypt::hash_with_result(password, cost)).await?;
         match hashed {
-            // The version that Go's bcrypt writes; what is hashed is the same.
+            // Use the version prefix that Go's bcrypt writes. The hash itself is the same.
             Ok(parts) => Ok(BASE64.encode(parts.format_for_version(bcrypt::Version::TwoA))),
             Err(error) => Err(Fault::Other(Code::Unknown, error.to_string())),
         }
     }
 
-    /// Whether this is the password. A hash that can't be read fits none.
+    /// Whether the password matches the hash. A malformed hash matches no password.
     pub(crate) async fn fits(&self, password: String, hash: Vec<u8>) -> Result<bool, Fault> {
         let Ok(hash) = String::from_utf8(hash) else { return Ok(false) };
         self.run(move || bcrypt::verify(password, &hash).unwrap_or(false)).await
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Fault> {
-        // Never closed.
+        // The semaphore is never closed.
         let permit = self.permits.clone().acquire_owned().await.map_err(|_| Fault::Stopped)?;
         let work = move || {
-            // Held until the work is done, also when nobody waits for it any more.
+            // Hold the permit until the work is done, even if the caller has stopped waiting.
             let _permit = permit;
             work()
         };

@@ -1,5 +1,5 @@
-//! The Auth service. What reads, reads the auth state in this process's tail behind a barrier; what changes, is proposed
-//! with the password hashed already.
+//! The Auth service. Reads wait for a barrier and then use the auth state from this process's tail. Changes are
+//! proposed, with passwords already hashed.
 
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
@@ -12,9 +12,9 @@ use crate::Gateway;
 use crate::kv::mismatched;
 use crate::status::Fault;
 
-/// Bytes of the secret that tokens are made with.
+/// Size of the secret that signs tokens.
 const SECRET_BYTES: usize = 32;
-/// Logins begun anew because users or roles changed while the password was compared.
+/// Maximum attempts per login. A login is retried if users or roles change while the password is being verified.
 pub(super) const LOGINS_MAX: usize = 8;
 
 impl Gateway {
@@ -26,7 +26,7 @@ impl Gateway {
         Ok(pb::AuthStatusResponse { header: Some(self.current_header()), enabled, auth_revision })
     }
 
-    /// `Auth.Authenticate`. Costs no raft entry: see [`super::simple`].
+    /// `Auth.Authenticate`. Needs no raft entry: see [`super::simple`].
     pub(crate) async fn authenticate(
         &self,
         request: pb::AuthenticateRequest,
@@ -62,7 +62,7 @@ impl Gateway {
         Err(Fault::AuthOldRevision)
     }
 
-    /// A login that another node checks.
+    /// Forwards a login to a node that can verify the password.
     async fn authenticate_elsewhere(
         &self,
         request: pb::AuthenticateRequest,
@@ -106,7 +106,7 @@ impl Gateway {
         Ok(pb::AuthUserAddResponse { header })
     }
 
-    /// `Auth.UserGet`: oneself, or anybody for root.
+    /// `Auth.UserGet`. Users may read their own entry, and root may read any.
     pub(crate) async fn user_get(
         &self,
         credentials: &Credentials,
@@ -142,7 +142,7 @@ impl Gateway {
         Ok(pb::AuthUserDeleteResponse { header })
     }
 
-    /// `Auth.UserChangePassword`. Without a password a hash may be given, as newer clients do.
+    /// `Auth.UserChangePassword`. Accepts a hash instead of a password, as newer clients send.
     pub(crate) async fn user_change_password(
         &self,
         credentials: &Credentials,
@@ -190,7 +190,7 @@ impl Gateway {
         Ok(pb::AuthRoleAddResponse { header })
     }
 
-    /// `Auth.RoleGet`: a role that one has, or any for root.
+    /// `Auth.RoleGet`. Users may read their own roles, and root may read any.
     pub(crate) async fn role_get(
         &self,
         credentials: &Credentials,
@@ -256,7 +256,7 @@ impl Gateway {
     ) -> Result<Option<pb::ResponseHeader>, Fault> {
         match self.propose(credentials, request_bytes, command).await? {
             Answer::AuthChanged(revision) => {
-                // A client that gets the answer will be judged here by what the command has done.
+                // Once the client has the response, this node must check its calls against the new auth state.
                 self.settle(true).await?;
                 Ok(self.complete(Some(pb::ResponseHeader { revision: revision.0, ..Default::default() })))
             }
@@ -270,7 +270,8 @@ fn wrong_password(user: &str) -> Fault {
     Fault::AuthFailed
 }
 
-/// A state that was restored with auth on brings no secret; the first login makes one. Returns from where on there is one.
+/// Proposes a token secret and returns the position from which one exists. A state that was restored with auth enabled
+/// has no secret, so the first login creates it.
 pub(super) async fn choose_secret(write_plane: &dyn WritePlane) -> Result<Position, Fault> {
     let secret = write::AuthTokenSecret { token_secret: secret() };
     Ok(write_plane.propose(Command::AuthTokenSecret(secret)).await?.position)
@@ -280,7 +281,7 @@ fn secret() -> bytes::Bytes {
     rand::random::<[u8; SECRET_BYTES]>().to_vec().into()
 }
 
-/// Whether the rights of a caller were looked at in a state that may be older than the one that a write met.
+/// Whether a write failed because its caller was authorized against an outdated auth state.
 pub(crate) fn is_stale(error: &ProposeError) -> bool {
     use tailwater_consensus::{ApplyError, AuthError};
     matches!(error, ProposeError::Refused(ApplyError::Auth(AuthError::OldRevision)))

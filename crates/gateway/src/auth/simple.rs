@@ -1,21 +1,21 @@
-//! Simple tokens: made by any process of the cluster, and checked by any, without a word between them.
+//! Simple tokens. Any process in the cluster can issue and verify them without coordination.
 //!
-//! etcd keeps its simple tokens in the memory of each member, put there by a raft entry per login. Here a token says itself
-//! whose it is and when it was made, under a signature whose key rests on the secret in the auth state and on the hash of
-//! the user's password. So a login costs no raft entry, a fanout knows the token of a member at once, a restart ends none,
-//! and a new password, a deleted user, or turning auth off ends all that it concerns.
+//! etcd keeps simple tokens in each member's memory, at the cost of one raft entry per login. Here a token contains its
+//! user and issue time. It is signed with a key derived from the secret in the auth state and the user's password hash.
+//! So a login needs no raft entry, a fanout accepts a member's token immediately, and tokens survive restarts. Changing
+//! a password, deleting a user or disabling auth invalidates all affected tokens.
 //!
-//! The same hash may be set again, or a deleted user come back with it. So a token also names the auth revision that it was made
-//! at, and the user's password must not be newer. The first release has random bytes there. As a number they are far above any
-//! revision, so its tokens pass this check.
+//! The same hash may be set again, or a deleted user may be recreated with it. So a token also contains the auth
+//! revision at which it was issued, and the user's password must not be newer. Tokens from the first release have
+//! random bytes in that field. Read as a number, they are far above any revision, so those tokens pass this check.
 //!
-//! A token lives for the TTL from when this process made it or has seen it last, as in etcd. That is measured by a clock that
-//! nobody sets. A token that is new to this process may come from a machine whose clock is wrong. So it is taken for a fresh
-//! one, unless the clocks would have to differ by more than an hour. A client with a dead token is asked to log in again, which
-//! clients do by themselves.
+//! As in etcd, a token expires one TTL after this process issued it or last saw it. A monotonic clock measures that
+//! time. A token that is new to this process may come from a machine whose clock is wrong. So it is treated as fresh,
+//! unless that would imply a clock skew of more than an hour. A client with an expired token must log in again, which
+//! clients do automatically.
 //!
-//! Format: `tw1.` + base64url(time in milliseconds since 1970; auth revision; user) + `.` + base64url(HMAC-SHA-256 of what stands
-//! before the second dot). Numbers have 8 bytes, big endian.
+//! Format: `tw1.` + base64url(time in milliseconds since 1970; auth revision; user) + `.` + base64url(HMAC-SHA-256 of
+//! everything before the second dot). Numbers are 8 bytes, big endian.
 
 use std::collections::HashMap;
 
@@ -26,34 +26,34 @@ use ring::{digest, hmac};
 use tailwater_consensus::{Auth, LoginMark, Vouched};
 
 const PREFIX: &str = "tw1.";
-/// Tokens remembered as seen; those beyond it live for the TTL from when they were made.
+/// Maximum number of tokens whose last use is tracked. Further tokens expire one TTL after they were issued.
 const SEEN_MAX: usize = 1 << 16;
-/// Clocks that differ by more than this are no reason to take a token.
+/// Maximum clock skew tolerated when a token is first seen.
 const CLOCKS_DIFFER_MS_MAX: u64 = 3_600_000;
 
-/// A moment by both clocks of this machine, in milliseconds.
+/// A reading of this machine's wall clock and monotonic clock, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
-    /// Since 1970. The clock may be wrong, and jumps when it is corrected.
+    /// Time since 1970. This clock may be wrong, and jumps when it is corrected.
     pub(crate) wall_ms: u64,
-    /// Since this process began, or some moment before.
+    /// Monotonic time since an arbitrary point that is fixed for this process.
     pub(crate) steady_ms: u64,
 }
 
-/// Makes and checks tokens.
+/// Issues and verifies simple tokens.
 pub(crate) struct SimpleTokens {
     ttl_ms: u64,
-    /// When a token was seen last, by the steady clock. The key is its signature.
+    /// When each token was last seen, on the monotonic clock. Keyed by signature.
     seen: Mutex<HashMap<[u8; 32], u64>>,
-    /// Tokens that another node has vouched for, by their signature.
+    /// Tokens that another node has vouched for, keyed by signature.
     vouched: Mutex<HashMap<[u8; 32], Known>>,
 }
 
 /// A token that another node has vouched for.
 struct Known {
-    /// SHA-256 of the whole token: nobody has checked its signature here.
+    /// SHA-256 of the whole token. Needed because this node can't verify the signature.
     digest: [u8; 32],
-    /// The user's mark at that time.
+    /// The user's mark when the token was vouched for.
     mark: LoginMark,
 }
 
@@ -77,7 +77,8 @@ impl<'a> Said<'a> {
         Some(Self { signed, signature, made_ms, revision, user: String::from_utf8(user.to_vec()).ok()? })
     }
 
-    /// Whether it was made with the secret and the user's password of now. False where only marks of them are known.
+    /// Whether the token was signed with the current secret and the user's current password. Always false on a node
+    /// that only has their marks.
     fn is_true(&self, rules: &Auth) -> bool {
         let Some(key) = key(rules, &self.user) else { return false };
         hmac::verify(&key, self.signed.as_bytes(), &self.signature).is_ok()
@@ -85,12 +86,12 @@ impl<'a> Said<'a> {
     }
 }
 
-/// Returns the user that a token was made for, however old it is.
+/// Verifies a token, regardless of its age, and returns its user.
 pub(super) fn signer(rules: &Auth, token: &str) -> Option<String> {
     Said::read(token).filter(|said| said.is_true(rules)).map(|said| said.user)
 }
 
-/// A token of a user. `None`: there is no such user, or no secret.
+/// Creates a token for a user. Returns `None` if the user or the secret doesn't exist.
 pub(super) fn make(rules: &Auth, user: &str, now_ms: u64) -> Option<String> {
     let key = key(rules, user)?;
     let body = [&now_ms.to_be_bytes()[..], &rules.revision().to_be_bytes(), user.as_bytes()].concat();
@@ -108,21 +109,21 @@ impl SimpleTokens {
         Self { ttl_ms, seen: Mutex::default(), vouched: Mutex::default() }
     }
 
-    /// A token of a user, made now. `None`: there is no such user, or no secret.
+    /// Issues a token for a user and starts its TTL. Returns `None` if the user or the secret doesn't exist.
     pub(super) fn assign(&self, rules: &Auth, user: &str, now: Moment) -> Option<String> {
         let token = make(rules, user, now.wall_ms)?;
         self.is_alive(Said::read(&token)?.signature, now.wall_ms, now);
         Some(token)
     }
 
-    /// The user of a token that is good now.
+    /// Returns the token's user if the token is currently valid.
     pub(super) fn user(&self, rules: &Auth, token: &str, now: Moment) -> Option<String> {
         let said = Said::read(token)?;
         let is_true = if rules.has_marks() { self.is_vouched(rules, &said, token) } else { said.is_true(rules) };
         (is_true && self.is_alive(said.signature, said.made_ms, now)).then_some(said.user)
     }
 
-    /// Whether another node must be asked whose token this is.
+    /// Whether another node must be asked to verify this token.
     pub(super) fn is_unknown(&self, rules: &Auth, token: &str) -> bool {
         rules.is_enabled()
             && rules.has_marks()
@@ -136,7 +137,7 @@ impl SimpleTokens {
         known.is_some_and(|known| rules.login_mark(&said.user) == Some(known.mark))
     }
 
-    /// Takes a token for the user's as long as the user's mark stays.
+    /// Caches a token that another node has verified. The entry is valid until the user's mark changes.
     pub(super) fn learn(&self, client: &Vouched, now: Moment) {
         let Some(said) = Said::read(&client.token) else { return };
         let mut vouched = self.vouched.lock();
@@ -146,7 +147,7 @@ impl SimpleTokens {
             vouched.retain(|signature, _| seen.get(signature).is_some_and(is_alive));
         }
         if vouched.len() >= SEEN_MAX {
-            // The others are asked about again when they come.
+            // Evicted tokens are verified again on their next use.
             vouched.clear();
         }
         vouched.insert(said.signature, Known { digest: digest(&client.token), mark: client.mark });
@@ -156,7 +157,7 @@ impl SimpleTokens {
         let is_seen_within = |last_ms: u64, ms: u64| now.steady_ms.saturating_sub(last_ms) < ms;
         let mut seen = self.seen.lock();
         if let Some(last_ms) = seen.get_mut(&signature) {
-            // A dead one is remembered, or it would be new the next time.
+            // Keep the entry of an expired token, or it would look new on its next use.
             let is_alive = is_seen_within(*last_ms, self.ttl_ms);
             if is_alive {
                 *last_ms = now.steady_ms;
@@ -178,11 +179,11 @@ impl SimpleTokens {
     }
 }
 
-/// Another for each user, and for each password of it.
+/// Derives the signing key, which is different for each user and password.
 fn key(rules: &Auth, user: &str) -> Option<hmac::Key> {
     let secret = rules.token_secret();
     let stored = rules.user(user)?;
-    // Everybody may know a mark.
+    // Marks are public, so they must not be used as keys.
     if secret.is_empty() || rules.has_marks() {
         return None;
     }
@@ -204,7 +205,7 @@ mod tests {
 
     const TTL: u64 = 1000;
 
-    /// A moment of a machine that started in 1970.
+    /// A clock reading on a machine that booted in 1970, so that both clocks agree.
     fn moment(ms: u64) -> Moment {
         Moment { wall_ms: ms, steady_ms: ms }
     }
@@ -262,7 +263,7 @@ mod tests {
         }
     }
 
-    /// It has random bytes where a revision stands now.
+    /// The first release wrote random bytes where the revision is now.
     #[test]
     fn tokens_of_the_first_release_are_taken() {
         let rules = rules("s", &[("u", "hash")]);
@@ -304,7 +305,7 @@ mod tests {
         assert_eq!(maker.user(&rules, &token, moment(6000)), None, "nobody has used it here");
     }
 
-    /// A machine resumes without a time service.
+    /// Clocks can differ when a machine resumes without a time service.
     #[test]
     fn members_whose_clocks_differ_take_each_others_tokens() {
         let rules = rules("s", &[("u", "hash")]);

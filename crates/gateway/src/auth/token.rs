@@ -1,4 +1,4 @@
-//! The kind of tokens that this process makes and knows.
+//! The kind of token that this process issues and accepts.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -11,9 +11,9 @@ use super::jwt::JwtTokens;
 use super::simple::{Moment, SimpleTokens};
 use crate::status::Fault;
 
-/// Makes and checks tokens.
+/// Issues and verifies tokens.
 pub(crate) enum Tokens {
-    /// No token is known, and no login succeeds.
+    /// No token is accepted, and no login succeeds.
     None,
     /// See [`SimpleTokens`].
     Simple(SimpleTokens),
@@ -22,10 +22,10 @@ pub(crate) enum Tokens {
 }
 
 impl Tokens {
-    /// A token for a user whose password was right.
+    /// Issues a token for an authenticated user.
     ///
     /// # Errors
-    /// `AuthFailed`: the user is gone meanwhile; `VerifyOnly`.
+    /// `AuthFailed` if the user has since been deleted, or `VerifyOnly`.
     pub(crate) fn assign(&self, rules: &Auth, user: &str) -> Result<String, Fault> {
         match self {
             Self::None => Err(Fault::AuthFailed),
@@ -34,7 +34,7 @@ impl Tokens {
         }
     }
 
-    /// Returns the user of this token. A "Bearer " in front of it is ignored.
+    /// Returns the token's user. A "Bearer " prefix is ignored.
     pub(crate) fn caller(&self, rules: &Auth, token: &HeaderValue) -> Option<Caller> {
         let token = text_of(token)?;
         match self {
@@ -47,7 +47,7 @@ impl Tokens {
         }
     }
 
-    /// A token for a client that another node has recognised.
+    /// Returns a token for a client that another node has authenticated.
     ///
     /// # Errors
     /// See [`Tokens::assign`].
@@ -57,26 +57,26 @@ impl Tokens {
                 tokens.learn(&vouched, now());
                 Ok(vouched.token)
             }
-            // Their key is the operator's, and not in the auth state.
+            // The JWT key comes from the operator, not from the auth state, so this node signs the token itself.
             Self::Jwt(_) | Self::None => self.assign(rules, &vouched.user),
         }
     }
 
-    /// The token as text, if only another node can tell whose it is, and has not done so yet.
+    /// Returns the token as a string if it still has to be verified by another node.
     pub(crate) fn unknown(&self, rules: &Auth, token: &HeaderValue) -> Option<String> {
         let Self::Simple(tokens) = self else { return None };
         let token = text_of(token)?;
         tokens.is_unknown(rules, token).then(|| token.to_owned())
     }
 
-    /// Remembers whose token it is.
+    /// Caches a token that another node has verified.
     pub(crate) fn learn(&self, vouched: &Vouched) {
         if let Self::Simple(tokens) = self {
             tokens.learn(vouched, now());
         }
     }
 
-    /// Whether tokens are made with the secret in the auth state.
+    /// Whether tokens are signed with the secret in the auth state.
     pub(crate) fn needs_secret(&self) -> bool {
         matches!(self, Self::Simple(_))
     }

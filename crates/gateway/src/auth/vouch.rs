@@ -1,6 +1,6 @@
-//! Nodes ask each other who a client is. A fanout has marks in place of password hashes and of the secret that signs tokens
-//! ([`Auth::without_secrets`]). It passes logins on to a node that has the secrets, and asks it once for each token that is new to
-//! it. The answer counts until the user's mark changes.
+//! Lets one node authenticate clients for another. A fanout has marks in place of the password hashes and the token
+//! secret ([`Auth::without_secrets`]). It forwards logins to a node that has the secrets, and asks that node to verify
+//! each new token once. The result is valid until the user's mark changes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,38 +17,39 @@ use super::{AuthConfig, Credentials, Passwords, simple};
 use crate::Gateway;
 use crate::status::{Code, Fault};
 
-/// Between two looks whether the state has come to a position.
+/// Polling interval while waiting for the auth state to reach a position.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Asks a node with the secrets of auth who a client is, by a state that is no older than what is visible here. `None`: nobody.
+/// Asks a node that has the auth secrets to identify a client, using a state at least as recent as this node's. Returns
+/// `None` if the credentials are invalid.
 pub type VouchForwarder =
     Box<dyn Fn(Shown) -> Pin<Box<dyn Future<Output = Result<Option<Vouched>, Fault>> + Send>> + Send + Sync>;
 
-/// Tells the auth state of this process, and its position. `None`: there is none yet.
+/// Returns this process's auth state and its position, or `None` if there is no state yet.
 pub type AuthTeller = Box<dyn Fn() -> Option<(Position, AuthFacts)> + Send + Sync>;
 
-/// Says who clients of other nodes are. Needs no gateway, which some members don't have.
+/// Authenticates clients on behalf of other nodes. Works without a gateway, because some members have none.
 pub struct Voucher {
     state: AuthTeller,
     passwords: Passwords,
     write_plane: Arc<dyn WritePlane>,
-    /// A state that has not come to a position by then is given up.
+    /// How long to wait for the auth state to reach a position.
     patience: Duration,
-    /// The last facts, and the same decoded: there may be many users, and many questions.
+    /// The most recent facts and their decoded form. Cached because there may be many users and many requests.
     last: Mutex<Option<(AuthFacts, Arc<Auth>)>>,
 }
 
 impl Voucher {
-    /// By the state that `state` tells.
+    /// Creates a voucher that gets the auth state from `state`.
     #[must_use]
     pub fn new(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn WritePlane>, patience: Duration) -> Self {
         Self { state, passwords: config.passwords(), write_plane, patience, last: Mutex::default() }
     }
 
-    /// Returns the user. `None` if it is nobody, or the password is wrong.
+    /// Identifies the user. Returns `None` if the token, user name or password is invalid.
     ///
     /// # Errors
-    /// This node has no such state in time, or no secrets.
+    /// This node doesn't reach position `at` in time, or doesn't have the secrets.
     pub async fn vouch(&self, mut at: Position, shown: Shown) -> Result<Option<Vouched>, Fault> {
         for _ in 0..LOGINS_MAX {
             let rules = self.rules(at).await?;
@@ -103,25 +104,26 @@ impl Voucher {
 }
 
 impl Gateway {
-    /// Asks elsewhere from now on who a client is, where only marks are known here.
+    /// Sets the forwarder that authenticates clients when this node has only marks instead of secrets.
     ///
     /// # Panics
-    /// When it was called before.
+    /// If called more than once.
     pub fn forward_logins(&self, forwarder: VouchForwarder) {
         assert!(self.logins().set(forwarder).is_ok(), "logins are forwarded in one way");
     }
 
-    /// Asks another node who a client is, by a state that is no older than the one visible here.
+    /// Asks another node to identify a client, using a state at least as recent as this node's.
     pub(super) async fn ask_elsewhere(&self, shown: Shown) -> Result<Option<Vouched>, Fault> {
         let unserved = || Fault::Other(Code::Unavailable, "tailwater: no node is known that checks logins".into());
         let forwarder = self.logins().get().ok_or_else(unserved)?;
         forwarder(shown).await
     }
 
-    /// Finds out whose token a client shows, if only another node can tell and it wasn't asked before. Checks know it then.
+    /// Has another node verify the client's token, unless this node can do so itself or has a cached result. Later
+    /// checks use the cache.
     ///
     /// # Errors
-    /// Nobody can tell now.
+    /// No node is available to verify the token.
     pub(crate) async fn learn(&self, credentials: &Credentials) -> Result<(), Fault> {
         let Some(token) = &credentials.token else { return Ok(()) };
         let Some(token) = self.tokens().unknown(&self.auth().rules, token) else { return Ok(()) };
@@ -143,7 +145,7 @@ mod tests {
     use super::super::simple::SimpleTokens;
     use super::*;
 
-    /// Nothing is proposed while there is a secret.
+    /// A stub write plane. Nothing is proposed as long as a secret exists.
     struct NoPlane;
 
     impl WritePlane for NoPlane {
@@ -184,10 +186,10 @@ mod tests {
         Voucher::new(&AuthConfig::default(), state, Arc::new(NoPlane), Duration::from_millis(20))
     }
 
-    /// The whole way of a client of a fanout: it logs in, and comes with its token.
+    /// Covers the whole flow for a client of a fanout: it logs in and then uses its token.
     #[tokio::test]
     async fn a_node_with_marks_learns_who_a_client_is() {
-        // Of "p".
+        // The hash of "p".
         const HASH: &str = "$2b$04$hW6ZtKMgodMogBqEprvMjOGLZ7ycTV1nd/PFpDOxvyVg70hxH0ym2";
         let whole = facts(HASH, 0);
         let member = voucher(whole.clone());

@@ -104,7 +104,7 @@ fn many_keys_of_nested_txns_are_not_compared_one_with_another() {
     let middle: Vec<_> = leaves.chunks(43).map(|inner| txn_op(inner.to_vec(), vec![])).collect();
     let begun = std::time::Instant::now();
     assert_eq!(check(middle), Ok(()));
-    // Some hundred milliseconds without optimisation; compared one with another they would take minutes.
+    // This takes a few hundred milliseconds in a debug build. Pairwise comparison would take minutes.
     assert!(begun.elapsed() < std::time::Duration::from_secs(20), "{:?}", begun.elapsed());
 }
 

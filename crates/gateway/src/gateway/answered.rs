@@ -1,31 +1,32 @@
-//! How far answers have shown the data.
+//! Tracks the highest position that clients have seen.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tailwater_eventlog::Position;
 
-/// A position takes the low bits, and the past that it belongs to the high ones. So one number grows with both.
+/// The position is stored in the low bits and its past in the high bits, so a single number increases with both.
 const POSITION_BITS: u32 = 48;
 const POSITION_MAX: u64 = (1 << POSITION_BITS) - 1;
 
-/// The highest position that was shown. It counts only while the fanout keeps its past ([`tailwater_fanout::ReadSnapshot::past`]):
-/// positions of another one may be lower, and reads must not wait for those that were given up.
+/// The highest position that clients have seen. It is only valid while the fanout keeps the same past
+/// ([`tailwater_fanout::ReadSnapshot::past`]). Positions in a new past may be lower, and reads must not wait for
+/// discarded positions.
 #[derive(Debug, Default)]
 pub(super) struct Answered(AtomicU64);
 
 impl Answered {
-    /// The highest position that was shown of this past; 0 if none was.
+    /// Returns the highest position seen in this past, or 0 if there is none.
     pub(super) fn position(&self, past: u64) -> Position {
         let newest = self.0.load(Ordering::Acquire);
         Position(if newest >> POSITION_BITS == past { newest & POSITION_MAX } else { 0 })
     }
 
-    /// An answer has shown a position of this past.
+    /// Records that a response reflected a position in this past.
     pub(super) fn shown(&self, past: u64, position: Position) {
         self.0.fetch_max(past << POSITION_BITS | position.0.min(POSITION_MAX), Ordering::AcqRel);
     }
 
-    /// Forgets everything.
+    /// Resets the position and the past to 0.
     pub(super) fn forget(&self) {
         self.0.store(0, Ordering::Release);
     }
@@ -42,7 +43,7 @@ mod tests {
         answered.shown(0, Position(100));
         assert_eq!((answered.position(0), answered.position(1)), (Position(255), Position(0)));
         answered.shown(1, Position(60));
-        // The answer to a write that was made before.
+        // A late response to a write from the previous past.
         answered.shown(0, Position(256));
         assert_eq!((answered.position(0), answered.position(1)), (Position(0), Position(60)));
     }

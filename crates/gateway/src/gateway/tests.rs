@@ -74,7 +74,7 @@ fn config() -> GatewayConfig {
     }
 }
 
-/// A gateway in front of this write plane, whose fanout stands at position 10. The directory must outlive it.
+/// Creates a gateway with this write plane and a fanout at position 10. The directory must outlive the gateway.
 pub(crate) async fn gateway(plane: Arc<dyn WritePlane>) -> (Gateway, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
@@ -98,7 +98,7 @@ async fn a_node_that_is_ahead_of_the_leader_answers_no_linearizable_read() {
     gateway.fanout().stop();
 }
 
-/// Members that are put back to an earlier state when the test says so.
+/// Members that the test can roll back to an earlier state.
 struct Members {
     log: EventLog,
     pasts: [Tail; 2],

@@ -1,11 +1,11 @@
-//! Answers as JSON, written while the client takes them.
+//! Converts responses to JSON as the client reads them.
 //!
-//! An answer is read in the pieces in which it would go to a client of gRPC, and each becomes text when there is room for it.
-//! So a client that doesn't read holds a piece of text, and whatever the call holds for any slow client.
+//! A response is read in the same pieces that a gRPC client would receive, and each piece is converted once there is
+//! room for it. So a stalled client costs one piece of text, plus the memory that the call holds for any slow client.
 //!
-//! An error after the first piece can't change the status of the response. The response is then broken off, so that no
-//! client takes what came for the whole answer: over HTTP/1.1 the connection ends without the last chunk, over HTTP/2 the
-//! stream is reset.
+//! An error after the first piece can't change the HTTP status. The response is aborted instead, so that no client
+//! mistakes it for a complete one. With HTTP/1.1 the connection closes without the final chunk. With HTTP/2 the stream
+//! is reset.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -20,13 +20,14 @@ use super::{error_line, fault_response, stream_refusal, success};
 use crate::caller::Answers;
 use crate::status::{Code, Fault};
 
-/// A line up to this long leaves in one piece, also when it has many events. That is more than a txn of the default size
-/// makes with all previous values.
+/// Lines up to this size are sent in one piece, even if they contain many events. This is enough for a txn of the
+/// default maximum size, including all previous values.
 const LINE_BYTES: usize = 4 << 20;
-/// Room for the names and numbers around short values.
+/// Extra capacity for the field names and numbers around short values.
 const MARGIN_BYTES: usize = 256;
 
-/// An answer of one message. It has a length if it is short; else its head leaves before all of it is read.
+/// Builds a unary response. A short response has a content length. For a long one, the headers are sent before the
+/// whole message has been read.
 pub(super) async fn unary(answers: Result<Answers, Fault>, codec: Codec, memory: TextMemory) -> Response<Body> {
     let begin = async {
         let mut text = Text::new(answers?, codec, memory, false);
@@ -40,7 +41,8 @@ pub(super) async fn unary(answers: Result<Answers, Fault>, codec: Codec, memory:
     }
 }
 
-/// One line per message. The head waits for the first, since a refusal is told by it.
+/// Builds a streaming response with one line per message. The headers wait for the first message, so that they can
+/// report an early error.
 pub(super) async fn stream(answers: Result<Answers, Fault>, codec: Codec, memory: TextMemory) -> Response<Body> {
     let begin = async {
         let mut text = Text::new(answers?, codec, memory, true);
@@ -49,21 +51,21 @@ pub(super) async fn stream(answers: Result<Answers, Fault>, codec: Codec, memory
     };
     match begin.await {
         Ok((text, Some(first))) => success(Body::from_stream(text.rest(first))),
-        // Then there is nothing that a head could be about.
+        // The stream ended without a message, so there is no content for headers to describe.
         Ok((_, None)) => Response::new(Body::empty()),
         Err(fault) => stream_refusal(&fault),
     }
 }
 
-/// The text of an answer, piece by piece.
+/// Produces the JSON text of a response, piece by piece.
 struct Text {
     answers: Answers,
-    /// Bytes that were read and not yet written.
+    /// Bytes that have been read but not yet converted.
     input: Bytes,
     codec: Codec,
     memory: TextMemory,
     has_lines: bool,
-    /// The message that has begun and not ended.
+    /// The writer for the message in progress.
     message: Option<Writer>,
 }
 
@@ -72,7 +74,7 @@ impl Text {
         Self { answers, input: Bytes::new(), codec, memory, has_lines, message: None }
     }
 
-    /// All pieces, the first of which is there already.
+    /// Returns a stream of `first` followed by the remaining pieces.
     fn rest(self, first: Bytes) -> impl Stream<Item = Result<Bytes, String>> {
         futures_util::stream::unfold((Some(first), Some(self)), |(first, text)| async move {
             if let Some(first) = first {
@@ -95,8 +97,8 @@ impl Text {
         })
     }
 
-    /// The next piece, once the client has room for it; none after the last message. The last piece of an answer without
-    /// lines comes when the call has ended well.
+    /// Returns the next piece once the client has room for it, or `None` after the last message. The last piece of a
+    /// unary response is held back until the call has succeeded.
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         std::future::poll_fn(|cx| self.memory.poll_room(cx)).await;
         let mut out = BytesMut::new();
@@ -132,14 +134,14 @@ impl Text {
         Ok(Some(self.memory.hand_out(out.freeze())))
     }
 
-    /// Whether a line goes on in the same piece. Some clients take each chunk of HTTP for an event, so an event is cut only
-    /// where slow clients hold so much text that there is no room for all of it.
+    /// Whether the current line may continue in the same piece. Some clients treat each HTTP chunk as an event. So an
+    /// event is only split if slow clients hold so much memory that it doesn't fit.
     fn may_grow(&self, writer: &Writer, len: usize) -> bool {
         let is_cut_well = len >= LINE_BYTES && writer.is_after_item();
         self.has_lines && !is_cut_well && self.memory.may_grow_to(2 * len)
     }
 
-    /// Reads the prefix of the next message; none at the end.
+    /// Reads the next message's prefix and starts its writer. Returns `None` at the end.
     async fn begin(&mut self, out: &mut BytesMut) -> Result<Option<Writer>, Fault> {
         let mut prefix = [0; PREFIX_BYTES];
         let mut read = 0;
@@ -159,9 +161,9 @@ impl Text {
         Ok(Some(self.codec.begin_answer(len, out)))
     }
 
-    /// Reads on, now that everything is written. False at the end.
+    /// Reads more input after the previous input has been converted. Returns false at the end.
     async fn read(&mut self) -> Result<bool, Fault> {
-        // It counts as under way until it is dropped.
+        // The previous piece counts as in flight until it is dropped.
         self.input = Bytes::new();
         while self.input.is_empty() {
             let Some(piece) = self.answers.next_piece().await? else { return Ok(false) };

@@ -1,4 +1,4 @@
-//! Checks that must hold for messages as JSON, whatever bytes come.
+//! Checks that must hold for JSON messages with arbitrary input.
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -7,30 +7,30 @@ use super::messages::Codec;
 use super::split::Splitter;
 use crate::methods::METHODS;
 
-/// A stream's values are no longer than this here.
+/// Maximum size of a value in a fuzzed stream.
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
-/// The paths of all methods, in the order of their table.
+/// The paths of all methods, in table order.
 pub fn methods() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|&(path, _)| path)
 }
 
-/// The bytes of a request of the method at `path`, if this is one.
+/// Converts a JSON request for the method at `path` to protobuf. Returns `None` if it is invalid.
 #[must_use]
 pub fn json_request(path: &str, json: &[u8]) -> Option<Vec<u8>> {
     Codec::of(path).request(json).ok()
 }
 
-/// The answer of the method at `path` as JSON, if this is one.
+/// Converts a response from the method at `path` to JSON. Returns `None` if it is invalid.
 #[must_use]
 pub fn json_answer(path: &str, message: &[u8]) -> Option<Vec<u8>> {
     Codec::of(path).answer(Bytes::copy_from_slice(message)).ok().map(Vec::from)
 }
 
-/// The values of a stream that arrives in pieces of this many bytes, and whether it ends well.
+/// Splits a stream that arrives in pieces of `piece_bytes`. Returns its values and whether it ended without an error.
 ///
 /// # Panics
-/// Splitting waits though everything is there.
+/// If the splitter waits even though all input is available.
 #[must_use]
 pub fn json_values(stream: &[u8], piece_bytes: usize) -> (Vec<Bytes>, bool) {
     let pieces = stream.chunks(piece_bytes.max(1)).map(|piece| Ok::<_, String>(Bytes::copy_from_slice(piece)));

@@ -1,4 +1,4 @@
-//! Messages between protobuf and JSON, by their descriptors.
+//! Converts messages between protobuf and JSON using their descriptors.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -14,7 +14,7 @@ use super::writer::{Malformed, Room, Turn, Writer};
 use crate::methods::METHODS;
 use crate::status::Fault;
 
-/// The messages of all methods.
+/// The message types of all methods.
 static TYPES: LazyLock<Types> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it");
     let mut answers = Shapes::default();
@@ -30,16 +30,16 @@ static TYPES: LazyLock<Types> = LazyLock::new(|| {
 });
 
 struct Types {
-    /// Request and answer of each method.
+    /// The codec of each method, keyed by path.
     codecs: HashMap<&'static str, Codec>,
     answers: Shapes,
 }
 
-/// Reads requests and writes answers of one method.
+/// Reads the requests and writes the responses of one method.
 #[derive(Clone, Debug)]
 pub(super) struct Codec {
     request: MessageDescriptor,
-    /// Its place among the types of answers.
+    /// Index of the response type in `Types::answers`.
     answer: usize,
 }
 
@@ -49,8 +49,8 @@ impl Codec {
         TYPES.codecs[path].clone()
     }
 
-    /// A request's bytes from the first JSON value there; nothing stands for an empty message. What is not known is passed
-    /// over, fields as well as names of values.
+    /// Converts the first value in `json` to a protobuf request. Empty input means an empty message. Unknown fields and
+    /// unknown enum names are ignored.
     pub(super) fn request(&self, json: &[u8]) -> Result<Vec<u8>, String> {
         if json.iter().all(u8::is_ascii_whitespace) {
             return Ok(Vec::new());
@@ -61,7 +61,7 @@ impl Codec {
         match message.and_then(|message| strict::check(json, &self.request).map(|()| message)) {
             Ok(message) => Ok(message.encode_to_vec()),
             Err(error) if error.is_eof() => Err("unexpected EOF".to_owned()),
-            // The reader of JSON stops at 128 values inside each other, which is 42 txns.
+            // The JSON parser stops at a nesting depth of 128, which is 42 txns.
             Err(error) if self.request.name() == "TxnRequest" && error.to_string().contains("recursion limit") => {
                 Err(Fault::from(LimitError::TxnLevels).status().1.to_owned())
             }
@@ -69,12 +69,13 @@ impl Codec {
         }
     }
 
-    /// Begins an answer of `len` bytes as JSON: fields as they are named in the proto files, those with their zero left out.
+    /// Starts converting a response of `len` bytes to JSON. Fields are named as in the proto files, and zero values are
+    /// omitted.
     pub(super) fn begin_answer(&self, len: usize, out: &mut BytesMut) -> Writer {
         Writer::begin(&TYPES.answers, self.answer, len, out)
     }
 
-    /// A whole answer as JSON.
+    /// Converts a complete response to JSON.
     pub(super) fn answer(&self, mut message: Bytes) -> Result<BytesMut, Malformed> {
         let mut out = BytesMut::new();
         let mut writer = self.begin_answer(message.len(), &mut out);
@@ -83,7 +84,7 @@ impl Codec {
     }
 }
 
-/// Describes an error as protojson does: the place, then the fault.
+/// Formats an error as protojson does: the location, then the problem.
 fn described(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let place = format!(" at line {} column {}", error.line(), error.column());

@@ -1,11 +1,11 @@
-//! Which path stands for which method: `google.api.http` of etcd's proto files.
+//! Maps HTTP paths to gRPC methods, following the `google.api.http` options in etcd's proto files.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::methods::{self, Kind};
 
-/// Paths behind `/v3/`. Where etcd has a second one, it comes behind the first.
+/// Paths relative to `/v3/`. If etcd has an alias for a path, it is listed right after that path.
 const ROUTES: &[(&str, &str)] = &[
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
@@ -65,7 +65,7 @@ static BY_PATH: LazyLock<HashMap<&str, (&'static str, Kind)>> = LazyLock::new(||
     ROUTES.iter().map(|&(path, method)| (path, (method, kind(method)))).collect()
 });
 
-/// The method that a path stands for. `/v3beta/` is the old name of `/v3/`.
+/// Returns the method for a path. `/v3beta/` is the old name of `/v3/`.
 pub(super) fn find(path: &str) -> Option<(&'static str, Kind)> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     BY_PATH.get(path).copied()

@@ -1,4 +1,4 @@
-//! The messages of answers, described for [`super::writer`].
+//! Descriptions of the response message types, for [`super::writer`].
 
 use std::collections::HashMap;
 
@@ -14,17 +14,17 @@ pub(super) struct Shape {
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) number: u32,
-    /// Its name as it stands in the text, with quotes and colon.
+    /// The field name as written in JSON, including the quotes and colon.
     pub(super) name: String,
     pub(super) kind: Kind,
     pub(super) is_list: bool,
-    /// Shown even when it has its zero: only such a field is ever sent so.
+    /// Whether the field is written even if its value is zero. Encoders only send zero values for such fields.
     pub(super) shows_zero: bool,
-    /// At most one of these is there.
+    /// Whether the field is part of a oneof, of which at most one field is present.
     pub(super) is_one_of: bool,
 }
 
-/// How a value becomes text.
+/// A field's type, which determines how its value is written.
 #[derive(Debug)]
 pub(super) enum Kind {
     Bool,
@@ -32,11 +32,11 @@ pub(super) enum Kind {
     Uint32,
     Int64,
     Uint64,
-    /// The names of its numbers.
+    /// An enum, with the name for each number.
     Enum(HashMap<i32, String>),
     Text,
     Bytes,
-    /// Index of its type.
+    /// A nested message, with the index of its type.
     Message(usize),
 }
 
@@ -52,7 +52,7 @@ impl Shape {
     }
 }
 
-/// Types that refer to each other.
+/// A set of message types that may refer to each other.
 #[derive(Debug, Default)]
 pub(super) struct Shapes {
     all: Vec<Shape>,
@@ -64,10 +64,10 @@ impl Shapes {
         &self.all[index]
     }
 
-    /// The index of a type, which is added with all that it refers to unless it is known.
+    /// Returns the index of a type. A new type is added first, along with all types that it refers to.
     ///
     /// # Panics
-    /// The type has a kind of field that no answer of etcd's has.
+    /// If the type has a kind of field that no etcd response uses.
     pub(super) fn add(&mut self, message: &MessageDescriptor) -> usize {
         if let Some(&known) = self.by_name.get(message.full_name()) {
             return known;

@@ -1,4 +1,4 @@
-//! Cutting a stream of JSON values into values, without a separator that must stand between them.
+//! Splits a stream into JSON values. No separator is required between them.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _};
@@ -7,24 +7,24 @@ use futures_util::{Stream, StreamExt as _};
 pub(super) struct Splitter {
     buffer: BytesMut,
     bytes_max: usize,
-    /// Bytes of the buffer that were looked at.
+    /// Number of bytes in the buffer that have been scanned.
     seen: usize,
     depth: usize,
     in_text: bool,
-    /// The next byte means nothing.
+    /// Whether the next byte is escaped by a backslash.
     escaped: bool,
 }
 
 impl Splitter {
-    /// A value may be this long.
+    /// Creates a splitter for values of up to `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { buffer: BytesMut::new(), bytes_max, seen: 0, depth: 0, in_text: false, escaped: false }
     }
 
-    /// The next value; none at the end. Cancel safe as far as the pieces are.
+    /// Returns the next value, or `None` at the end. Cancel safe if `pieces` is.
     ///
     /// # Errors
-    /// The input is not an object, is too long, or ends within one.
+    /// The input is not an object, is too long, or ends in the middle of an object.
     pub(super) async fn next<E: std::fmt::Display>(
         &mut self,
         pieces: &mut (impl Stream<Item = Result<Bytes, E>> + Unpin),
@@ -45,7 +45,7 @@ impl Splitter {
         }
     }
 
-    /// A value that is there whole.
+    /// Removes the next value from the buffer if it is complete.
     fn take(&mut self) -> Result<Option<Bytes>, String> {
         if self.depth == 0 {
             let blank = self.buffer.iter().take_while(|byte| byte.is_ascii_whitespace()).count();

@@ -1,5 +1,7 @@
-//! Refuses JSON that protojson refuses and the reader of messages accepts: a field that is given twice, also as null or by its
-//! other name; and invalid text where a value is skipped because its field is unknown.
+//! Rejects JSON that protojson rejects but our message parser accepts:
+//!
+//! * a duplicate field, even if it is null or uses the field's other name;
+//! * an invalid string in the value of an unknown field.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -9,10 +11,10 @@ use prost_reflect::{Kind, MessageDescriptor};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::StreamDeserializer;
 
-/// Checks the first JSON value there, a message of this type.
+/// Checks the first value in `json` as a message of this type.
 ///
 /// # Errors
-/// The fault, or that the input is not JSON.
+/// The input has a duplicate field or an invalid string, or is not JSON.
 pub(super) fn check(json: &[u8], message: &MessageDescriptor) -> Result<(), serde_json::Error> {
     Message(Cow::Borrowed(message)).deserialize(&mut serde_json::Deserializer::from_slice(json))?;
     let mut values: StreamDeserializer<'_, _, IgnoredAny> = serde_json::Deserializer::from_slice(json).into_iter();
@@ -20,7 +22,7 @@ pub(super) fn check(json: &[u8], message: &MessageDescriptor) -> Result<(), serd
     texts(&json[..values.byte_offset()])
 }
 
-/// Each text inside of well-formed JSON, read as one.
+/// Validates every string in well-formed JSON.
 fn texts(json: &[u8]) -> Result<(), serde_json::Error> {
     let mut begin = None;
     let mut at = 0;
@@ -31,7 +33,7 @@ fn texts(json: &[u8]) -> Result<(), serde_json::Error> {
                 serde_json::from_slice::<Cow<'_, str>>(&json[first..=at])?;
                 begin = None;
             }
-            // What is escaped ends nothing.
+            // An escaped character can't end the string.
             (b'\\', Some(_)) => at += 1,
             _ => {}
         }
@@ -40,7 +42,7 @@ fn texts(json: &[u8]) -> Result<(), serde_json::Error> {
     Ok(())
 }
 
-/// Goes through the fields of a message, or of each message of a list.
+/// Visits the fields of a message, or of each message in a list.
 struct Message<'a>(Cow<'a, MessageDescriptor>);
 
 impl<'de> DeserializeSeed<'de> for Message<'_> {
@@ -58,7 +60,7 @@ impl<'de> Visitor<'de> for Message<'_> {
         f.write_str("a message")
     }
 
-    /// Null stands for none.
+    /// Null means that the message is absent.
     fn visit_unit<E: Error>(self) -> Result<(), E> {
         Ok(())
     }

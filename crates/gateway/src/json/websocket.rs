@@ -1,5 +1,5 @@
-//! JSON requests and answers over a websocket: a message is a line. Pages use it for watches, since they can't send and read at the
-//! same time otherwise.
+//! JSON requests and responses over a websocket, with one message per line of JSON. Web pages use this for watches,
+//! because they have no other way to send and receive at the same time.
 
 use std::convert::Infallible;
 
@@ -15,15 +15,16 @@ use http_body_util::BodyExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// A page can't set headers. It names this protocol, and its token as another one.
+/// Web pages can't set websocket headers. Instead they request this subprotocol and pass their token as a second one.
 const BEARER: &str = "Bearer";
 
-/// Whether a client asks to go on over a websocket.
+/// Whether the client requests a websocket upgrade.
 pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Goes on over a websocket. `serve` answers a request as it would without one; it has one message, or with `is_stream` any number.
+/// Upgrades to a websocket. `serve` handles the incoming messages as an ordinary HTTP request. That request has one
+/// message, or any number if `is_stream` is set.
 pub(super) async fn accept<S, F>(
     mut head: request::Parts,
     is_stream: bool,
@@ -41,7 +42,7 @@ where
     if let Some(token) = token(&head.headers) {
         head.headers.insert(header::AUTHORIZATION, token);
     }
-    // Whatever a browser has asked with, the request that its messages make up is this.
+    // The messages form a POST request, whichever method the handshake used.
     head.method = Method::POST;
     upgrade.on_upgrade(move |socket| async move {
         let (sink, messages) = socket.split();
@@ -54,7 +55,7 @@ where
     })
 }
 
-/// `Bearer, <token>`.
+/// Reads the token from a subprotocol list of the form `Bearer, <token>`.
 fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
     let (name, token) = protocols.split_once(',')?;
@@ -62,7 +63,7 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
     if name.trim() == BEARER { HeaderValue::try_from(value).ok() } else { None }
 }
 
-/// Ends when the client has left.
+/// Forwards websocket messages to the request body until the client disconnects.
 async fn pass_on(
     mut messages: SplitStream<WebSocket>,
     lines: mpsc::Sender<Result<Bytes, Infallible>>,
@@ -74,7 +75,7 @@ async fn pass_on(
             Message::Text(text) => Bytes::from(text),
             Message::Binary(bytes) => bytes,
             Message::Close(_) => return,
-            // Answered by the library.
+            // Handled by the websocket library.
             Message::Ping(_) | Message::Pong(_) => continue,
         };
         let Some(request) = &lines else { continue };
@@ -84,7 +85,7 @@ async fn pass_on(
     }
 }
 
-/// Ends with the answer.
+/// Sends the response line by line, then closes the websocket.
 async fn answer(answer: impl Future<Output = Response<Body>>, mut sink: SplitSink<WebSocket, Message>) {
     let mut body = answer.await.into_body();
     let mut text = BytesMut::new();
@@ -101,7 +102,7 @@ async fn answer(answer: impl Future<Output = Response<Body>>, mut sink: SplitSin
         }
     }
     if send(&mut sink, &text).await.is_ok() {
-        // The client may be gone as well.
+        // The client may already have disconnected.
         let _ = sink.close().await;
     }
 }

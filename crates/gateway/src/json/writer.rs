@@ -1,7 +1,7 @@
-//! A protobuf message becomes JSON as its bytes arrive, and only as far as there is room for the text.
+//! Converts a protobuf message to JSON incrementally, as input arrives and as there is room for output.
 //!
-//! So neither the message nor its text is ever held as a whole. This works since every encoder here writes the fields of a
-//! message in the order of their numbers, which is also their order in the text. Anything else is refused.
+//! Neither the message nor its JSON has to be in memory in full. This works because all our encoders write fields in
+//! field number order, which is also their order in JSON. Any other order is rejected.
 
 use std::fmt::Write as _;
 
@@ -11,73 +11,73 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::shapes::{Field, Kind, Shape, Shapes};
 
-/// Messages within each other, as prost has it.
+/// Maximum nesting depth of messages, as in prost.
 const DEPTH_MAX: usize = 100;
-/// Bytes that become four letters of base64.
+/// Number of bytes that encode to four base64 characters.
 const GROUP_BYTES: usize = 3;
 
-/// The bytes are no such message.
+/// The input is not a valid message of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an answer can't be written as JSON: {0}")]
 pub(super) struct Malformed(&'static str);
 
 impl Malformed {
-    /// The answer has ended, and the message has not.
+    /// The response ended in the middle of a message.
     pub(super) const CUT: Self = Self("it ends within a message");
 }
 
 /// Why writing has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// All bytes were read, and more belong to the message.
+    /// The input is used up, but the message is incomplete.
     Hungry,
-    /// The text is as long as it may be.
+    /// The output has reached its size limit.
     Full,
-    /// The message is whole.
+    /// The message is complete.
     Done,
 }
 
-/// How long the text may grow in one turn.
+/// Limits on the output size for one call to `write`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
-    /// It ends after the next item of the outermost list from here on,
+    /// Once the output reaches this size, stop at the end of an item of the outermost list.
     pub(super) at_item: usize,
-    /// and wherever it is from here on; a name or a number may go beyond.
+    /// Once the output reaches this size, stop immediately. A name or number may overshoot it.
     pub(super) anywhere: usize,
 }
 
 /// Writes one message.
 pub(super) struct Writer {
     shapes: &'static Shapes,
-    /// Messages that have begun and not ended, the outermost first.
+    /// The stack of unfinished messages, outermost first.
     open: Vec<Open>,
-    /// Bytes that were read.
+    /// Number of input bytes consumed.
     at: usize,
     state: State,
-    /// The number that is being read, and how many of its bits are there.
+    /// The partially read varint, and the number of bits read so far.
     number: (u64, u32),
 }
 
 struct Open {
     shape: &'static Shape,
-    /// Where it ends, counted as `at` is.
+    /// Input offset at which the message ends, comparable to `at`.
     end: usize,
-    /// Number of the last field.
+    /// Field number of the most recent field.
     last: u32,
-    /// Number of the list that has begun and not ended; 0: none.
+    /// Field number of the unfinished list, or 0 if there is none.
     list: u32,
     has_fields: bool,
     has_one_of: bool,
 }
 
-/// The part that comes next.
+/// The next expected part of the input.
 enum State {
     Tag,
     Number(&'static Field),
     Length(&'static Field),
-    /// So many bytes of a value, behind those that don't fill a group.
+    /// A bytes value: the number of bytes left to read, and leftover bytes that don't yet fill a base64 group.
     Bytes(usize, Vec<u8>),
-    /// The same of a text, all of which is gathered.
+    /// A string: the number of bytes left to read, and all bytes read so far.
     Text(usize, Vec<u8>),
     SkippedNumber,
     SkippedLength,
@@ -85,21 +85,21 @@ enum State {
 }
 
 impl Writer {
-    /// Begins a message of `len` bytes, whose type is the one at `shape`.
+    /// Starts a message of `len` bytes. `shape` is the index of its type.
     pub(super) fn begin(shapes: &'static Shapes, shape: usize, len: usize, out: &mut BytesMut) -> Self {
         out.put_u8(b'{');
         Self { shapes, open: vec![Open::new(shapes.get(shape), len)], at: 0, state: State::Tag, number: (0, 0) }
     }
 
-    /// Whether the text ends behind an item of the outermost list.
+    /// Whether the output ends right after an item of the outermost list.
     pub(super) fn is_after_item(&self) -> bool {
         matches!((&self.open[..], &self.state), ([outermost], State::Tag) if outermost.list != 0) && self.number.1 == 0
     }
 
-    /// Takes from `input` and appends to `out`.
+    /// Consumes bytes from `input` and appends JSON to `out`.
     ///
     /// # Errors
-    /// The bytes are no message of this type with its fields in order.
+    /// The input is not a message of this type, or its fields are out of order.
     pub(super) fn write(&mut self, input: &mut Bytes, out: &mut BytesMut, room: Room) -> Result<Turn, Malformed> {
         loop {
             if matches!(self.state, State::Tag) && self.number.1 == 0 {
@@ -118,7 +118,7 @@ impl Writer {
         }
     }
 
-    /// Ends the messages that are whole.
+    /// Closes all messages that are complete.
     fn close(&mut self, out: &mut BytesMut) {
         while let Some(open) = self.open.pop_if(|open| open.end == self.at) {
             if open.list != 0 {
@@ -167,7 +167,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The next number, if all of it is there.
+    /// Reads a varint. Returns `None` if it is still incomplete.
     fn read_number(&mut self, input: &mut Bytes) -> Result<Option<u64>, Malformed> {
         let end = self.open.last().map_or(0, |open| open.end);
         let (mut value, mut bits) = self.number;
@@ -193,7 +193,7 @@ impl Writer {
         Ok(is_whole.then_some(value))
     }
 
-    /// Goes on after a number that was read.
+    /// Handles a complete varint and returns the next state.
     fn follow(&mut self, number: u64, out: &mut BytesMut) -> Result<State, Malformed> {
         match self.state {
             State::Tag => self.begin_field(number),
@@ -272,7 +272,7 @@ impl Writer {
         }
     }
 
-    /// Whatever stands in front of a value.
+    /// Writes the text that precedes a value: separators, brackets and the field name.
     fn put_name(&mut self, field: &Field, out: &mut BytesMut) {
         let open = self.open.last_mut().expect("a field is in a message");
         if open.list == field.number {
@@ -300,7 +300,7 @@ impl Open {
     }
 }
 
-/// The half that counts of a number of 32 bits; negative ones are sent with 64.
+/// Returns the low 32 bits. Negative 32-bit numbers are encoded with 64 bits.
 fn low_half(number: u64) -> u32 {
     u32::try_from(number & u64::from(u32::MAX)).expect("half of the bits")
 }
@@ -321,8 +321,8 @@ fn put_number(kind: &Kind, number: u64, out: &mut BytesMut) {
     written.expect("the buffer grows");
 }
 
-/// Writes as much of a value as there is, and room for; returns how many bytes it has read. Only the end of a value has
-/// padding, so what doesn't fill a group is kept in `rest` until more comes.
+/// Encodes as much of a value as is available and fits in `room`. Returns the number of bytes consumed. Base64 only
+/// allows padding at the end, so an incomplete group is kept in `rest` until more input arrives.
 fn put_bytes(input: &mut Bytes, left: &mut usize, rest: &mut Vec<u8>, out: &mut BytesMut, room: usize) -> usize {
     let there = input.len().min(*left);
     let read = if rest.is_empty() {

@@ -1,4 +1,4 @@
-//! Streams of keepalives in front of a leader that answers when the test says so.
+//! Tests keepalive streams against a mock leader whose responses can be delayed.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::*;
 use crate::gateway::tests::{gateway, no_leader};
 
-/// A leader that knows leases with positive ids, each with its id as TTL.
+/// A mock leader. Every lease with a positive ID exists, and its TTL equals its ID.
 #[derive(Default)]
 struct Leader {
-    /// The renewals that were asked for together.
+    /// The batches of renewals received.
     asked: Mutex<Vec<Vec<i64>>>,
-    /// While set, nothing is answered.
+    /// Responses are held back while this is true.
     holds: watch::Sender<bool>,
 }
 
@@ -92,7 +92,7 @@ impl Client {
         self.requests.as_ref().unwrap().send(Ok(bytes)).await.unwrap();
     }
 
-    /// Id and TTL of the next answer; else the status that the stream ends with.
+    /// Returns the ID and TTL of the next response, or the stream's final status.
     async fn answer(&mut self) -> Result<(i64, i64), String> {
         loop {
             if let Some(message) = self.answers.next_message().unwrap() {
@@ -122,7 +122,7 @@ async fn renewals_that_come_while_the_leader_is_asked_are_asked_for_together_and
     client.send(keepalives(1..=1)).await;
     let held = tokio::time::timeout(std::time::Duration::from_millis(50), client.answer()).await;
     assert!(held.is_err(), "the leader has said nothing yet");
-    // More than are asked for together, some of leases that don't exist.
+    // Send more than one batch, including some leases that don't exist.
     let more: Vec<i64> = (1..=3000).map(|id| if id % 10 == 0 { -id } else { id }).collect();
     client.send(keepalives(more.iter().copied())).await;
     client.requests.take();
@@ -141,7 +141,7 @@ async fn renewals_that_come_while_the_leader_is_asked_are_asked_for_together_and
 async fn what_came_before_a_broken_request_is_answered() {
     let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
     let mut client = Client::open(&gateway).await;
-    // A message of one byte that is no field.
+    // Append a one-byte message that isn't valid protobuf.
     client.send([&keepalives(1..=3)[..], &[0, 0, 0, 0, 1, 0xff]].concat().into()).await;
     for id in 1..=3 {
         assert_eq!(client.answer().await, Ok((id, id)));

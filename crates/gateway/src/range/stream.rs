@@ -1,7 +1,7 @@
-//! `KV.RangeStream`: a list in messages of their own, each read when the transport has room for it.
+//! `KV.RangeStream`: sends a list as several messages, each of which is read when the transport has room for it.
 //!
-//! As in etcd 3.7, all messages show one revision; header, `more` and `count` stand in the last, so that the messages
-//! merged are what `KV.Range` answers. How many keys share a message is not part of the contract.
+//! As in etcd 3.7, all messages are from the same revision. The header, `more` and `count` are in the last message, so
+//! merging the messages gives the `KV.Range` response. The number of keys per message is not part of the contract.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -47,19 +47,19 @@ impl Gateway {
             keys_only,
             count_only: request.count_only,
         })?;
-        // The root that the list began at is no newer than the one that is visible now.
+        // The snapshot that the list started from is no newer than the current one.
         self.remember(&self.fanout().snapshot());
         let guard = Guard { credentials: credentials.clone(), range, view };
         Ok(RangeStreamCall { gateway: self.clone(), list, keys_only, guard, message: None, fault: None })
     }
 }
 
-/// Whether a caller may read a range, given as etcd's pair.
+/// Returns a check for read permission on a range, given as etcd's `key` and `range_end`.
 fn may_read((key, range_end): &(Bytes, Bytes)) -> impl Fn(&Auth, &Caller) -> Result<(), AuthError> {
     |rules, caller| rules.check_range(caller, Right::Read, key, range_end)
 }
 
-/// The client of a list, and the auth state that it was last permitted by.
+/// The client of a list, and the auth state that it was last authorized against.
 struct Guard {
     credentials: Credentials,
     range: (Bytes, Bytes),
@@ -67,7 +67,8 @@ struct Guard {
 }
 
 impl Guard {
-    /// A right that is lost ends the list; the token was looked at when it began.
+    /// Ends the list if the client has lost its permission. After the start, the token is only checked again when the
+    /// auth state changes.
     fn check(&mut self, gateway: &Gateway) -> Result<(), Fault> {
         if !gateway.is_auth_at(&self.view) {
             (_, self.view) = gateway.authorize_here(&self.credentials, may_read(&self.range))?;
@@ -76,13 +77,13 @@ impl Guard {
     }
 }
 
-/// One list RPC.
+/// One RangeStream RPC.
 pub(crate) struct RangeStreamCall {
     gateway: Gateway,
     list: ListStream,
     keys_only: bool,
     guard: Guard,
-    /// The message that is on its way.
+    /// The message that is being sent.
     message: Option<RangeChunks>,
     fault: Option<Fault>,
 }

@@ -47,7 +47,7 @@ fn collect(mut chunks: RangeChunks) -> Vec<u8> {
 }
 
 proptest! {
-    /// Hand-written bytes against the generated encoder, whole and keys only.
+    /// Compares the hand-written encoder with the generated one, with and without `keys_only`.
     #[test]
     fn bytes_equal_the_generated_encoding(
         kvs in key_values(),
@@ -76,7 +76,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The messages of a list in pieces, merged, are the answer in one message.
+    /// Merging the messages of a streamed list must give the unary response.
     #[test]
     fn a_message_of_a_stream_holds_the_response(kvs in key_values(), keys_only in any::<bool>(), is_last in any::<bool>()) {
         let header = pb::ResponseHeader { cluster_id: 3, member_id: 7, revision: 12, raft_term: 9 };

@@ -1,4 +1,4 @@
-//! The body of a forwarded answer.
+//! The body of a forwarded response.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,10 +11,10 @@ use tailwater_api::grpc;
 use super::replica::ActiveCall;
 use crate::status::Code;
 
-/// Passes frames on as they are asked for. A connection that breaks becomes a status that clients understand.
+/// Forwards frames on demand. A broken connection is reported as a gRPC status that clients understand.
 pub(super) struct ForwardedBody {
     body: Body,
-    /// The call counts until its end.
+    /// Counts the call as active until it ends.
     call: Option<ActiveCall>,
 }
 

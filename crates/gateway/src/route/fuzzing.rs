@@ -1,4 +1,4 @@
-//! Checks that must hold for answers that are passed on, whatever bytes come.
+//! Checks that must hold for forwarded responses with arbitrary input.
 
 use bytes::Bytes;
 use http::HeaderValue;
@@ -11,11 +11,11 @@ use super::response::{ResponseHead, with_id};
 use super::wanted;
 use crate::methods;
 
-/// A watch response that gets another id: as any encoder writes it, its head says what the whole message says, and nothing
-/// but the id changes. `true` when it was one.
+/// Replaces the ID of a watch response. For a canonically encoded response, the parsed head must agree with a full
+/// decode, and only the ID may change. Returns `true` if the input is a watch response.
 ///
 /// # Panics
-/// That does not hold.
+/// If either check fails.
 #[must_use]
 pub fn watch_head(data: &[u8], watch_id: i64) -> bool {
     let message = Bytes::copy_from_slice(data);
@@ -26,7 +26,7 @@ pub fn watch_head(data: &[u8], watch_id: i64) -> bool {
         assert_eq!(renamed[..PREFIX_BYTES], [&[0][..], &len.to_be_bytes()].concat()[..], "the prefix");
     }
     let Ok(whole) = pb::WatchResponse::decode(message) else { return false };
-    // Fields in the order of their numbers, none twice.
+    // Re-encode, so that the fields are in numeric order and not duplicated.
     let message = Bytes::from(whole.encode_to_vec());
     let head = ResponseHead::parse(&message).expect("a response as it is encoded");
     let told = (head.watch_id, head.is_created, head.is_canceled, head.compact_revision, head.is_fragment);
@@ -38,10 +38,10 @@ pub fn watch_head(data: &[u8], watch_id: i64) -> bool {
     true
 }
 
-/// A place in a header.
+/// Parses a place from a header value.
 ///
 /// # Panics
-/// It is another when it is written and read again.
+/// If the place doesn't survive a round trip.
 #[must_use]
 pub fn place(value: &HeaderValue) -> bool {
     let Some(found) = Place::parse(value) else { return false };

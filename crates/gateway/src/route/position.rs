@@ -1,43 +1,44 @@
-//! How far replicas must be: the highest position that was answered, told with each call.
+//! The minimum position that a replica must reach: the highest position served so far, which is sent with each call.
 //!
-//! After all members' disks were put back to an earlier state, no replica may ever come to a position that was answered before.
-//! So the newest term that was known there is told, too. A replica that has a newer term at a lower position knows that the
-//! place was given up: it answers at once, and says so.
+//! If all members' disks are rolled back, the replicas might never again reach a position that was served earlier. So
+//! each call also carries the newest term known when that position was served. A replica with a newer term at a lower
+//! position knows that the place was discarded. It responds immediately and reports this.
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use tailwater_eventlog::{Cursor, HistoryId, Position, Term};
 
-/// On a request: answer no earlier than here. Positions of another history than the replica's don't count.
+/// Request header: the minimum position for the response. A replica ignores positions from another history.
 pub(crate) const POSITION_MIN: &str = "tailwater-position-min";
-/// On the answer to a request with [`POSITION_MIN`]: what it shows.
+/// Response header: the position that the response reflects. Sent if the request had [`POSITION_MIN`].
 pub(crate) const POSITION: &str = "tailwater-position";
-/// Beside [`POSITION_MIN`], and on the answer to a request with it: [`Place::term`], in decimal.
+/// Header with [`Place::term`] in decimal. Sent along with [`POSITION_MIN`], and in the response to such a request.
 const TERM: &str = "tailwater-position-term";
-/// On the answer: the place of the request that doesn't count any more.
+/// Response header: the requested place, if it was discarded.
 const GIVEN_UP: &str = "tailwater-position-given-up";
 
-/// A position of a history, as headers carry it: "history/position", both in decimal.
+/// A position within a history. Headers encode it as "history/position", both in decimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) history: HistoryId,
     pub(crate) position: Position,
-    /// The newest term that the answering node had seen. That of the position isn't newer. 0: not known.
+    /// The newest term that the responding node had seen, or 0 if unknown. The position's own term is no newer than
+    /// this.
     pub(crate) term: Term,
 }
 
 impl Place {
-    /// Reads the place that a request asks for, if it does.
+    /// Reads the minimum place from a request's headers, if present.
     pub(crate) fn asked(headers: &HeaderMap) -> Option<Self> {
         let place = headers.get(POSITION_MIN).and_then(Self::parse)?;
         Some(Self { term: term_in(headers).unwrap_or_default(), ..place })
     }
 
-    /// Tells on an answer what it shows, if the request asked for a place. `here` is where the replica stands.
+    /// Adds this place to the response headers if the request specified a minimum. `here` is the replica's cursor.
     pub(crate) fn tell(self, answer: &mut HeaderMap, request: &HeaderMap, here: Cursor) {
         let Some(asked) = Self::asked(request) else { return };
         answer.insert(POSITION, self.to_header());
-        // Gateways of earlier releases don't know the others, and would hand them to clients.
+        // Gateways from earlier releases don't know the other headers and would pass them on to clients.
         if request.contains_key(TERM) {
             answer.insert(TERM, self.term.0.into());
             if asked.is_given_up(here) {
@@ -46,19 +47,19 @@ impl Place {
         }
     }
 
-    /// Whether no replica that has read what this one has can come to this place.
+    /// Whether this place was discarded, so that a replica at `here` can never reach it.
     pub(crate) fn is_given_up(self, here: Cursor) -> bool {
         self.history == here.history && self.position > here.position && self.term > Term(0) && self.term < here.term
     }
 
-    /// From a header's value; `None` when it is not one.
+    /// Parses a header value. Returns `None` if it is malformed.
     pub(crate) fn parse(value: &HeaderValue) -> Option<Self> {
         let (history, position) = value.to_str().ok()?.split_once('/')?;
         let (history, position) = (HistoryId(history.parse().ok()?), Position(position.parse().ok()?));
         Some(Self { history, position, term: Term(0) })
     }
 
-    /// Returns the place as a header's value.
+    /// Formats the place as a header value.
     pub(crate) fn to_header(self) -> HeaderValue {
         let text = format!("{}/{}", self.history.0, self.position.0);
         HeaderValue::from_str(&text).expect("digits and a slash are a header's value")
@@ -69,7 +70,7 @@ fn term_in(headers: &HeaderMap) -> Option<Term> {
     headers.get(TERM)?.to_str().ok()?.parse().ok().map(Term)
 }
 
-/// The highest place that was answered.
+/// The highest place served so far.
 #[derive(Debug, Default)]
 pub(super) struct Answered {
     place: Mutex<Place>,
@@ -80,14 +81,14 @@ impl Answered {
         *self.place.lock()
     }
 
-    /// Adds to a request what its answer must not go behind.
+    /// Adds the minimum place to a request's headers.
     pub(super) fn ask(&self, headers: &mut HeaderMap) {
         let place = self.place();
         headers.insert(POSITION_MIN, place.to_header());
         headers.insert(TERM, place.term.0.into());
     }
 
-    /// Takes out of an answer what it shows.
+    /// Removes the place headers from a response, then records and returns the place.
     pub(super) fn remember(&self, headers: &mut HeaderMap) -> Option<Place> {
         let term = term_in(headers).unwrap_or_default();
         headers.remove(TERM);
@@ -95,7 +96,7 @@ impl Answered {
         let shown = Place { term, ..Place::parse(&headers.remove(POSITION)?)? };
         if let Some(given_up) = given_up {
             let mut place = self.place.lock();
-            // Another answer may have told the same, and a new place.
+            // Another response may already have reported this and set a new place.
             if (place.history, place.position) == (given_up.history, given_up.position) {
                 *place = shown;
             }
@@ -104,10 +105,10 @@ impl Answered {
         Some(shown)
     }
 
-    /// Remembers that an answer showed this.
+    /// Records that a response reflected this place.
     pub(super) fn shown(&self, shown: Place) {
         let mut place = self.place.lock();
-        // After a restore there is another history, whose positions have nothing to do with the old ones.
+        // A restore starts a new history, whose positions are unrelated to the old ones.
         if place.history != shown.history || place.position < shown.position {
             *place = shown;
         }
@@ -137,7 +138,7 @@ mod tests {
         assert_eq!(Place::parse(&request[POSITION_MIN]), Some(answered.place()));
     }
 
-    /// The members' disks were put back. They are at position 60 now, in a newer term.
+    /// The members' disks were rolled back. They are now at position 60, in a newer term.
     #[test]
     fn a_place_that_was_given_up_is_forgotten() {
         let at = |position, term| Cursor {
@@ -153,14 +154,14 @@ mod tests {
         answered.ask(&mut request);
         let asked = Place::asked(&request).expect("a place is asked for");
         assert_eq!(asked, place(255, 5));
-        // One that is only behind.
+        // A replica that merely lags doesn't consider the place discarded.
         assert!(!asked.is_given_up(at(60, 5)) && !asked.is_given_up(at(300, 8)));
         assert!(asked.is_given_up(at(60, 8)));
         let mut answer = HeaderMap::new();
         place(60, 8).tell(&mut answer, &request, at(60, 8));
         answered.remember(&mut answer);
         assert_eq!((answered.place(), answer.len()), (place(60, 8), 0));
-        // Gateways of earlier releases are told what they know.
+        // Gateways from earlier releases only get the header that they know.
         request.remove(TERM);
         place(60, 8).tell(&mut answer, &request, at(60, 8));
         assert_eq!(answer.len(), 1);

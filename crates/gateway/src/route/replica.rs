@@ -18,11 +18,12 @@ use super::position::Place;
 use crate::Gateway;
 use crate::status::{Code, Fault};
 
-/// Connections to one replica; calls are spread over them.
+/// Number of connections per replica. Calls are spread across them.
 const CONNECTIONS: usize = 4;
-/// Bytes that a replica may send on one call ahead of its client; with this much per call memory is bounded.
+/// How many bytes a replica may send ahead of the client on one call. This bounds the memory per call.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// The limit for a whole connection: above what all of its calls may hold, so that stalled clients never hold up the others.
+/// The window of a whole connection. It exceeds the sum of the stream windows, so that stalled clients never block
+/// others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The header that marks calls of etcd's JSON gateway.
 const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
@@ -30,40 +31,40 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A gateway's knowledge of a replica.
+/// Information that a gateway has about a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaInfo {
     /// The node's id.
     pub id: u64,
-    /// Where it serves clients.
+    /// The replica's client URL.
     pub url: String,
-    /// The ranges that it holds; empty for every key.
+    /// The key ranges that the replica holds. Empty means all keys.
     pub ranges: Vec<KeyRange>,
-    /// Whether it is a member of the group: asked only where no other replica will do.
+    /// Whether the replica is a raft member. Members are only used if no other replica is suitable.
     pub is_member: bool,
-    /// Whether it answers reads.
+    /// Whether the replica is serving reads.
     pub is_ready: bool,
-    /// Watch streams that it carries.
+    /// Number of open watch streams on the replica.
     pub streams: u64,
 }
 
 /// How a replica is reached.
 enum Link {
-    /// In this process: a fanout that holds a part itself.
+    /// A fanout in this process, which holds some of the keys.
     Here(Gateway),
-    /// Over connections of our own.
+    /// A remote replica, with our connections to it.
     Remote(Vec<Channel>),
 }
 
-/// Why a call got no answer. Only a broken connection says something about the replica. The others concern this call alone, and
-/// the replica goes on serving everybody else.
+/// Why a call got no response. Only a broken connection indicates a problem with the replica. The other causes affect
+/// just this call, so the replica stays in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unanswered {
-    /// The client's deadline passed while the replica worked or waited.
+    /// The client's deadline passed before the replica responded.
     Late,
-    /// One side broke off this call on a connection that still works.
+    /// One side reset the call, but the connection still works.
     BrokenOff,
-    /// The connection broke, or there was none.
+    /// The connection broke or couldn't be established.
     Unreached,
 }
 
@@ -101,19 +102,19 @@ pub(super) struct Replica {
     turn: AtomicUsize,
     is_member: AtomicBool,
     is_ready: AtomicBool,
-    /// The number of streams that it reported last.
+    /// The number of streams that the replica last reported.
     streams: AtomicU64,
-    /// Calls from here.
+    /// Number of active calls from this gateway.
     active: Arc<AtomicUsize>,
 }
 
-/// A call that is answered.
+/// A call whose response headers have arrived.
 pub(super) struct Call {
     pub(super) response: Response<Body>,
     pub(super) guard: ActiveCall,
 }
 
-/// Counts a call while it lasts.
+/// Counts a call as active until dropped.
 pub(super) struct ActiveCall {
     active: Arc<AtomicUsize>,
 }
@@ -132,7 +133,7 @@ impl Drop for ActiveCall {
 }
 
 impl Replica {
-    /// Connects when it is needed first. `None`: its URL can't be used.
+    /// Creates a replica that connects on first use. Returns `None` if the URL is unusable.
     pub(super) fn new(info: &ReplicaInfo, tls: Option<&ClientTls>) -> Option<Self> {
         let target = Target::of(&info.url)?;
         let endpoint = Endpoint::from_shared(target.origin()).ok()?;
@@ -160,7 +161,7 @@ impl Replica {
         })
     }
 
-    /// The fanout behind `gateway`, in this process.
+    /// Creates a replica for `gateway`'s in-process fanout.
     pub(super) fn here(gateway: Gateway) -> Self {
         let scope = gateway.fanout().scope().clone();
         Self {
@@ -177,7 +178,7 @@ impl Replica {
         }
     }
 
-    /// Returns the place of this process's answers, if this replica is here.
+    /// Returns the highest place served by this process, or `None` for a remote replica.
     pub(super) fn place_here(&self) -> Option<Place> {
         match &self.link {
             Link::Here(gateway) => Some(gateway.place()),
@@ -185,14 +186,14 @@ impl Replica {
         }
     }
 
-    /// Updates the facts that can change.
+    /// Updates the properties that can change.
     pub(super) fn refresh(&self, info: &ReplicaInfo) {
         self.is_member.store(info.is_member, Ordering::Relaxed);
         self.is_ready.store(info.is_ready, Ordering::Relaxed);
         self.streams.store(info.streams, Ordering::Relaxed);
     }
 
-    /// By this it is the same replica as before.
+    /// The key that identifies a replica across updates.
     pub(super) fn key(&self) -> (u64, String, Vec<KeyRange>) {
         (self.id, self.url.clone(), self.ranges.clone())
     }
@@ -212,33 +213,35 @@ impl Replica {
         }
     }
 
-    /// Whether it holds all of these.
+    /// Whether the replica holds all of these ranges.
     pub(super) fn covers(&self, ranges: &[KeyRange]) -> bool {
         ranges.iter().all(|range| self.scope.covers(range))
     }
 
-    /// One of the keys that it may hold.
+    /// Returns some key within the replica's scope.
     pub(super) fn a_key(&self) -> Bytes {
         self.scope.spans().first().map(|span| span.start().clone()).unwrap_or_default()
     }
 
-    /// Calls from here count twice, since others can't be known as soon as they begin.
+    /// Estimates the load. This gateway's calls are added to the reported count, which lags, so they may be counted
+    /// twice.
     pub(super) fn load(&self) -> u64 {
         self.streams.load(Ordering::Relaxed) + self.active.load(Ordering::Relaxed) as u64
     }
 
-    /// Sends a call; answered with the first headers.
+    /// Sends a call and returns once the response headers arrive.
     ///
     /// # Errors
-    /// UNAVAILABLE when the replica can't be reached or breaks off the call; it may have begun the call then. A replica that
-    /// can't be reached counts as not ready until it is heard of again. DEADLINE_EXCEEDED when the client's deadline passed.
+    /// UNAVAILABLE if the replica is unreachable or resets the call. It may already have started to process the call.
+    /// An unreachable replica is marked as not ready until the next update. DEADLINE_EXCEEDED if the client's deadline
+    /// has passed.
     pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Fault> {
         let guard = ActiveCall::begin(&self.active);
         let channels = match &self.link {
             Link::Here(gateway) => return Ok(Call { response: Box::pin(gateway.call(request)).await, guard }),
             Link::Remote(channels) => channels,
         };
-        // The certificate that is shown there is this process's own, and names no user.
+        // The replica sees this process's certificate, which must not be used to identify the user.
         request.headers_mut().entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut channel = channels[turn % CONNECTIONS].clone();

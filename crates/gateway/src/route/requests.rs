@@ -1,4 +1,4 @@
-//! The requests of a watch stream on their way to a replica.
+//! A queue for the watch requests that are forwarded to a replica.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -9,37 +9,37 @@ use bytes::Bytes;
 use http_body::Frame;
 use parking_lot::Mutex;
 
-/// Requests that may wait; anyone who has more stops reading its client.
+/// Maximum number of queued requests. When the queue is full, the stream stops reading from its client.
 const WAITING_MAX: usize = 16;
 
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Bytes>,
     is_closed: bool,
-    /// The transport waits for a request.
+    /// Wakes the transport when a request is queued.
     reader: Option<Waker>,
-    /// The stream waits for room.
+    /// Wakes the stream when the queue has room.
     writer: Option<Waker>,
 }
 
-/// The end that takes requests; dropping it ends them.
+/// The sending end of the queue. Dropping it ends the request stream.
 pub(super) struct RequestSender {
     queue: Arc<Mutex<Queue>>,
 }
 
-/// The end that the transport reads.
+/// The receiving end of the queue, which the transport reads.
 pub(super) struct RequestBody {
     queue: Arc<Mutex<Queue>>,
 }
 
-/// A queue of framed requests.
+/// Creates a queue of framed requests.
 pub(super) fn channel() -> (RequestSender, RequestBody) {
     let queue = Arc::new(Mutex::new(Queue::default()));
     (RequestSender { queue: queue.clone() }, RequestBody { queue })
 }
 
 impl RequestSender {
-    /// Whether another request may be sent; if not, the task is woken when it may.
+    /// Whether the queue has room for another request. If not, the task is woken once it does.
     pub(super) fn has_room(&self, cx: &Context<'_>) -> bool {
         let mut queue = self.queue.lock();
         let has_room = queue.waiting.len() < WAITING_MAX || queue.is_closed;
@@ -54,7 +54,7 @@ impl RequestSender {
         let reader = {
             let mut queue = self.queue.lock();
             if queue.is_closed {
-                // The replica has gone; its answer says so.
+                // The replica is gone. Its response stream will report that.
                 return;
             }
             queue.waiting.push_back(request);

@@ -1,7 +1,7 @@
-//! Watch responses of a replica, read only as far as their head, and given another watch id.
+//! Rewrites the watch ID in a replica's watch responses, parsing only their leading fields.
 //!
-//! Every encoder writes the fields of a message in the order of their numbers, and `events` have the highest: what is
-//! in front of them is short, and they are passed on as they are.
+//! Encoders write fields in numeric order, and `events` has the highest number. The part before the events (the head)
+//! is short, and the events are forwarded unchanged.
 
 use bytes::{Bytes, BytesMut};
 use tailwater_api::{grpc, wire};
@@ -14,10 +14,10 @@ const COMPACT_REVISION: u64 = 5;
 const FRAGMENT: u64 = 7;
 const EVENTS: u64 = 11;
 const HEADER_REVISION: u64 = 3;
-/// A message whose rest is no longer than this is copied into one piece.
+/// If at most this many bytes follow the watch ID, the whole message is copied into one piece.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
-/// The head of a response.
+/// The fields of a watch response that precede its events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ResponseHead {
     /// The revision in the header.
@@ -27,13 +27,13 @@ pub(super) struct ResponseHead {
     pub(super) is_canceled: bool,
     pub(super) compact_revision: i64,
     pub(super) is_fragment: bool,
-    /// Where the watch id's field stands, or would: its bytes.
+    /// Byte range of the watch ID field. If the field is absent, this is the empty range where it belongs.
     id_start: usize,
     id_end: usize,
 }
 
 impl ResponseHead {
-    /// Reads what stands in front of the events; `None` when the message is not a response.
+    /// Parses the fields before the events. Returns `None` if the message is malformed.
     pub(super) fn parse(message: &[u8]) -> Option<Self> {
         let mut head = Self::default();
         let mut at = 0;
@@ -79,13 +79,13 @@ impl ResponseHead {
         }
     }
 
-    /// Whether it says how far the whole stream has come.
+    /// Whether this is a progress notification for the whole stream.
     pub(super) fn is_progress_of_all(&self) -> bool {
         self.watch_id == -1 && !self.is_created && !self.is_canceled
     }
 }
 
-/// `message` with its prefix and this watch id, in one or two pieces.
+/// Returns `message` with a gRPC prefix and a new watch ID, in one or two pieces.
 pub(super) fn with_id(message: &Bytes, head: &ResponseHead, watch_id: i64) -> [Option<Bytes>; 2] {
     let id_len = wire::int_field_len(2, watch_id);
     let len = message.len() - (head.id_end - head.id_start) + id_len;

@@ -20,7 +20,7 @@ fn picked(forwarder: &Forwarder, ranges: &[KeyRange]) -> Option<u64> {
     forwarder.pick(ranges, &[]).map(|replica| replica.id())
 }
 
-/// Connections are opened when they are used, and that needs a runtime from the start.
+/// Connections are opened lazily, but creating them already requires a runtime.
 #[tokio::test]
 async fn the_replica_with_the_least_to_do_is_chosen_among_those_that_hold_the_ranges() {
     let forwarder = Forwarder::new(1 << 20, None);
@@ -50,7 +50,7 @@ async fn equal_replicas_take_turns_and_those_that_stay_keep_their_connections() 
     let before = forwarder.pick(&[], &[1, 2]).unwrap();
     forwarder.update(vec![info(3, &[]), info(4, &[])]);
     assert!(Arc::ptr_eq(&before, &forwarder.pick(&[], &[4]).unwrap()));
-    // One that comes back with another scope is another replica.
+    // A replica that returns with a different scope counts as a new replica.
     forwarder.update(vec![info(3, &[("a", "b")])]);
     assert!(!before.covers(&[]) || !Arc::ptr_eq(&before, &forwarder.pick(&[], &[]).unwrap()));
     assert_eq!(picked(&forwarder, &[key("c")]), None);

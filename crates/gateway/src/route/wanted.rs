@@ -1,4 +1,4 @@
-//! Finds the ranges that a call reads, so that a replica is chosen that holds them.
+//! Finds the ranges that a call reads, so that it can be routed to a replica that holds them.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,19 +10,19 @@ use crate::methods::Method;
 use crate::status::Fault;
 use crate::txn;
 
-/// The needs of a call that has one request.
+/// The routing requirements of a call with a single request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// All of these must be held by the one that answers.
+    /// The replica must hold all of these ranges.
     pub(super) ranges: Vec<KeyRange>,
-    /// Whether it changes nothing, as far as its message says.
+    /// Whether the message shows that the call is read-only.
     pub(super) is_read: bool,
 }
 
-/// Decodes what routing needs. A txn that writes is evaluated where the leader is, whatever it reads.
+/// Decodes the routing requirements. A txn that writes has none, because it is evaluated on the leader.
 ///
 /// # Errors
-/// The message is not what the method takes.
+/// The message is not a valid request for the method.
 pub(super) fn ranges(method: &Method, message: &Bytes) -> Result<Wanted, Fault> {
     let malformed = |error: prost::DecodeError| Fault::malformed(&error);
     match method.path {

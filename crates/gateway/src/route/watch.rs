@@ -1,12 +1,16 @@
-//! A client's watch stream, made of one stream to each replica that its watchers need.
+//! Serves a client's watch stream through one upstream stream per replica that its watchers need.
 //!
-//! One body reads the client's requests and pulls the replicas' responses, a message at a time and only when the client
-//! has room. A watch id of the client stands for an id of ours on the replica's stream, so that replicas never meet each
-//! other's ids.
+//! A single response body reads the client's requests and the replicas' responses, one message at a time and only when
+//! the client has room. Each of the client's watch IDs maps to an ID that we choose for the replica's stream, so IDs
+//! from different replicas never collide.
 //!
-//! Everything that a client relies on stays: answers to creates in the order of the creates (another replica is asked only when
-//! none is outstanding), the pieces of a fragmented response beside each other, and progress that is right for every
-//! watcher it speaks of (`progress`). When a replica's stream ends, the client's ends as it did: clients resume.
+//! All guarantees that clients rely on are preserved:
+//!
+//! * Create responses arrive in request order. A create only goes to a different replica when no create is outstanding.
+//! * The fragments of a response are contiguous.
+//! * A progress notification is correct for every watcher that it covers (see `progress`).
+//!
+//! When a replica's stream ends, the client's stream ends with the same status, and the client resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -38,17 +42,18 @@ mod progress;
 
 use progress::Progress;
 
-/// Requests read in one turn, so that a flood of them can't keep events back.
+/// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
-/// Largest response that is read from a replica: a revision is never split.
+/// Maximum size of a response from a replica. It is large because a revision is never split.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
-/// A call that is answered once the replica has come to a position, for any caller: a token may be older than its stream.
+/// The method used to wait until a replica reaches a position. It needs no credentials, which matters because a stream
+/// may outlive its token.
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 
-/// Code and text of a stream's end.
+/// The gRPC code and message that end a stream.
 type End = (i32, String);
 
-/// Opens the client's stream; replicas are asked with the first request.
+/// Opens the client's stream. No replica is contacted until the first request arrives.
 pub(super) fn open(forwarder: &Forwarder, headers: HeaderMap, body: Body) -> Response<Body> {
     let watch = WatchBody {
         forwarder: forwarder.clone(),
@@ -82,26 +87,26 @@ struct Upstream {
     requests: RequestSender,
     body: Body,
     decoder: FrameDecoder,
-    /// Our ids and the client's.
+    /// Maps our watch IDs to the client's.
     ids: BTreeMap<i64, i64>,
-    /// The same of watchers that compaction has ended: as in etcd, they keep their ids until the client cancels them.
+    /// Like `ids`, for watchers ended by a compaction. As in etcd, they keep their IDs until the client cancels them.
     ended: BTreeMap<i64, i64>,
-    /// Its last answer about progress, until the others have answered too: the revision, and the response.
+    /// The replica's latest progress revision and response, kept until the other replicas have responded too.
     progress: Option<(i64, Bytes)>,
-    /// The highest position that it is known to have reached.
+    /// The highest position that the replica is known to have reached.
     reached: u64,
     _call: ActiveCall,
 }
 
-/// A create that a replica has yet to answer.
+/// A create request that is waiting for the replica's response.
 struct Pending {
-    /// The ID that the client chose; 0 for the next free one.
+    /// The ID that the client chose, or 0 to assign the next free ID.
     wanted: i64,
-    /// The ID that we chose; `None` for a watcher that is sent only to be refused.
+    /// The ID that we chose, or `None` if the request is only forwarded to be rejected.
     used: Option<i64>,
 }
 
-/// Something that must be done before the next request.
+/// An asynchronous step that must finish before the next request is handled.
 type Step = Pin<Box<dyn Future<Output = Result<Done, End>> + Send>>;
 
 /// The result of a step.
@@ -110,10 +115,10 @@ enum Done {
     Reached(usize, u64),
 }
 
-/// Whether a request was dealt with.
+/// The outcome of trying to handle a request.
 enum Turn {
     Done,
-    /// It must wait: for a step, for room, or for answers.
+    /// The request must wait for a step, for room in a queue, or for outstanding responses.
     Later(RequestUnion),
 }
 
@@ -122,20 +127,20 @@ struct WatchBody {
     headers: HeaderMap,
     client: RequestStream<Body>,
     is_half_closed: bool,
-    /// The request that must wait.
+    /// A request that couldn't be handled yet.
     deferred: Option<RequestUnion>,
     step: Option<Step>,
     upstreams: Vec<Upstream>,
-    /// The client's ids: on which stream, and our id there.
+    /// Maps each of the client's watch IDs to an upstream index and our ID on that upstream.
     watches: BTreeMap<i64, (usize, i64)>,
-    /// Creates without an answer, all on one stream.
+    /// Outstanding create requests, all on the upstream at `pending_at`.
     pending: VecDeque<Pending>,
     pending_at: usize,
     id_to_assign: i64,
     id_to_use: i64,
-    /// The stream that is looked at first.
+    /// Index of the upstream to poll first.
     turn: usize,
-    /// The stream whose fragmented response has begun.
+    /// Index of the upstream that is in the middle of a fragmented response.
     unfinished: Option<usize>,
     progress: Progress,
     out: VecDeque<Bytes>,
@@ -178,13 +183,13 @@ impl WatchBody {
         Ok(())
     }
 
-    /// The client's next request, if there is one now.
+    /// Returns the client's next request, if one is available.
     fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<Option<RequestUnion>, End> {
         while !self.is_half_closed {
             let message = match self.client.poll_message(cx) {
                 Poll::Pending => return Ok(None),
                 Poll::Ready(Ok(None)) => {
-                    // Its watches go on, as in etcd.
+                    // Watches continue after a half-close, as in etcd.
                     self.is_half_closed = true;
                     return Ok(None);
                 }
@@ -212,7 +217,7 @@ impl WatchBody {
     fn create(&mut self, create: pb::WatchCreateRequest, cx: &Context<'_>) -> Turn {
         let later = |create| Turn::Later(RequestUnion::CreateRequest(create));
         if create.watch_id != 0 && !self.pending.is_empty() {
-            // Whether the id is free is known when they are answered.
+            // We only know whether the ID is free once the pending creates have completed.
             return later(create);
         }
         let taken = self.watches.get(&create.watch_id).copied().filter(|_| create.watch_id != 0);
@@ -235,7 +240,7 @@ impl WatchBody {
             return later(create);
         }
         let used = match taken {
-            // The replica refuses it, in its own words.
+            // Send the duplicate ID, so that the replica rejects it with its own error message.
             Some((_, used)) => used,
             None => {
                 self.id_to_use += 1;
@@ -246,14 +251,14 @@ impl WatchBody {
         self.pending_at = at;
         let mut create = pb::WatchCreateRequest { watch_id: used, ..create };
         if !self.upstreams[at].replica.covers(&[range_of(&create)]) {
-            // It is to be refused for its id, not for what that replica doesn't hold.
+            // The request must be rejected for its duplicate ID, not for a range that the replica doesn't hold.
             (create.key, create.range_end) = (self.upstreams[at].replica.a_key(), Bytes::new());
         }
         self.send(at, RequestUnion::CreateRequest(create));
         Turn::Done
     }
 
-    /// The stream for a new watcher; `None` while one is being opened.
+    /// Returns the upstream for a new watcher. If none fits, starts opening one and returns `None`.
     fn upstream_for(&mut self, create: &pb::WatchCreateRequest) -> Option<usize> {
         let range = range_of(create);
         let covers = |upstream: &Upstream| upstream.replica.covers(std::slice::from_ref(&range));
@@ -266,7 +271,7 @@ impl WatchBody {
 
     fn cancel(&mut self, cancel: pb::WatchCancelRequest, cx: &Context<'_>) -> Turn {
         let Some(&(at, watch_id)) = self.watches.get(&cancel.watch_id) else {
-            // It may be the id of a create that is under way.
+            // The ID may belong to a pending create.
             let is_known = self.pending.is_empty();
             return if is_known { Turn::Done } else { Turn::Later(RequestUnion::CancelRequest(cancel)) };
         };
@@ -281,7 +286,7 @@ impl WatchBody {
         self.upstreams[at].requests.send(framed(&pb::WatchRequest { request_union: Some(request) }));
     }
 
-    /// Opens a stream to a replica that covers these.
+    /// Opens a stream to a replica that covers these ranges.
     fn open_upstream(&self, ranges: Vec<KeyRange>) -> Step {
         let (forwarder, headers) = (self.forwarder.clone(), self.headers.clone());
         Box::pin(async move {
@@ -323,7 +328,8 @@ impl WatchBody {
         })
     }
 
-    /// Waits until the replica has come to what was answered: a watcher "from now on" must not begin before it.
+    /// Waits until the replica reaches the highest position served so far. A watcher "from now on" must not start
+    /// before that position.
     fn reach(&self, at: usize) -> Step {
         let replica = Arc::clone(&self.upstreams[at].replica);
         let (forwarder, headers) = (self.forwarder.clone(), self.headers.clone());
@@ -336,12 +342,12 @@ impl WatchBody {
                 return Err(end);
             }
             let shown = forwarder.shared.answered.remember(call.response.headers_mut());
-            // One of another history has nothing to wait for.
+            // A replica in another history has nothing to wait for, so count the position as reached.
             Ok(Done::Reached(at, shown.map_or(0, |shown| shown.position.0).max(wanted.position.0)))
         })
     }
 
-    /// One message of one replica, if there is one now.
+    /// Handles one message from any replica. Returns false if no message is available.
     fn poll_upstreams(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let count = self.upstreams.len();
         let first = self.unfinished.unwrap_or(self.turn);
@@ -402,7 +408,7 @@ impl WatchBody {
         let watch_id = if wanted == 0 { self.assign_id() } else { wanted };
         self.watches.insert(watch_id, (at, used));
         self.upstreams[at].ids.insert(used, watch_id);
-        // What the replica said before does not speak of this watcher.
+        // The replica's earlier progress response doesn't cover this watcher.
         self.upstreams[at].progress = None;
         self.emit(message, head, watch_id);
         Ok(())
@@ -430,7 +436,7 @@ impl WatchBody {
         Ok(())
     }
 
-    /// Fills `out`, or finds the end.
+    /// Polls until `out` has data or the stream ends.
     fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         self.poll_drained(cx)?;
         loop {
@@ -475,7 +481,7 @@ impl http_body::Body for WatchBody {
 }
 
 impl Upstream {
-    /// The next whole message; an error is the end.
+    /// Polls for the next complete message. An error means that the stream has ended.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
         loop {
             match self.decoder.next_message() {
@@ -499,7 +505,7 @@ impl Upstream {
     }
 }
 
-/// An empty key means the lowest one.
+/// Returns the watched range. An empty key means the lowest possible key.
 fn range_of(create: &pb::WatchCreateRequest) -> KeyRange {
     let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
     KeyRange::from_etcd(key, create.range_end.clone())
@@ -516,7 +522,7 @@ fn status_of(headers: &HeaderMap) -> Option<End> {
     Some((code, percent_decode(text)))
 }
 
-/// Decodes text as gRPC writes it, where it isn't printable ASCII.
+/// Decodes a percent-encoded gRPC status message.
 fn percent_decode(text: &[u8]) -> String {
     let mut out = Vec::with_capacity(text.len());
     let mut at = 0;

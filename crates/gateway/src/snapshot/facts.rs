@@ -9,11 +9,11 @@ use tailwater_snapshot::{Auth, ConfState, Facts, Lease, Member};
 use super::STORAGE_VERSION;
 use crate::status::{Code, Fault};
 
-/// Bytes of a long name that an error shows.
+/// Number of bytes of an overlong name to include in the error message.
 const SHOWN_BYTES: usize = 32;
 
-/// Facts and leases of a stored state. Without a cluster version, which the etcd that starts on the file decides anew: one
-/// above its own would keep it from starting.
+/// Returns the facts and leases of a stored state. The cluster version is omitted, because etcd won't start if it is
+/// newer than its own version. etcd determines it again when it starts from the file.
 pub(super) fn facts(stored: &StoredState, numbers: &LogState) -> (Facts, Vec<Lease>) {
     let compacted = (numbers.compacted > Revision(0)).then_some(numbers.compacted.0);
     let facts = Facts {
@@ -35,15 +35,16 @@ pub(super) fn facts(stored: &StoredState, numbers: &LogState) -> (Facts, Vec<Lea
         remaining_ttl: lease.remaining,
     };
     let mut leases: Vec<Lease> = stored.leases.iter().map(lease).collect();
-    // As the file orders them: by their bytes, where a negative id comes last.
+    // Use the file's order: by big-endian bytes, which puts negative IDs last.
     leases.sort_unstable_by_key(|lease| lease.id.to_be_bytes());
     (facts, leases)
 }
 
-/// Looks for a name that is too long for the file. New ones are refused, but released versions accepted them.
+/// Checks for user and role names that are too long for the file. Such names are now rejected, but released versions
+/// accepted them.
 ///
 /// # Errors
-/// Says which user or role must be deleted before there can be a snapshot.
+/// Names the user or role that must be deleted before a snapshot can be taken.
 pub(super) fn check_names(auth: &Auth) -> Result<(), Fault> {
     let users = auth.users.iter().map(|user| ("user", &user.name));
     let mut names = users.chain(auth.roles.iter().map(|role| ("role", &role.name)));
@@ -66,7 +67,7 @@ fn auth(facts: &AuthFacts) -> Auth {
     }
 }
 
-/// Without what etcd doesn't know.
+/// Clears the field that etcd doesn't have.
 fn as_in_etcd(user: authpb::User) -> authpb::User {
     authpb::User { password_revision: 0, ..user }
 }

@@ -1,8 +1,8 @@
-//! From a snapshot, or the database of an etcd's data directory, to the store that a new group begins with.
+//! Builds the initial store of a new cluster from a snapshot, or from the database in an etcd data directory.
 //!
-//! The file is read twice. The first pass finds up to where its history has gaps: etcd leaves them at and below the
-//! compacted revision, and where a restore has raised the revision. What lies above is whole, and becomes the log; what
-//! was live there becomes base.
+//! The file is read twice. The first pass finds the last gap in its history. etcd leaves gaps at and below the
+//! compacted revision, and where a restore has bumped the revision. The history after the last gap is complete and
+//! becomes the log. The keys that were live at that point become the base.
 
 use std::path::Path;
 
@@ -14,26 +14,26 @@ use tailwater_eventlog::{
 };
 use tailwater_snapshot::{Auth, Change, Facts, ReadAt, RowRevision, SnapshotError, SnapshotReader};
 
-/// A file to restore, and how.
+/// Options for a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct Restoring<'a> {
-    /// The directory of the store; must not exist.
+    /// The directory for the new store. It must not exist yet.
     pub state_dir: &'a Path,
-    /// The newest revision is raised by this, and all below it is compacted, so that anyone who watched the lost group
-    /// finds out. 0: it stays.
+    /// Amount to add to the newest revision. All earlier revisions are then compacted, so that watchers of the lost
+    /// cluster notice the restore. 0 leaves the revision unchanged.
     pub bump_revision: u64,
 }
 
 /// The result of a restore.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Restored {
-    /// The store's numbers.
+    /// The new store's revisions and position.
     pub numbers: LogState,
-    /// Changes of keys that were read.
+    /// Number of key changes read.
     pub rows: u64,
-    /// Leases.
+    /// Number of leases restored.
     pub leases: u64,
-    /// History below this was given up, though the file said that it is there, since it has a gap.
+    /// Set if the history had a gap after the file's compacted revision. History below this revision was discarded.
     pub cut: Option<Revision>,
 }
 
@@ -51,26 +51,26 @@ pub enum RestoreError {
     Bump {
         /// The file's revision.
         revision: i64,
-        /// The number that should be added.
+        /// The requested increase.
         by: u64,
     },
-    /// A user or a role is no message.
+    /// A user or role can't be decoded.
     #[error(transparent)]
     Auth(#[from] prost::DecodeError),
-    /// More changes in one revision than a store takes.
+    /// One revision has more changes than the store supports.
     #[error("revision {0} has too many changes")]
     TooManyChanges(i64),
 }
 
-/// Makes the store. The file's trailer is not looked at.
+/// Creates the store. Doesn't verify the file's trailer.
 ///
 /// # Errors
-/// See [`RestoreError`]; what was written by then is of no use.
+/// See [`RestoreError`]. After an error, the partly written store is unusable.
 pub fn restore<R: ReadAt>(reader: &SnapshotReader<R>, restoring: &Restoring<'_>) -> Result<Restored, RestoreError> {
     let facts = reader.facts()?;
     let shape = Shape::of(reader, &facts)?;
     let revision = match i64::try_from(restoring.bump_revision).ok().and_then(|by| shape.revision.checked_add(by)) {
-        // Above it there must be room for what is written.
+        // Leave room for the revisions of future writes.
         Some(revision) if revision < i64::MAX >> 1 => revision,
         _ => return Err(RestoreError::Bump { revision: shape.revision, by: restoring.bump_revision }),
     };
@@ -92,14 +92,14 @@ struct Shape {
     /// The newest revision.
     revision: i64,
     compacted: i64,
-    /// Every record above is there, and whole.
+    /// Every record above this revision is present and complete.
     fold_point: i64,
 }
 
 impl Shape {
     fn of<R: ReadAt>(reader: &SnapshotReader<R>, facts: &Facts) -> Result<Self, RestoreError> {
         let compacted = facts.compacted().unwrap_or(0).max(0);
-        // Nothing is written at revision 1, so that nothing is missing there.
+        // Revision 1 never has a record, so its absence is not a gap.
         let mut last = RowRevision { main: 1, sub: 0 };
         let mut whole_above = 0;
         let mut history = reader.history()?;
@@ -115,10 +115,10 @@ impl Shape {
         }
         let revision = last.main.max(compacted);
         if compacted > last.main {
-            // The record at the compacted revision is gone, and none is above.
+            // There is no record at or above the compacted revision.
             whole_above = compacted;
         }
-        // A watch may begin at the compacted revision: its record stays in the log if it is there.
+        // A watch may start at the compacted revision, so keep its record in the log if it exists.
         let fold_point = whole_above.max(compacted - 1).max(0);
         Ok(Self { revision, compacted: compacted.max(whole_above.min(fold_point)), fold_point })
     }
@@ -161,7 +161,7 @@ fn copy_history<R: ReadAt>(
     Ok(rows)
 }
 
-/// Leases and alarms, and what all of it amounts to.
+/// Reads the leases, alarms and auth state, and finishes the digest of all restored data.
 fn state<R: ReadAt>(
     reader: &SnapshotReader<R>,
     facts: &Facts,
@@ -180,7 +180,7 @@ fn state<R: ReadAt>(
         let kind = match alarm.alarm {
             1 => AlarmKind::NoSpace,
             2 => AlarmKind::Corrupt,
-            // None at all, or one of a version to come, about which nothing could be done here.
+            // Skip NONE, and alarm types from future versions that we can't act on.
             _ => continue,
         };
         digest.update(alarm.member_id.to_be_bytes());
@@ -194,7 +194,7 @@ fn state<R: ReadAt>(
 fn auth(auth: &Auth, digest: &mut Sha256) -> AuthFacts {
     let encoded = AuthFacts {
         enabled: auth.is_enabled,
-        // etcd begins at 1.
+        // etcd's auth revision starts at 1.
         revision: auth.revision.max(1),
         users: auth.users.iter().map(|user| user.encode_to_vec().into()).collect(),
         roles: auth.roles.iter().map(|role| role.encode_to_vec().into()).collect(),

@@ -8,7 +8,7 @@ use super::*;
 use crate::Call;
 use crate::body::Incoming;
 
-/// A body without an end.
+/// A body that never ends.
 struct Endless;
 
 impl Body for Endless {
@@ -26,7 +26,8 @@ fn answer(_: Request<Incoming>) -> Call<Endless> {
 
 type Tested = Connection<DuplexStream, fn(Request<Incoming>) -> Call<Endless>, Endless>;
 
-/// A connection with endless streams whose client takes `window` bytes more and has a socket of `socket` bytes.
+/// Creates a connection with endless responses. The client grants `window` extra bytes and has a socket buffer of
+/// `socket` bytes.
 async fn stalled(streams: u32, window: u32, socket: usize) -> (DuplexStream, Tested) {
     let (mut client, server) = duplex(socket);
     let config = Config {
@@ -61,7 +62,7 @@ async fn stalled(streams: u32, window: u32, socket: usize) -> (DuplexStream, Tes
 #[tokio::test]
 async fn whoever_waits_does_so_once() {
     let mut cx = Context::from_waker(Waker::noop());
-    // The client takes no more on the connection; or its socket is full.
+    // Either the connection's window is exhausted or the socket is full.
     for (window, socket) in [(0, 1 << 20), (1 << 30, 1 << 12)] {
         let (_client, mut connection) = stalled(5, window, socket).await;
         let waiting = |connection: &Tested| (connection.waiting_for_window.len(), connection.waiting_for_room.len());

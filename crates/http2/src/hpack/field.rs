@@ -1,4 +1,4 @@
-//! Header fields, parsed.
+//! Parsed header fields.
 
 use std::sync::LazyLock;
 
@@ -13,12 +13,12 @@ use super::ENTRY_BYTES;
 pub(crate) enum Field {
     Method(Method),
     Scheme(Scheme),
-    /// `None`: what gRPC's resolvers make of other addresses, which is no authority (`#initially=[…]`). etcd's clients
-    /// send it, etcd takes it.
+    /// `None` if the value isn't a valid authority, such as `#initially=[…]` from a gRPC resolver. etcd's clients send
+    /// such values, and etcd accepts them.
     Authority(Option<Authority>),
     Path(PathAndQuery),
     Regular(HeaderName, HeaderValue),
-    /// A request with it is malformed. Bytes of its name.
+    /// An invalid field, which makes the request malformed. Holds the length of its name.
     Malformed(usize),
 }
 
@@ -34,7 +34,7 @@ impl Field {
         parsed.unwrap_or(Self::Malformed(name.len()))
     }
 
-    /// A field of the same name.
+    /// Returns a field with the same name and a new value.
     pub(crate) fn with_value(&self, value: &[u8]) -> Self {
         let parsed = match self {
             Self::Method(_) => Self::method(value),
@@ -80,9 +80,9 @@ impl Field {
     }
 }
 
-/// RFC 7541, appendix A; entry 1 first, each with its size.
+/// The static table (RFC 7541, appendix A): each field with its size, starting at entry 1.
 pub(crate) static STATIC: LazyLock<Vec<(Field, usize)>> = LazyLock::new(|| {
-    // A space parts names from their values.
+    // A space separates each name from its value.
     const FIELDS: [&str; 61] = [
         ":authority",
         ":method GET",
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn the_static_table_is_well_formed() {
         let malformed = STATIC.iter().enumerate().filter(|(_, (field, _))| matches!(field, Field::Malformed(_)));
-        // Those of answers.
+        // These are the `:status` entries, which are only valid in responses.
         assert_eq!(malformed.map(|(at, _)| at + 1).collect::<Vec<_>>(), (8..=14).collect::<Vec<_>>());
         assert_eq!(STATIC[1].0, Field::Method(Method::GET));
     }

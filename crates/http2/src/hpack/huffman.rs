@@ -1,16 +1,16 @@
 //! HPACK's Huffman code (RFC 7541, §5.2 and Appendix B).
 //!
-//! The code is canonical: codes of one length are consecutive numbers in the order of their symbols, and each length
-//! begins where the one before it ended. So the lengths are the whole table.
+//! The code is canonical: codes of the same length are consecutive numbers in symbol order, and each length starts
+//! where the previous one ended. So the code lengths define the whole table.
 
 use std::sync::LazyLock;
 
-/// The symbol that ends a string, which no encoder may write.
+/// The end-of-string symbol, which encoders must never write.
 const END: u16 = 256;
 const LEN_MIN: u32 = 5;
 const LEN_MAX: u32 = 30;
 
-/// Bits of the code of each byte, and of the end.
+/// The code length in bits for each byte value and for the end symbol.
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 28,
@@ -28,16 +28,16 @@ const LENGTHS: [u8; 257] = [
 #[derive(Clone, Copy)]
 struct Length {
     bits: u32,
-    /// Windows of 32 bits below this one begin with a code of this length, or of a shorter one.
+    /// A 32-bit window below this value starts with a code of at most this length.
     below: u64,
-    /// The first code, and where its symbol stands in [`Tables::symbols`].
+    /// The first code of this length. `at` is the index of its symbol in [`Tables::symbols`].
     first: u32,
     at: usize,
 }
 
 struct Tables {
     lengths: Vec<Length>,
-    /// By length, then by value.
+    /// The symbols, sorted by code length and then by value.
     symbols: Vec<u16>,
 }
 
@@ -56,17 +56,17 @@ static TABLES: LazyLock<Tables> = LazyLock::new(|| {
     Tables { lengths, symbols }
 });
 
-/// A string is not what an encoder writes.
+/// The string is not validly Huffman-coded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// Appends what `coded` stands for.
+/// Decodes `coded` and appends the result to `out`.
 ///
 /// # Errors
-/// The end symbol is in it, or it does not end in at most seven one bits.
+/// The input contains the end symbol, or its padding is invalid. Valid padding is up to seven 1 bits.
 pub(crate) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
     let tables = &*TABLES;
-    // The bits that were read and not yet used, at the low end.
+    // The low bits of `held` have been read but not yet decoded.
     let (mut held, mut held_bits) = (0_u64, 0_u32);
     let mut bytes = coded.iter();
     loop {
@@ -79,12 +79,12 @@ pub(crate) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         if held_bits == 0 {
             return Ok(());
         }
-        // As 32 bits, with ones where nothing is left: those are the beginning of the end symbol.
+        // Take the next 32 bits. Pad short input with ones, which are a prefix of the end symbol.
         let missing = 32_u32.saturating_sub(held_bits);
         let window = (held << missing | ((1 << missing) - 1)) >> held_bits.saturating_sub(32) & 0xffff_ffff;
         let length = tables.lengths.iter().find(|length| window < length.below).ok_or(Malformed)?;
         if length.bits > held_bits {
-            // What is left is too short for a code: padding, or a string that was cut off.
+            // The remaining bits are too few for a code. Either they are padding or the string is truncated.
             let is_padding = held_bits < 8 && held & ((1 << held_bits) - 1) == (1 << held_bits) - 1;
             return if is_padding { Ok(()) } else { Err(Malformed) };
         }
@@ -107,7 +107,7 @@ mod tests {
         decode(coded, &mut out).map(|()| String::from_utf8(out).expect("ASCII"))
     }
 
-    /// Bits as they are, the last byte filled with ones.
+    /// Encodes symbols, and pads the last byte with ones.
     fn packed(symbols: impl IntoIterator<Item = u16>) -> Vec<u8> {
         let mut bits = String::new();
         for symbol in symbols {

@@ -1,16 +1,16 @@
-//! The whole file looked through: every page reached exactly once, or free.
+//! A consistency check of the whole file: every page must be either referenced exactly once or free.
 
 use super::cursor::Rows;
 use super::page::{Kind, PageId, u64_at};
 use super::read::{BoltFile, Bucket, ReadError};
 use super::source::ReadAt;
 
-/// How deep buckets may lie within buckets; etcd's lie in the root.
+/// Maximum nesting depth of buckets. etcd's buckets are all directly under the root.
 const BUCKET_DEPTH_MAX: usize = 16;
-/// In a freelist's count: the count is the first number of the list.
+/// A freelist with this count in its header stores the real count as its first entry.
 const COUNT_FOLLOWS: u16 = u16::MAX;
 
-/// One bit per page.
+/// A set of pages, with one bit per page.
 #[derive(Debug)]
 struct PageSet(Vec<u64>);
 
@@ -20,7 +20,7 @@ impl PageSet {
         Self(vec![0; words])
     }
 
-    /// False when it was in the set already.
+    /// Adds a page. Returns false if it was already in the set.
     fn insert(&mut self, page: PageId) -> bool {
         let (word, bit) = Self::position(page);
         let is_new = self.0[word] & bit == 0;
@@ -40,11 +40,12 @@ impl PageSet {
 }
 
 impl<R: ReadAt> BoltFile<R> {
-    /// Reads everything, and finds what bbolt's own check finds: keys out of order, pages that are referenced twice,
-    /// and, when the file has a freelist, pages that are neither used nor free. Takes one bit of memory per page.
+    /// Reads the whole file and detects the same problems as bbolt's own check: keys out of order, pages that are
+    /// referenced twice and, if there is a freelist, pages that are neither used nor free. Uses one bit of memory per
+    /// page.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first problem found.
     pub fn check(&self) -> Result<(), ReadError> {
         let mut seen = PageSet::new(self.meta.pages);
         for meta in [PageId(0), PageId(1)] {

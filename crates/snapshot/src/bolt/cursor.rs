@@ -1,8 +1,8 @@
-//! A walk over one bucket in the order of its keys.
+//! Iterates over a bucket in key order.
 //!
-//! The walk checks what it uses, and that keys rise: within a page, and within the span that the branches above leave
-//! to it. That is also what ends a walk in a file whose pages point in circles or share children: whatever is reached
-//! twice has keys that were passed already, and no page but an empty bucket's root may be empty.
+//! The cursor validates all data that it uses. Keys must increase within a page and stay within the bounds set by the
+//! parent branches. This also guarantees termination if pages form a cycle or share children: a page that is reached
+//! twice repeats earlier keys, and only the root of an empty bucket may have no keys.
 
 use super::page::{
     BUCKET_FLAG, BranchElement, ELEMENT_BYTES, HEADER_BYTES, Header, KEY_BYTES_MAX, Kind, LeafElement, PageId,
@@ -10,22 +10,22 @@ use super::page::{
 use super::read::{BoltFile, Bucket, Place, ReadError};
 use super::source::ReadAt;
 
-/// Levels of a tree. Two children per branch make 2^40 leaves of it, more than fit into any file.
+/// Maximum depth of a tree. Even with two children per branch this allows 2^40 leaves, more than fit in any file.
 const DEPTH_MAX: usize = 40;
 
-/// One row of a bucket; it lives until the next is asked for.
+/// One row of a bucket. Valid until the next row is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<'a> {
     /// The key, never empty.
     pub key: &'a [u8],
-    /// The value; of a bucket its place.
+    /// The value. For a nested bucket, this is its encoded location.
     pub value: &'a [u8],
-    /// Whether this row is a bucket within the bucket.
+    /// Whether this row is a nested bucket.
     pub is_bucket: bool,
 }
 
 impl Row<'_> {
-    /// The bucket that this row is; none when it is none, or too short to be one.
+    /// Returns the nested bucket, or `None` if the row isn't a bucket or its value is too short.
     #[must_use]
     pub fn bucket(&self) -> Option<Bucket> {
         if self.is_bucket { Bucket::from_value(self.value) } else { None }
@@ -37,34 +37,34 @@ impl Row<'_> {
 #[derive(Debug)]
 pub struct Rows<'f, R> {
     file: &'f BoltFile<R>,
-    /// The bucket, until the first row is asked for.
+    /// The bucket, until the first read opens it.
     unopened: Option<Bucket>,
-    /// From the root to the page that the next row is in.
+    /// The pages from the root down to the one that holds the next row.
     path: Vec<Node>,
-    /// The last key that was given out; keys rise over the whole bucket.
+    /// The last key returned. Keys must increase across the whole bucket.
     key: Vec<u8>,
     value: Vec<u8>,
-    /// Pages that were entered, with their overflow; kept for anyone who asks for them.
+    /// The visited pages and their overflow counts, if tracking is enabled.
     entered: Option<Vec<(PageId, u32)>>,
 }
 
-/// A page on the way down.
+/// A page on the cursor's path.
 #[derive(Debug)]
 struct Node {
     id: PageId,
     kind: Kind,
     count: u16,
-    /// The next element.
+    /// Index of the next element.
     index: u16,
-    /// Where in the file the page begins; none when it is inline.
+    /// The page's offset in the file, or `None` if it is inline.
     file_offset: Option<u64>,
-    /// Bytes of the page with its overflow.
+    /// Size of the page, including its overflow pages.
     bytes: u64,
-    /// The first of them.
+    /// The buffered start of the page.
     buffer: Vec<u8>,
-    /// Up to where keys and values have been given out.
+    /// End offset of the last key or value returned.
     data_end: u64,
-    /// Keys below this page's span belong to the pages before it, keys at and above `upper` to those behind it.
+    /// The page's key bounds. Keys below `lower` belong to earlier pages, and keys at or above `upper` to later ones.
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
 }
@@ -75,12 +75,12 @@ impl<'f, R: ReadAt> Rows<'f, R> {
         Self { file, unopened: Some(bucket), path, key, value, entered: None }
     }
 
-    /// Like [`BoltFile::rows`], and remembers which pages are entered.
+    /// Like [`BoltFile::rows`], but also records the visited pages.
     pub(super) fn tracked(file: &'f BoltFile<R>, bucket: Bucket) -> Self {
         Self { entered: Some(Vec::new()), ..Self::new(file, bucket) }
     }
 
-    /// The next row; none behind the last, and none behind an error.
+    /// Returns the next row, or `None` at the end or after an error.
     ///
     /// # Errors
     /// [`ReadError::Page`], [`ReadError::ValueTooLong`] and [`ReadError::Source`].
@@ -96,12 +96,12 @@ impl<'f, R: ReadAt> Rows<'f, R> {
         }
     }
 
-    /// The pages that were entered since the last call, each with its overflow.
+    /// Returns the pages visited since the last call, with their overflow counts.
     pub(super) fn take_entered(&mut self) -> Vec<(PageId, u32)> {
         self.entered.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Reads the next row into `key` and `value`; tells whether it is a bucket.
+    /// Reads the next row into `key` and `value`, and returns whether it is a bucket.
     fn advance(&mut self) -> Result<Option<bool>, ReadError> {
         if let Some(bucket) = self.unopened.take() {
             let root = self.open(bucket)?;
@@ -124,7 +124,7 @@ impl<'f, R: ReadAt> Rows<'f, R> {
         }
     }
 
-    /// The child that the last node's next element points to.
+    /// Opens the next child of the deepest page on the path.
     fn descend(&mut self) -> Result<Node, ReadError> {
         let depth = self.path.len();
         let node = self.path.last_mut().expect("the caller has just looked at it");
@@ -189,7 +189,7 @@ impl<'f, R: ReadAt> Rows<'f, R> {
     }
 }
 
-/// Bytes of a header and `count` elements.
+/// Size of a page header plus `count` elements.
 fn table_bytes(count: u16) -> u64 {
     HEADER_BYTES as u64 + u64::from(count) * ELEMENT_BYTES as u64
 }
@@ -199,7 +199,7 @@ impl Node {
         ReadError::Page { page: self.id, what }
     }
 
-    /// Reads the row at `index`, and goes on to the next.
+    /// Reads the row at `index` and advances.
     fn read_row(
         &mut self,
         file: &BoltFile<impl ReadAt>,
@@ -219,7 +219,7 @@ impl Node {
         }
         let mut found = std::mem::take(value);
         self.read_into(file, key_at, element.key_bytes as usize, &mut found)?;
-        // Before the first row `key` is empty, and below every key.
+        // Before the first row, `key` is empty, so it sorts before every valid key.
         if found.as_slice() <= key.as_slice() {
             return Err(self.wrong("has keys out of order"));
         }
@@ -232,7 +232,7 @@ impl Node {
         Ok(element.flags & BUCKET_FLAG != 0)
     }
 
-    /// Reads child and key of the branch element at `index`, and goes on to the next.
+    /// Reads the child and key of the branch element at `index`, and advances.
     fn read_child(&mut self, file: &BoltFile<impl ReadAt>) -> Result<(PageId, Vec<u8>), ReadError> {
         let element = BranchElement::decode(&self.element(file, self.index)?);
         let key_at = self.data_at(self.index, element.offset, element.key_bytes)?;
@@ -241,12 +241,12 @@ impl Node {
         self.check_span(&key)?;
         self.data_end = key_at + u64::from(element.key_bytes);
         self.index += 1;
-        // What comes behind lies above; `descend` makes this the child's lower bound.
+        // Later keys must be greater. `descend` uses this key as the child's lower bound.
         self.lower.clone_from(&key);
         Ok((element.child, key))
     }
 
-    /// The key of the branch element at `index`; none behind the last.
+    /// Returns the key of the branch element at `index`, or `None` at the end.
     fn peek_key(&self, file: &BoltFile<impl ReadAt>) -> Result<Option<Vec<u8>>, ReadError> {
         if self.index == self.count {
             return Ok(None);
@@ -255,7 +255,7 @@ impl Node {
         let key_at = self.data_at(self.index, element.offset, element.key_bytes)?;
         let mut key = Vec::new();
         self.read_into(file, key_at, element.key_bytes as usize, &mut key)?;
-        // `lower` is the key of the element before.
+        // `lower` is the previous element's key.
         if key <= self.lower {
             return Err(self.wrong("has keys out of order"));
         }
@@ -273,8 +273,8 @@ impl Node {
         Ok(element)
     }
 
-    /// Where in the page the key of element `index` begins. Keys and values lie in the order of the elements, as every
-    /// bbolt writes them; so no byte is given out twice, whatever the offsets say.
+    /// Returns the offset of element `index`'s key within the page. Keys and values must be stored in element order, as
+    /// bbolt always does. So no byte is returned twice, even if the offsets are corrupt.
     fn data_at(&self, index: u16, offset: u32, key_bytes: u32) -> Result<u64, ReadError> {
         let at = table_bytes(index) + u64::from(offset);
         if key_bytes == 0 || key_bytes as usize > KEY_BYTES_MAX {
@@ -301,7 +301,7 @@ impl Node {
         self.read(file, at, out)
     }
 
-    /// Fills `out` from `at` on, which the caller knows to lie within the page.
+    /// Fills `out` starting at offset `at`. The caller must have checked that the range is within the page.
     fn read(&self, file: &BoltFile<impl ReadAt>, at: u64, out: &mut [u8]) -> Result<(), ReadError> {
         let held = usize::try_from(at).ok().and_then(|at| self.buffer.get(at..)?.get(..out.len()));
         match (held, self.file_offset) {

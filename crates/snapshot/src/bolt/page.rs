@@ -1,30 +1,30 @@
-//! Headers, elements and metas as bytes. Nothing here reads or writes a file.
+//! Encodes and decodes page headers, elements and metas. Does no file IO.
 
 use std::fmt;
 
-/// Bytes of a page in files that are written here; etcd's on all machines with pages of 4 KiB.
+/// Page size of the files that we write. etcd uses the same size on machines with 4 KiB memory pages.
 pub(crate) const PAGE_BYTES: usize = 4096;
-/// Bytes of a page header, a leaf element, a branch element and a bucket's value, alike.
+/// Size of a page header. Leaf elements, branch elements and bucket values have the same size.
 pub(crate) const HEADER_BYTES: usize = 16;
-/// Bytes of one element of a leaf or a branch.
+/// Size of a leaf or branch element.
 pub(crate) const ELEMENT_BYTES: usize = 16;
-/// Bytes of a bucket in a leaf value, without an inline page.
+/// Size of a bucket's leaf value, excluding any inline page.
 pub(crate) const BUCKET_BYTES: usize = 16;
-/// Bytes of a meta behind its page header, checksum included.
+/// Size of a meta, including its checksum but not its page header.
 pub(crate) const META_BYTES: usize = 64;
-/// The longest key that bbolt takes.
+/// bbolt's maximum key length.
 pub(crate) const KEY_BYTES_MAX: usize = 32_768;
-/// The longest value that bbolt takes.
+/// bbolt's maximum value length.
 pub(crate) const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 /// Marks a leaf element that is a bucket.
 pub(crate) const BUCKET_FLAG: u32 = 1;
-/// In place of the freelist's page: there is none.
+/// The freelist page ID of a file that has no freelist.
 pub(crate) const NO_FREELIST: u64 = u64::MAX;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-/// A page's place in the file, counted in pages.
+/// The index of a page in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PageId(pub u64);
 
@@ -77,7 +77,7 @@ impl Header {
         bytes
     }
 
-    /// None when the kind is none of the four.
+    /// Returns `None` if the page kind is unknown.
     pub(crate) fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<Self> {
         Some(Self {
             id: PageId(u64_at(bytes, 0)),
@@ -88,7 +88,7 @@ impl Header {
     }
 }
 
-/// One element of a leaf; `offset` counts from the element's own first byte.
+/// A leaf element. `offset` is relative to the start of the element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeafElement {
     pub(crate) flags: u32,
@@ -117,7 +117,7 @@ impl LeafElement {
     }
 }
 
-/// One element of a branch; `offset` counts from the element's own first byte.
+/// A branch element. `offset` is relative to the start of the element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BranchElement {
     pub(crate) offset: u32,
@@ -144,7 +144,7 @@ impl BranchElement {
 pub(crate) struct Meta {
     pub(crate) page_bytes: u32,
     pub(crate) root: PageId,
-    /// [`NO_FREELIST`] when none was written.
+    /// The freelist's page, or [`NO_FREELIST`].
     pub(crate) freelist: PageId,
     /// The first page id that was never used.
     pub(crate) pages: u64,
@@ -167,7 +167,7 @@ impl Meta {
         bytes
     }
 
-    /// None when magic, version or checksum are wrong.
+    /// Returns `None` if the magic, version or checksum is wrong.
     pub(crate) fn decode(bytes: &[u8; META_BYTES]) -> Option<Self> {
         let is_valid =
             u32_at(bytes, 0) == MAGIC && u32_at(bytes, 4) == VERSION && u64_at(bytes, 56) == fnv1a(&bytes[..56]);
@@ -181,12 +181,12 @@ impl Meta {
     }
 }
 
-/// FNV-1a with 64 bits.
+/// The 64-bit FNV-1a hash.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// The number at `at`, which the caller knows to lie within `bytes`.
+/// Reads a little-endian number at offset `at`. The caller must have checked the bounds.
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }

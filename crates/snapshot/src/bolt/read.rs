@@ -1,7 +1,7 @@
-//! A bbolt file as it lies there: which meta counts, and where the buckets are.
+//! Opens a bbolt file: picks the current meta page and locates the buckets.
 //!
-//! No byte of the file is trusted. An offset is used only after it was found to lie within its page, a page only after
-//! its header was found to be the page's own; memory is bounded by [`Limits`], time by the size of the file.
+//! The file is untrusted. Every offset is checked against its page's bounds before use, and every page's header must
+//! have the expected ID. Memory use is bounded by [`Limits`], and time by the file size.
 
 use std::io;
 
@@ -16,7 +16,7 @@ const PAGE_BYTES_MAX: u32 = 1 << 25;
 /// Why a file, or the rest of it, can't be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The file itself failed.
+    /// An IO error.
     #[error("reading the database: {0}")]
     Source(#[from] io::Error),
     /// Neither meta page is valid: not a bbolt file, or its first pages are damaged.
@@ -25,17 +25,17 @@ pub enum ReadError {
     /// The file is shorter than its meta says.
     #[error("the database has {bytes} bytes, its meta asks for {expected}")]
     Truncated {
-        /// Bytes that there are.
+        /// The actual size in bytes.
         bytes: u64,
-        /// Bytes that the meta asks for.
+        /// The size according to the meta, in bytes.
         expected: u64,
     },
-    /// A page is not what it should be.
+    /// A page is corrupt.
     #[error("page {page}: {what}")]
     Page {
         /// The page.
         page: PageId,
-        /// The fault in it.
+        /// A description of the problem.
         what: &'static str,
     },
     /// A row is larger than the reader's limit.
@@ -53,32 +53,32 @@ pub enum ReadError {
 /// Limits for a reader's memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The longest value in bytes. A reader holds one row at a time.
+    /// Maximum value length in bytes. A reader holds one row at a time.
     pub value_bytes_max: usize,
-    /// Bytes of a page and its overflow that are read at once; what lies behind is read row by row.
+    /// Maximum number of bytes to buffer from a page and its overflow. The rest is read row by row.
     pub page_buffer_bytes_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        // Requests of Tailwater have up to 240 MiB. A role may have taken many of them to get as large as it is.
+        // A Tailwater request can be up to 240 MiB, and a role can grow over many requests.
         Self { value_bytes_max: 1 << 30, page_buffer_bytes_max: 1 << 20 }
     }
 }
 
-/// Where a bucket's rows are.
+/// The location of a bucket's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bucket(pub(crate) Place);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Page(PageId),
-    /// The page itself, with its header.
+    /// The bytes of an inline page, including its header.
     Inline(Vec<u8>),
 }
 
 impl Bucket {
-    /// A bucket from the value of a row that [is one](super::Row::is_bucket).
+    /// Decodes a bucket from the value of a [bucket row](super::Row::is_bucket).
     #[must_use]
     pub fn from_value(value: &[u8]) -> Option<Self> {
         if value.len() < BUCKET_BYTES {
@@ -98,8 +98,8 @@ pub struct BoltFile<R> {
 }
 
 impl<R: ReadAt> BoltFile<R> {
-    /// Opens the state of the last whole commit: the valid meta with the higher transaction id. So a database that was
-    /// not closed, or that was copied after a crash, opens too. Bytes behind the last page are not looked at.
+    /// Opens the last complete commit, which is the valid meta with the higher transaction ID. So this also works for a
+    /// database that wasn't closed or was copied after a crash. Bytes after the last page are ignored.
     ///
     /// # Errors
     /// [`ReadError::NoMeta`], [`ReadError::Truncated`] and [`ReadError::Source`].
@@ -112,23 +112,23 @@ impl<R: ReadAt> BoltFile<R> {
         }
     }
 
-    /// Bytes of all pages in use and free; the file may go on behind them.
+    /// Total size of all used and free pages. The file may be longer.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
-        // `open` has seen that this much is there.
+        // This can't overflow: `open` checked it against the file size.
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
-    /// The bucket that holds all others.
+    /// The root bucket, which contains all other buckets.
     #[must_use]
     pub fn root(&self) -> Bucket {
         Bucket(Place::Page(self.meta.root))
     }
 
-    /// The bucket `name`, if there is one.
+    /// Returns the bucket called `name`, if it exists.
     ///
     /// # Errors
-    /// Those of [`Rows::next`].
+    /// See [`Rows::next`].
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, ReadError> {
         let mut rows = self.rows(&self.root());
         while let Some(row) = rows.next()? {
@@ -139,12 +139,12 @@ impl<R: ReadAt> BoltFile<R> {
         Ok(None)
     }
 
-    /// The rows of `bucket` in the order of their keys.
+    /// Returns the rows of `bucket` in key order.
     pub fn rows(&self, bucket: &Bucket) -> Rows<'_, R> {
         Rows::new(self, bucket.clone())
     }
 
-    /// The pages that `id` covers, if a header of any kind is there and says so.
+    /// Reads and validates the header of page `id`, which may be of any kind.
     pub(crate) fn header(&self, id: PageId) -> Result<Header, ReadError> {
         let wrong = |what| ReadError::Page { page: id, what };
         if id.0 < 2 || id.0 >= self.meta.pages {
@@ -173,7 +173,7 @@ fn newest_meta(source: &impl ReadAt, bytes: u64) -> Result<Option<Meta>, ReadErr
         let second = second.filter(|meta| meta.page_bytes == first.page_bytes && meta.transaction > first.transaction);
         return Ok(Some(second.unwrap_or(first)));
     }
-    // The second meta says itself how large a page is, and lies one page in.
+    // The second meta is one page into the file and contains the page size, so try each possible size.
     let mut page_bytes = PAGE_BYTES_MIN;
     while page_bytes <= PAGE_BYTES_MAX {
         let meta = meta_at(source, bytes, u64::from(page_bytes))?;

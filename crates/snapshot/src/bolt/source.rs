@@ -1,4 +1,4 @@
-//! Bytes at any offset, without a shared position.
+//! Random-access reads without a shared file position.
 
 use std::fs::File;
 use std::io;
@@ -6,16 +6,16 @@ use std::os::unix::fs::FileExt;
 
 /// A file, or bytes in memory.
 pub trait ReadAt {
-    /// Fills `buffer` from `offset` on.
+    /// Fills `buffer` with the bytes starting at `offset`.
     ///
     /// # Errors
-    /// Those of the file; `UnexpectedEof` when it ends before.
+    /// Any IO error, or `UnexpectedEof` if the source is too short.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Bytes in all.
+    /// Returns the total size in bytes.
     ///
     /// # Errors
-    /// Those of the file.
+    /// Any IO error.
     fn bytes(&self) -> io::Result<u64>;
 }
 

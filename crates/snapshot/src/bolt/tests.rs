@@ -1,4 +1,4 @@
-//! Round trips through memory, and files with flipped bytes.
+//! In-memory round trips, and files with flipped bytes.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ fn decode(bytes: &[u8], limits: Limits) -> Result<Content, ReadError> {
     Ok(content)
 }
 
-/// Headers of the pages in `bytes`, overflow pages left out.
+/// Returns the page headers in `bytes`, skipping overflow pages.
 fn headers(bytes: &[u8]) -> Vec<Header> {
     let mut at = 0;
     let mut found = Vec::new();
@@ -95,7 +95,7 @@ proptest! {
     fn what_was_written_is_read(content in content()) {
         let file = encode(&content).expect("rows in order");
         prop_assert_eq!(decode(&file, Limits::default()).expect("a sound file"), content.clone());
-        // Row by row instead of page by page.
+        // Read row by row instead of page by page.
         let narrow = Limits { page_buffer_bytes_max: 100, ..Limits::default() };
         prop_assert_eq!(decode(&file, narrow).expect("a sound file"), content);
     }
@@ -119,7 +119,7 @@ proptest! {
         cut in proptest::option::of(any::<proptest::sample::Index>()),
     ) {
         let mut file = encode(&content).expect("rows in order");
-        // The metas have a checksum of their own; what matters is what lies behind them.
+        // The metas have their own checksum, so only corrupt the pages after them.
         let behind = 2 * PAGE_BYTES;
         let span = file.len() - behind;
         for (at, flip) in flips {
@@ -152,7 +152,7 @@ fn numbered(rows: u64, value: usize) -> Content {
 
 #[test]
 fn every_count_of_rows_around_full_pages_is_read_back() {
-    // Leaves of two rows with long keys: branches fill and are closed at each of these counts.
+    // With long keys and two rows per leaf, these row counts cover every way in which branches fill and close.
     for rows in 0..70_u64 {
         let tree = (0..rows).map(|row| ([vec![b'k'; 1500], row.to_be_bytes().to_vec()].concat(), vec![1; 600]));
         let content = Content::from([(b"deep".to_vec(), tree.collect::<Tree>())]);
@@ -185,7 +185,7 @@ fn an_empty_file_has_an_empty_root() {
 #[test]
 fn the_valid_meta_with_the_higher_transaction_counts() {
     let mut file = encode(&numbered(10, 10)).expect("rows in order");
-    // Both are valid: 1 is newer. Then each alone.
+    // With both metas valid, the newer one wins. Then corrupt each in turn.
     let open = |file: &[u8]| BoltFile::open(file.to_vec(), Limits::default()).map(|file| file.meta.transaction);
     assert_eq!(open(&file).expect("two metas"), 1);
     let whole = file.clone();
@@ -211,7 +211,7 @@ fn a_page_that_points_to_its_ancestor_ends_the_walk() {
     let mut file = encode(&numbered(1000, 100)).expect("rows in order");
     let branch = headers(&file).into_iter().find(|header| header.kind == Kind::Branch).expect("1000 rows need one");
     let at = usize::try_from(branch.id.0).expect("a small file") * PAGE_BYTES;
-    // Each child in turn becomes the branch itself.
+    // Point each child in turn back at the branch itself.
     let whole = file.clone();
     for child in 0..usize::from(branch.count) {
         let element = at + HEADER_BYTES + child * 16;
@@ -240,7 +240,7 @@ fn rows_other_than_planned_are_refused_before_more_bytes_leave() {
     writer.bucket(b"b").expect("a new bucket");
     writer.put(b"k", &[0; 9000]).expect("it is held back");
     assert!(matches!(writer.finish(), Err(WriteError::NotAsPlanned { planned: 4, .. })));
-    // Fewer pages are no better: the metas have been sent.
+    // Too few pages are also an error, because the metas have already been written.
     let mut planner = BoltPlanner::default();
     planner.bucket(b"b").expect("a new bucket");
     planner.put(b"k", 9000).expect("a first row");

@@ -1,58 +1,60 @@
-//! One B+ tree from rows in order: leaves leave as they fill, and above them one open branch per level is kept.
+//! Builds a B+ tree from sorted rows. Leaves are emitted as they fill, and each level above them has one open branch.
 //!
-//! Where a leaf ends depends on the lengths of keys and values only, so a pass over lengths ([`Pages`] that only
-//! count) and a pass over the rows give the same pages under the same ids. Invariants of what comes out, which bbolt
-//! relies on when it later changes the file: a branch has at least two children, and no leaf but an empty root is empty.
+//! Leaf boundaries depend only on key and value lengths. So a planning pass over the lengths, with [`Pages`] that only
+//! count, yields the same pages and IDs as the pass that writes the rows.
+//!
+//! bbolt relies on two invariants when it later modifies the file: every branch has at least two children, and only a
+//! root leaf may be empty.
 
 use std::io;
 
 use super::page::{ELEMENT_BYTES, HEADER_BYTES, KEY_BYTES_MAX, PAGE_BYTES, PageId, VALUE_BYTES_MAX};
 
-/// Why a file is not written.
+/// Why a file can't be written.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// The sink failed.
     #[error("writing the snapshot: {0}")]
     Sink(#[from] io::Error),
-    /// A key is empty, or longer than bbolt takes.
+    /// A key is empty or exceeds bbolt's limit.
     #[error("a key of {bytes} bytes: bbolt takes 1 to {KEY_BYTES_MAX}")]
     KeyLength {
         /// The key's length.
         bytes: usize,
     },
-    /// A value is longer than bbolt takes.
+    /// A value exceeds bbolt's limit.
     #[error("a value of {bytes} bytes: bbolt takes up to {VALUE_BYTES_MAX}")]
     ValueLength {
         /// The value's length.
         bytes: usize,
     },
-    /// A row does not come behind the one before it in its bucket.
+    /// A row's key is not greater than the previous key in its bucket.
     #[error("key {key:02x?} is not above the key before it")]
     OutOfOrder {
         /// The row's key.
         key: Vec<u8>,
     },
-    /// Two buckets of one name.
+    /// Two buckets have the same name.
     #[error("bucket {name:?} was written already")]
     BucketTwice {
         /// The bucket's name.
         name: String,
     },
-    /// The rows differ from those that were planned: the first pass found another number of pages.
+    /// The rows need a different number of pages than the first pass planned.
     #[error("the plan has {planned} pages, the rows take {written}")]
     NotAsPlanned {
-        /// Pages of the plan.
+        /// Number of pages planned.
         planned: u64,
-        /// Pages of the rows, or as many as were counted when the plan was exceeded.
+        /// Number of pages that the rows need, or the count so far if they exceeded the plan.
         written: u64,
     },
 }
 
-/// Where finished pages go. Ids are given in the order of the calls.
+/// The destination for finished pages. IDs are assigned in call order.
 pub(crate) trait Pages {
-    /// Takes a leaf that covers `pages` pages.
+    /// Adds a leaf that spans `pages` pages.
     fn leaf(&mut self, leaf: &Leaf, pages: usize) -> Result<PageId, WriteError>;
-    /// Takes a branch that covers `pages` pages.
+    /// Adds a branch that spans `pages` pages.
     fn branch(&mut self, entries: &[Entry], pages: usize) -> Result<PageId, WriteError>;
 }
 
@@ -61,7 +63,7 @@ pub(crate) trait Pages {
 pub(crate) struct Leaf {
     /// Flags, key length and value length of each row.
     pub(crate) rows: Vec<(u32, usize, usize)>,
-    /// Keys and values, one behind the other; of a pass that counts, nothing.
+    /// The concatenated keys and values. Empty in the planning pass.
     pub(crate) data: Vec<u8>,
     first_key: Vec<u8>,
     bytes: usize,
@@ -74,7 +76,7 @@ pub(crate) struct Entry {
     pub(crate) child: PageId,
 }
 
-/// The value of a row, or in a pass that counts, its length.
+/// A row's value, or just its length in the planning pass.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Value<'a> {
     Bytes(&'a [u8]),
@@ -90,21 +92,22 @@ impl Value<'_> {
     }
 }
 
-/// Pages that `bytes` take.
+/// Number of pages needed for `bytes`.
 pub(crate) fn pages_of(bytes: usize) -> usize {
     bytes.div_ceil(PAGE_BYTES)
 }
 
 impl Leaf {
-    /// Bytes of the page without padding.
+    /// Size of the encoded leaf, without padding.
     pub(crate) fn page_bytes(&self) -> usize {
         HEADER_BYTES + self.bytes
     }
 
-    /// Whether a row of `bytes` goes into this leaf.
+    /// Whether a row of `bytes` should be added to this leaf.
     ///
-    /// Fills the pages that the leaf takes anyway. Beyond that, two rows of less than a page may share an overflow
-    /// page: rows of a little more than half a page would otherwise leave almost half of the file empty.
+    /// Rows are added while they fit in the pages that the leaf already occupies. In addition, two rows smaller than a
+    /// page may share an overflow page. Otherwise, rows of just over half a page would leave almost half of the file
+    /// empty.
     fn takes(&self, bytes: usize) -> bool {
         let filled = self.page_bytes();
         filled + bytes <= pages_of(filled) * PAGE_BYTES
@@ -131,19 +134,19 @@ impl Leaf {
     }
 }
 
-/// The open branch of one level: what fits into its page, and up to one entry more, so that the page behind it never
-/// begins with less than two.
+/// The open branch of one level. It holds the entries that fit in its page plus at most one more, so that the next page
+/// always starts with at least two.
 #[derive(Debug, Default)]
 struct Level {
     entries: Vec<Entry>,
-    /// How many of them go into the first page.
+    /// Number of entries that fit in the first page.
     fitting: usize,
-    /// Bytes of those, without the header.
+    /// Total size of the entries that fit, excluding the page header.
     fitting_bytes: usize,
 }
 
 impl Level {
-    /// Takes an entry, and gives out those of a full page.
+    /// Adds an entry. If that completes a page, returns the page's entries.
     fn push(&mut self, entry: Entry) -> Option<Vec<Entry>> {
         let had = self.entries.len();
         self.entries.push(entry);
@@ -162,7 +165,7 @@ impl Level {
         Some(full)
     }
 
-    /// Counts the next entry as fitting, if it is.
+    /// Adds the next entry to the first page if it fits.
     fn extend(&mut self) {
         let bytes = ELEMENT_BYTES + self.entries[self.fitting].key.len();
         if self.fitting < 2 || HEADER_BYTES + self.fitting_bytes + bytes <= PAGE_BYTES {
@@ -173,7 +176,7 @@ impl Level {
 
     /// The last one or two pages of this level.
     fn finish(mut self) -> Vec<Vec<Entry>> {
-        // One entry alone is no branch: it takes another along, or three stay together.
+        // A branch needs two entries. Move a second entry to the last page, or keep all three in one page.
         if self.entries.len() - self.fitting == 1 && self.fitting > 2 {
             let last = self.entries.split_off(self.fitting - 1);
             return vec![self.entries, last];
@@ -182,7 +185,7 @@ impl Level {
     }
 }
 
-/// A tree whose rows are still coming.
+/// A tree under construction.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     leaf: Leaf,
@@ -193,13 +196,13 @@ pub(crate) struct Tree {
 /// A finished tree.
 #[derive(Debug)]
 pub(crate) enum Finished {
-    /// Pages that have left.
+    /// All pages have been emitted, and this is the root.
     Root(PageId),
-    /// One leaf so small that it belongs into the bucket's value; it has not left.
+    /// A single leaf that is small enough to store in the bucket's value. It hasn't been emitted.
     Inline(Leaf),
 }
 
-/// A bucket goes inline up to this size of its only leaf, as bbolt has it.
+/// As in bbolt, a bucket is stored inline if its only leaf is at most this large.
 pub(crate) const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 
 impl Tree {
@@ -247,7 +250,7 @@ impl Tree {
         }
     }
 
-    /// Sends the rest out. With `may_inline`, a tree of one small leaf is handed back instead.
+    /// Emits the remaining pages. With `may_inline`, a tree that is one small leaf is returned instead.
     pub(crate) fn finish(mut self, may_inline: bool, pages: &mut impl Pages) -> Result<Finished, WriteError> {
         if self.levels.is_empty() {
             if may_inline && self.leaf.page_bytes() <= INLINE_BYTES_MAX {

@@ -1,15 +1,16 @@
-//! A bbolt file in one stream, its size known before the first byte.
+//! Writes a bbolt file sequentially, with its size known in advance.
 //!
-//! bbolt's metas are at the front and name the root page and the count of pages, which are known only at the end. So
-//! rows pass twice: first their lengths through a [`BoltPlanner`], then the rows themselves through a [`BoltWriter`]
-//! that has the plan. Both are the same code with another destination for pages, so the plan is exact, and a reader of
-//! the stream can be told how much is still to come. The alternatives lose: a spool file costs as much disk as the
-//! database and a second pass anyway (for its checksum), and a generous guess in the metas, with the difference as
-//! free pages, makes files up to twice as large.
+//! bbolt's metas come first, but contain the root page and the page count, which are only known at the end. So there
+//! are two passes: a [`BoltPlanner`] gets the row lengths, then a [`BoltWriter`] gets the plan and the rows. Both run
+//! the same code with a different destination for pages. The plan is therefore exact, and the receiver can be told how
+//! many bytes remain.
 //!
-//! Layout: metas in pages 0 and 1, an empty freelist in page 2 (so that bbolt need not scan the file when it opens it),
-//! then pages as they fill, the root bucket last. Leaves are filled to the brim: anyone who restores such a file appends
-//! to the large bucket and deletes from it, but inserts nowhere in its middle.
+//! The alternatives are worse. A spool file needs as much disk space as the database, and still needs a second pass for
+//! its checksum. Overestimating the size and padding with free pages makes files up to twice as large.
+//!
+//! Layout: the metas are pages 0 and 1. Page 2 is an empty freelist, so that bbolt doesn't have to scan the file on
+//! open. The other pages follow as they fill, with the root bucket last. Leaves are filled completely, because after a
+//! restore the large bucket only sees appends and deletes, never inserts in the middle.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ use super::page::{
 };
 use super::tree::{Entry, Finished, Leaf, Pages, Tree, Value, WriteError};
 
-/// Metas and freelist.
+/// Number of pages used by the metas and the freelist.
 const FRONT_PAGES: u64 = 3;
 const FREELIST: PageId = PageId(2);
 
@@ -34,14 +35,15 @@ pub struct BoltPlan {
 }
 
 impl BoltPlan {
-    /// Bytes of the file, without a trailer.
+    /// Size of the file in bytes, excluding any trailer.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 }
 
-/// The first pass: lengths in, [`BoltPlan`] out. Calls come in the order in which [`BoltWriter`] will get them.
+/// The first pass, which computes a [`BoltPlan`] from row lengths. It must get the same sequence of calls as
+/// [`BoltWriter`].
 #[derive(Debug, Default)]
 pub struct BoltPlanner {
     file: FileBuilder,
@@ -49,7 +51,7 @@ pub struct BoltPlanner {
 }
 
 impl BoltPlanner {
-    /// Ends the bucket before, and begins bucket `name`. Buckets may come in any order.
+    /// Ends the current bucket and starts bucket `name`. Buckets may come in any order.
     ///
     /// # Errors
     /// [`WriteError::BucketTwice`] and [`WriteError::KeyLength`].
@@ -57,13 +59,13 @@ impl BoltPlanner {
         self.file.bucket(name, &mut self.pages)
     }
 
-    /// Adds a row with a value of `value_bytes` to the bucket that was begun last.
+    /// Adds a row with a value of `value_bytes` to the current bucket.
     ///
     /// # Errors
     /// [`WriteError::KeyLength`], [`WriteError::ValueLength`] and [`WriteError::OutOfOrder`].
     ///
     /// # Panics
-    /// When no bucket was begun.
+    /// If no bucket has been started.
     pub fn put(&mut self, key: &[u8], value_bytes: usize) -> Result<(), WriteError> {
         self.file.put(key, Value::Length(value_bytes), &mut self.pages)
     }
@@ -71,7 +73,7 @@ impl BoltPlanner {
     /// Ends the pass.
     ///
     /// # Errors
-    /// None of its own; the type is shared with the other calls.
+    /// No errors specific to this call. The error type is shared with the other methods.
     pub fn finish(mut self) -> Result<BoltPlan, WriteError> {
         let root = self.file.finish(&mut self.pages)?;
         Ok(BoltPlan { root, pages: self.pages.next() })
@@ -80,8 +82,8 @@ impl BoltPlanner {
 
 /// The second pass: writes each page to `sink` as soon as it is full.
 ///
-/// Memory: one leaf (two pages, or one row when that is longer), one branch per level of the tree, and a bucket's name
-/// and root for each bucket. The sink gets whole pages, so it needs no buffer of its own for speed.
+/// Memory use: one leaf (two pages, or one row if that is larger), one branch per tree level, and each bucket's name
+/// and root. The sink receives whole pages, so it doesn't need to be buffered.
 #[derive(Debug)]
 pub struct BoltWriter<W> {
     file: FileBuilder,
@@ -89,7 +91,7 @@ pub struct BoltWriter<W> {
 }
 
 impl<W: Write> BoltWriter<W> {
-    /// Writes what is known now: metas and freelist.
+    /// Creates a writer, and writes the metas and the freelist.
     ///
     /// # Errors
     /// [`WriteError::Sink`].
@@ -99,7 +101,7 @@ impl<W: Write> BoltWriter<W> {
         Ok(Self { file: FileBuilder::default(), pages })
     }
 
-    /// Ends the bucket before, and begins bucket `name`.
+    /// Ends the current bucket and starts bucket `name`.
     ///
     /// # Errors
     /// See [`BoltPlanner::bucket`]; also [`WriteError::Sink`] and [`WriteError::NotAsPlanned`].
@@ -107,23 +109,23 @@ impl<W: Write> BoltWriter<W> {
         self.file.bucket(name, &mut self.pages)
     }
 
-    /// Adds a row to the bucket that was begun last.
+    /// Adds a row to the current bucket.
     ///
     /// # Errors
     /// See [`BoltPlanner::put`]; also [`WriteError::Sink`] and [`WriteError::NotAsPlanned`].
     ///
     /// # Panics
-    /// When no bucket was begun.
+    /// If no bucket has been started.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         self.file.put(key, Value::Bytes(value), &mut self.pages)
     }
 
-    /// Writes the rest. The sink is not flushed.
+    /// Writes the remaining pages. Doesn't flush the sink.
     ///
-    /// Returns the sink and the SHA-256 of everything that went to it.
+    /// Returns the sink and the SHA-256 of everything written to it.
     ///
     /// # Errors
-    /// [`WriteError::Sink`], and [`WriteError::NotAsPlanned`] when the rows were others than those of the plan.
+    /// [`WriteError::Sink`], or [`WriteError::NotAsPlanned`] if the rows don't match the plan.
     pub fn finish(mut self) -> Result<(W, [u8; 32]), WriteError> {
         let root = self.file.finish(&mut self.pages)?;
         let WrittenPages { sink, plan, next, digest, .. } = self.pages;
@@ -134,7 +136,7 @@ impl<W: Write> BoltWriter<W> {
     }
 }
 
-/// Either pass, for code that runs in both.
+/// The common interface of both passes.
 pub(crate) trait Pass {
     fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError>;
     fn row(&mut self, key: &[u8], value: Value<'_>) -> Result<(), WriteError>;
@@ -161,7 +163,7 @@ impl<W: Write> Pass for BoltWriter<W> {
     }
 }
 
-/// The buckets of a file; the pages go to whom the caller names in each call.
+/// Builds the buckets of a file. The caller passes the destination for pages to each call.
 #[derive(Debug, Default)]
 struct FileBuilder {
     open: Option<(Vec<u8>, Tree)>,
@@ -214,7 +216,7 @@ fn bucket_value(root: PageId) -> Vec<u8> {
     value
 }
 
-/// A bucket with its only page in it. A leaf whose values were only counted gives as many bytes, all 0 in their place.
+/// Encodes an inline bucket. In the planning pass the result has the right length, with zeros in place of the data.
 fn inline_value(leaf: &Leaf) -> Vec<u8> {
     let mut value = bucket_value(PageId(0));
     encode_leaf(leaf, PageId(0), 1, &mut value);
@@ -222,7 +224,7 @@ fn inline_value(leaf: &Leaf) -> Vec<u8> {
     value
 }
 
-/// Pages that only need ids.
+/// Assigns page IDs without writing anything.
 #[derive(Debug, Default)]
 struct CountedPages {
     taken: u64,
@@ -250,14 +252,14 @@ impl Pages for CountedPages {
     }
 }
 
-/// Pages that go to a sink.
+/// Writes pages to a sink.
 #[derive(Debug)]
 struct WrittenPages<W> {
     sink: W,
     plan: BoltPlan,
     next: u64,
     digest: Sha256,
-    /// The page that leaves next.
+    /// Buffer for the next page to write.
     page: Vec<u8>,
 }
 
@@ -270,7 +272,7 @@ impl<W: Write> WrittenPages<W> {
                 root: self.plan.root,
                 freelist: FREELIST,
                 pages: self.plan.pages,
-                // Both say the same; the next commit has number 2 and goes to page 0.
+                // Both metas describe the same state. The next commit gets ID 2 and overwrites page 0.
                 transaction: id,
             };
             self.page.extend_from_slice(&header.encode());
@@ -282,7 +284,7 @@ impl<W: Write> WrittenPages<W> {
         Ok(self.send(1)?)
     }
 
-    /// Sends what is in `page`, padded to `pages` pages.
+    /// Writes the buffered page, padded to `pages` pages.
     fn send(&mut self, pages: usize) -> io::Result<()> {
         self.page.resize(pages * PAGE_BYTES, 0);
         self.digest.update(&self.page);
@@ -294,7 +296,7 @@ impl<W: Write> WrittenPages<W> {
     fn take(&mut self, pages: usize) -> Result<PageId, WriteError> {
         let id = PageId(self.next);
         self.next += pages as u64;
-        // Told before more bytes leave than were announced.
+        // Fail before writing more bytes than were announced.
         if self.next > self.plan.pages {
             return Err(WriteError::NotAsPlanned { planned: self.plan.pages, written: self.next });
         }
@@ -318,7 +320,7 @@ impl<W: Write> Pages for WrittenPages<W> {
     }
 }
 
-/// A page's count or length as its field has it. The tree ends a page long before a field is full.
+/// Converts a count or length to its on-disk type. Pages are closed long before a field could overflow.
 fn field<T: TryFrom<usize>>(value: usize) -> T {
     T::try_from(value).unwrap_or_else(|_| panic!("{value} does not fit into a page's field"))
 }

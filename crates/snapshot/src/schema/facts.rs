@@ -1,4 +1,4 @@
-//! Everything but keys and leases: what fits into memory, as one value.
+//! Everything except keys and leases. This data is small enough to hold in memory as one value.
 
 use std::collections::BTreeMap;
 
@@ -22,19 +22,19 @@ const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 const STORAGE_VERSION: &[u8] = b"storageVersion";
 const REMOVED: &[u8] = b"removed";
 
-/// The rows of the small buckets, by bucket and in the order of their keys.
+/// The rows of the small buckets, grouped by bucket and sorted by key.
 pub(crate) type FactRows = BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// Users, roles and whether they matter.
+/// Users, roles and whether auth is enabled.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Auth {
-    /// Whether requests are checked.
+    /// Whether auth is enabled.
     pub is_enabled: bool,
-    /// Counts changes of users and roles.
+    /// The auth revision, which counts changes to users and roles.
     pub revision: u64,
-    /// By name.
+    /// The users, sorted by name.
     pub users: Vec<authpb::User>,
-    /// By name.
+    /// The roles, sorted by name.
     pub roles: Vec<authpb::Role>,
 }
 
@@ -43,27 +43,28 @@ pub struct Auth {
 pub struct Facts {
     /// Users and roles.
     pub auth: Auth,
-    /// Alarms that are raised.
+    /// The active alarms.
     pub alarms: Vec<AlarmMember>,
-    /// Members; `etcdutl snapshot restore` replaces them.
+    /// The cluster's members. `etcdutl snapshot restore` replaces them.
     pub members: Vec<Member>,
-    /// Ids that may not come back; replaced as well.
+    /// IDs of removed members, which may not rejoin. A restore replaces these too.
     pub removed_members: Vec<u64>,
-    /// The version that all members support, as `3.6.0`.
+    /// The version that all members support, such as `3.6.0`.
     pub cluster_version: Option<String>,
-    /// A downgrade that was asked for.
+    /// The requested downgrade, if any.
     pub downgrade: Option<Downgrade>,
-    /// The raft index up to which everything was applied; 0 when there is none.
+    /// The raft index of the last applied entry, or 0 if there is none.
     pub consistent_index: u64,
-    /// The term of that index; 0 when there is none. etcd takes a file without it for one of a version below 3.5.
+    /// The term of the last applied entry, or 0 if there is none. etcd assumes that a file without a term predates 3.5.
     pub term: u64,
     /// The raft configuration.
     pub conf_state: Option<ConfState>,
-    /// The revision of the last compaction that began. When etcd finds it above the finished one, it compacts again.
+    /// The revision of the last compaction that started. If it is above `finished_compaction`, etcd runs that
+    /// compaction again.
     pub scheduled_compaction: Option<i64>,
-    /// The revision of the last compaction whose rows are gone.
+    /// The revision of the last compaction that finished removing its rows.
     pub finished_compaction: Option<i64>,
-    /// The version of this schema, as `3.6.0`; etcd 3.5 has none.
+    /// The schema version, such as `3.6.0`. etcd 3.5 doesn't write one.
     pub storage_version: Option<String>,
 }
 
@@ -74,7 +75,7 @@ impl Facts {
         self.scheduled_compaction.max(self.finished_compaction)
     }
 
-    /// Returns the facts as rows. All buckets of [`bucket::FACTS`] are there, the empty ones too.
+    /// Returns the facts as rows. Includes every bucket in [`bucket::FACTS`], even if empty.
     pub(crate) fn rows(&self) -> FactRows {
         let mut rows: FactRows = bucket::FACTS.into_iter().map(|name| (name, BTreeMap::new())).collect();
         let mut put = |bucket: &'static str, key: &[u8], value: Vec<u8>| {
@@ -148,7 +149,7 @@ impl FactsReader {
         self.0
     }
 
-    /// Takes the next row of one of [`bucket::FACTS`]. Rows with unknown names are passed over.
+    /// Adds a row from one of [`bucket::FACTS`]. Rows with unknown names are ignored.
     pub(crate) fn row(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Result<(), RowError> {
         let at = Place { bucket, key };
         let facts = &mut self.0;
@@ -176,7 +177,7 @@ impl FactsReader {
             CONF_STATE => facts.conf_state = Some(at.json(value)?),
             SCHEDULED_COMPACTION => facts.scheduled_compaction = Some(at.revision(value)?),
             FINISHED_COMPACTION => facts.finished_compaction = Some(at.revision(value)?),
-            // etcd 3.6 writes it empty for a moment while it upgrades from 3.5.
+            // etcd 3.6 briefly stores an empty version while upgrading from 3.5.
             STORAGE_VERSION if !value.is_empty() => facts.storage_version = Some(at.text(value)?),
             _ => {}
         }
@@ -184,7 +185,7 @@ impl FactsReader {
     }
 }
 
-/// Where a row stands, for its error.
+/// The location of a row, for error messages.
 #[derive(Clone, Copy)]
 struct Place<'a> {
     bucket: &'static str,
@@ -223,7 +224,7 @@ impl Place<'_> {
     }
 
     fn member(self, bytes: &[u8]) -> Result<Member, RowError> {
-        // The key decides, as in etcd.
+        // The ID in the key overrides the one in the value, as in etcd.
         Ok(Member { id: self.member_id()?, ..self.json(bytes)? })
     }
 }

@@ -5,18 +5,18 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Where its peers reach it.
+    /// The URLs at which peers reach the member.
     #[serde(rename = "peerURLs", default, deserialize_with = "null_is_none")]
     pub peer_urls: Vec<String>,
-    /// Whether it has no vote yet.
+    /// Whether the member is a non-voting learner.
     #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_learner: bool,
-    /// Its name; empty until it has started for the first time.
+    /// The member's name. Empty until its first start.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Where clients reach it; empty until it has started for the first time.
+    /// The URLs at which clients reach the member. Empty until its first start.
     #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty", deserialize_with = "null_is_none")]
     pub client_urls: Vec<String>,
 }
@@ -25,34 +25,34 @@ pub struct Member {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConfState {
-    /// Those with a vote.
+    /// IDs of the voting members.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "null_is_none")]
     pub voters: Vec<u64>,
-    /// Those without.
+    /// IDs of the non-voting members.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "null_is_none")]
     pub learners: Vec<u64>,
-    /// Voters of the outgoing configuration while two are in force.
+    /// Voters of the outgoing configuration during joint consensus.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "null_is_none")]
     pub voters_outgoing: Vec<u64>,
     /// Voters that become learners when the outgoing configuration ends.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "null_is_none")]
     pub learners_next: Vec<u64>,
-    /// Whether the outgoing configuration ends by itself.
+    /// Whether joint consensus ends automatically.
     pub auto_leave: bool,
 }
 
-/// A downgrade that is under way.
+/// The state of a downgrade.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Downgrade {
-    /// The version to go to; empty when none is under way.
+    /// The target version. Empty if no downgrade is in progress.
     #[serde(rename = "target-version")]
     pub target_version: String,
-    /// Whether one is under way.
+    /// Whether a downgrade is in progress.
     pub enabled: bool,
 }
 
-/// An empty list is `null` when it was never set.
+/// Reads `null` as an empty list. Go writes `null` for a list that was never set.
 fn null_is_none<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }

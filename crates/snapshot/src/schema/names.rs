@@ -1,5 +1,5 @@
-//! Names of users and roles. An etcd takes any bytes, where its own API asks for text. Here they must be text, so other bytes
-//! become `\xff` and the like: the user keeps the role.
+//! User and role names. etcd accepts arbitrary bytes, although its API specifies strings. We require UTF-8, so invalid
+//! bytes are escaped, as in `\xff`. All names are escaped in the same way, so users keep their roles.
 
 use prost::Message;
 use tailwater_api::authpb;

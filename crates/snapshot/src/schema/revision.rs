@@ -1,4 +1,4 @@
-//! Revisions as keys.
+//! Encodes revisions as row keys.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ const MARKED_BYTES: usize = 18;
 const SEPARATOR: u8 = b'_';
 const TOMBSTONE: u8 = b't';
 
-/// Where a change stands in the history: its revision, and its place among the changes of that revision.
+/// The position of a change in the history: its revision, and its index within that revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowRevision {
-    /// The revision, not below 0.
+    /// The revision. Never negative.
     pub main: i64,
-    /// From 0.
+    /// The sub-revision, starting at 0.
     pub sub: i64,
 }
 
@@ -27,7 +27,7 @@ impl fmt::Display for RowRevision {
 /// The key of a row in the bucket `key`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowKey {
-    /// The change's place.
+    /// The position of the change in the history.
     pub revision: RowRevision,
     /// Whether the key was deleted.
     pub is_tombstone: bool,

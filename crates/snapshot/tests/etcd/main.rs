@@ -1,6 +1,6 @@
-//! With a real etcd: its snapshots are read here, and what is written here is taken by its tools and served by it.
+//! Tests against a real etcd. We must be able to read its snapshots, and it must be able to restore and serve ours.
 //!
-//! Needs Go, and etcd, etcdctl and etcdutl: env `ETCD`, `ETCDCTL` and `ETCDUTL`, or on PATH. `ACCEPTANCE=1` takes
+//! Needs Go, etcd, etcdctl and etcdutl. Put them on PATH, or set `ETCD`, `ETCDCTL` and `ETCDUTL`. `ACCEPTANCE=1` uses
 //! 100,000 keys instead of 2,000.
 
 mod tools;
@@ -22,7 +22,7 @@ fn open(path: &Path) -> anyhow::Result<SnapshotReader<File>> {
     Ok(SnapshotReader::open(File::open(path)?, Limits::default())?)
 }
 
-/// Writes what `reader` has, as if it came from a store of our own.
+/// Writes the contents of `reader` to a new snapshot, as if they came from our own store.
 fn copy(reader: &SnapshotReader<File>, to: &Path) -> anyhow::Result<()> {
     let facts = reader.facts()?;
     let plan = plan(reader, &facts)?;
@@ -67,7 +67,7 @@ fn plan(reader: &SnapshotReader<File>, facts: &Facts) -> anyhow::Result<Snapshot
     Ok(planner.finish()?)
 }
 
-/// Our summary of the file, which must be etcdutl's.
+/// Returns our summary of the file, after checking that it matches etcdutl's.
 fn status(tools: &Tools, path: &Path) -> anyhow::Result<SnapshotStatus> {
     let ours = open(path)?.status()?;
     let theirs = tools.snapshot_status(path)?;
@@ -79,14 +79,14 @@ fn status(tools: &Tools, path: &Path) -> anyhow::Result<SnapshotStatus> {
     Ok(ours)
 }
 
-/// Restores `snapshot` with etcdutl, and tells what an etcd on it serves.
+/// Restores `snapshot` with etcdutl, starts etcd on it, and returns a dump of its data.
 fn served(tools: &Tools, snapshot: &Path, data_dir: &Path, options: &[&str]) -> anyhow::Result<String> {
     tools.restore(snapshot, data_dir, options)?;
     let etcd = Etcd::start(tools, data_dir)?;
     tools.dump(&etcd.endpoint)
 }
 
-/// The lines of a dump but for `without`, so that a difference is short to tell.
+/// Compares two dumps line by line, to keep the error message short.
 fn ensure_equal(expected: &str, found: &str, what: &str) -> anyhow::Result<()> {
     let count = (expected.lines().count(), found.lines().count());
     for (line, (expected, found)) in expected.lines().zip(found.lines()).enumerate() {
@@ -119,7 +119,7 @@ fn a_snapshot_of_etcd_goes_through_our_reader_and_writer_and_back() -> anyhow::R
         let found = status(tools, &theirs)?;
         copy(&reader, &ours)?;
         open(&ours)?.verify_trailer()?;
-        // The same rows in other pages: all is equal but the size.
+        // The same rows are laid out in different pages, so only the size may differ.
         let written = status(tools, &ours)?;
         ensure!(written.database_bytes <= found.database_bytes, "{written:?} is larger than {found:?}");
         assert_eq!(SnapshotStatus { database_bytes: 0, ..written }, SnapshotStatus { database_bytes: 0, ..found });
@@ -134,7 +134,7 @@ fn a_snapshot_of_etcd_goes_through_our_reader_and_writer_and_back() -> anyhow::R
     })
 }
 
-/// We read what etcdutl has bumped, and serve what we write from it at the bumped revision.
+/// Copies a database that etcdutl has bumped, and checks that etcd serves the copy at the bumped revision.
 fn bumped_revisions_are_kept(tools: &Tools, dir: &Path, database: &Path, revision: i64) -> anyhow::Result<()> {
     let reader = open(database)?;
     assert_eq!(reader.facts()?.scheduled_compaction, Some(revision));
@@ -162,7 +162,7 @@ fn a_data_directory_of_a_killed_etcd_is_read() -> anyhow::Result<()> {
         assert!(!open(&database)?.has_trailer());
         let found = status(tools, &database)?;
         ensure!(found.revision > 1, "{found:?}");
-        // Pages of it are free; what is written from it has none, and etcd can't tell the two apart.
+        // The original has free pages and our copy has none, but both must look the same to etcd.
         let ours = dir.join("ours.db");
         copy(&open(&database)?, &ours)?;
         let written = status(tools, &ours)?;
@@ -174,7 +174,7 @@ fn a_data_directory_of_a_killed_etcd_is_read() -> anyhow::Result<()> {
     })
 }
 
-/// A database with free pages, in which each of the steps flips one byte more.
+/// Corrupts a database that has free pages, flipping one more byte in each round.
 fn flipped_bytes_are_survived(mut database: Vec<u8>) {
     let mut state = 1_u64;
     for _ in 0..200 {
@@ -183,7 +183,7 @@ fn flipped_bytes_are_survived(mut database: Vec<u8>) {
         let at = (state >> 33) % database.len() as u64;
         database[usize::try_from(at).expect("an index of memory")] ^= 0x55;
         if let Ok(reader) = SnapshotReader::open(database.as_slice(), Limits::default()) {
-            // An answer or an error, but an end.
+            // These may succeed or fail, but must not hang or panic.
             let _ = reader.status();
             let _ = reader.facts();
         }

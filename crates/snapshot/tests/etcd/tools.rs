@@ -1,4 +1,4 @@
-//! etcd, its tools, and our Go program beside them (`tests/snapshot`).
+//! Runs etcd, its tools and our Go helper program (`tests/snapshot`).
 
 use std::env;
 use std::ffi::OsStr;
@@ -14,18 +14,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-/// A restored etcd reads everything before it serves.
+/// The startup timeout. A restored etcd reads all of its data before it serves.
 const START_SECONDS_MAX: u64 = 120;
 
 /// Whether the Go program has been built.
 static BUILT: Mutex<bool> = Mutex::new(false);
 
-/// Whether the full counts are asked for.
+/// Whether to run the tests at full size.
 pub(crate) fn is_acceptance() -> bool {
     env::var("ACCEPTANCE").as_deref() == Ok("1")
 }
 
-/// The programs.
+/// Paths of the external programs.
 #[derive(Debug)]
 pub(crate) struct Tools {
     etcd: PathBuf,
@@ -35,13 +35,13 @@ pub(crate) struct Tools {
 }
 
 impl Tools {
-    /// None, with a line that says so, when one of them is not on this machine.
+    /// Locates the programs. If one is missing, prints a notice and returns `None`.
     pub(crate) fn find(test: &str) -> anyhow::Result<Option<Self>> {
         let found = (find("ETCD", "etcd"), find("ETCDCTL", "etcdctl"), find("ETCDUTL", "etcdutl"), find("GO", "go"));
         let (Some(etcd), Some(etcdctl), Some(etcdutl), Some(go)) = found else {
             let line = format!("LEFT OUT: {test}: etcd, etcdctl, etcdutl or Go is not there");
             assert!(env::var("CI").as_deref() != Ok("true"), "{line}");
-            // Not through a print macro: the test runner would keep its output to itself when the test passes.
+            // Avoid the print macros, because the test runner hides their output if the test passes.
             writeln!(std::io::stderr(), "{line}")?;
             return Ok(None);
         };
@@ -59,7 +59,7 @@ impl Tools {
         output(Command::new(&self.program).args(["dump", endpoint]))
     }
 
-    /// bbolt's own judgement.
+    /// Runs bbolt's own consistency check.
     pub(crate) fn check(&self, file: &Path) -> anyhow::Result<()> {
         output(Command::new(&self.program).arg("check").arg(file)).map(drop)
     }
@@ -103,7 +103,7 @@ fn find(variable: &str, name: &str) -> Option<PathBuf> {
 
 fn build(go: &Path) -> anyhow::Result<PathBuf> {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("snapshot-program");
-    // Once in this process: others may be running it already.
+    // Build only once per process, because other tests may already be running the program.
     let mut is_built = BUILT.lock().expect("nobody panics with the lock");
     if !*is_built {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/snapshot");
@@ -155,14 +155,14 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Ends it in the way of a crash.
+    /// Kills etcd to simulate a crash.
     pub(crate) fn kill(mut self) -> anyhow::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Ends it in order.
+    /// Stops etcd gracefully.
     pub(crate) fn stop(mut self) -> anyhow::Result<()> {
         output(Command::new("kill").arg(self.child.id().to_string()))?;
         self.child.wait()?;
@@ -172,13 +172,13 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It may have ended by itself, or have been waited for.
+        // The process may already have exited or been reaped.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Two loopback addresses whose ports were free a moment ago, held together so that they differ.
+/// Returns two loopback addresses with free ports. Both are bound at the same time, so that they differ.
 fn free_addresses() -> anyhow::Result<[String; 2]> {
     let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
     Ok([listeners[0].local_addr()?.to_string(), listeners[1].local_addr()?.to_string()])

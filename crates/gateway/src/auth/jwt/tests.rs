@@ -39,7 +39,7 @@ fn each_method_signs_what_its_public_key_knows() {
         assert_eq!(verifying.caller(&token, NOW + 299), caller("u", 7));
         assert_eq!(verifying.caller(&token, NOW + 300), None);
         assert_eq!(verifying.assign("u", 7, NOW), None, "only a private key signs");
-        // Another user in the same token.
+        // Replace the user but keep the signature.
         let (head, rest) = token.split_once('.').expect("three parts");
         let (_, signature) = rest.split_once('.').expect("three parts");
         let claims = BASE64.encode(format!(r#"{{"exp":{},"revision":7,"username":"root"}}"#, NOW + 300));
@@ -57,7 +57,7 @@ fn a_shared_secret_signs_and_knows() {
     }
 }
 
-/// The classic: a token that says itself how it is to be checked.
+/// Guards against algorithm confusion, where a token chooses how it is verified.
 #[test]
 fn the_method_is_what_was_agreed_on() {
     let rsa = tokens("RS256", None, key!("rsa.pub"));

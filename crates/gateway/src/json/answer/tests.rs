@@ -19,14 +19,14 @@ use crate::json::serve;
 
 type Frames = Result<Frame<Bytes>, Infallible>;
 
-/// The response to a request as JSON for which the call is answered by these frames.
+/// Serves a JSON request whose gRPC call returns these frames.
 async fn served(path: &str, frames: impl Stream<Item = Frames> + Send + 'static) -> Response<Body> {
     let request = Request::post(path).body(Body::empty()).expect("a request");
     let call = |_| -> Answering { Box::pin(async { Response::new(Body::new(StreamBody::new(frames))) }) };
     serve(request, 1 << 20, TextMemory::uncounted, call).await
 }
 
-/// A message in pieces of this many bytes, and how the call ends.
+/// Splits a message into frames of `piece_bytes`, followed by trailers with `code`.
 fn cut<M: Message>(message: &M, piece_bytes: usize, code: i32) -> impl Iterator<Item = Frames> + use<M> {
     let message = framed(message);
     let pieces = (0..message.len()).step_by(piece_bytes).map(move |at| {
@@ -36,7 +36,7 @@ fn cut<M: Message>(message: &M, piece_bytes: usize, code: i32) -> impl Iterator<
     pieces.chain([Ok(Frame::trailers(grpc::trailers(code, "a reason")))])
 }
 
-/// Reads to the end, and holds no piece meanwhile.
+/// Reads a body to the end, dropping each piece immediately.
 async fn read(body: Body) -> Result<Vec<u8>, axum::Error> {
     let mut pieces = body.into_data_stream();
     let mut text = Vec::new();
@@ -60,7 +60,7 @@ async fn a_list_is_read_as_its_client_takes_it() {
     let response = served("/v3/kv/range", futures_util::stream::iter(pieces)).await;
     assert!(response.status() == StatusCode::OK && taken.load(Ordering::Relaxed) < 4);
     let mut pieces = response.into_body().into_data_stream();
-    // A transport that holds what it was given soon gets no more.
+    // A transport that holds on to its pieces soon stops getting more.
     let mut held = Vec::new();
     while let Some(piece) = pieces.next().now_or_never() {
         held.push(piece.expect("the list goes on").expect("it has not failed"));
@@ -89,14 +89,14 @@ async fn an_answer_that_fails_is_refused_or_broken_off() {
             assert_eq!(failed.status(), StatusCode::SERVICE_UNAVAILABLE);
             assert_eq!(failed.headers()[header::CONTENT_TYPE], "application/json");
         } else {
-            // The head has left when it fails.
+            // The headers were sent before the failure.
             assert_eq!(failed.status(), StatusCode::OK);
             read(failed.into_body()).await.expect_err("it is broken off");
         }
     }
 }
 
-/// The sender of a watch waits until what it gave was taken.
+/// A watch's sender waits until its previous pieces have been consumed.
 #[tokio::test]
 async fn each_line_comes_at_once_and_whole() {
     let response = |value_bytes| pb::WatchResponse {

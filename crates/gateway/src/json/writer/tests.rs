@@ -8,7 +8,7 @@ use super::*;
 use crate::json::messages::Codec;
 use crate::methods::METHODS;
 
-/// A message with some of its fields, this many messages deep.
+/// Builds a message with a random subset of its fields, nested up to `depth` levels.
 fn random(message: &MessageDescriptor, depth: usize, random: &mut StdRng) -> DynamicMessage {
     let mut made = DynamicMessage::new(message.clone());
     for field in message.fields().filter(|_| random.random_ratio(2, 3)).collect::<Vec<_>>() {
@@ -35,7 +35,7 @@ fn random(message: &MessageDescriptor, depth: usize, random: &mut StdRng) -> Dyn
     made
 }
 
-/// The whole text, written in turns that are given this many bytes and this much room.
+/// Converts a whole message, with input in pieces of `piece_bytes` and output limited to `room` per step.
 fn written(path: &str, message: &[u8], piece_bytes: usize, room: Room) -> Result<String, Malformed> {
     let (mut out, mut text) = (BytesMut::new(), Vec::new());
     let mut writer = Codec::of(path).begin_answer(message.len(), &mut out);
@@ -95,7 +95,7 @@ fn an_item_is_cut_only_where_there_is_no_more_room() {
     assert_eq!(turn(), (Ok(Turn::Full), true, r#",{"value":"BwcH"}"#.len()));
     assert_eq!(turn(), (Ok(Turn::Full), true, r#",{"value":""}"#.len() + 40));
     assert_eq!(turn(), (Ok(Turn::Done), false, r#"],"count":"3"}"#.len()));
-    // A value of any length leaves room for no more than was asked for.
+    // Even a long value respects the output limit.
     let mut message = Bytes::from(pb::RangeResponse { kvs: vec![kv(10_000)], ..Default::default() }.encode_to_vec());
     let mut writer = Codec::of("/etcdserverpb.KV/Range").begin_answer(message.len(), &mut out);
     assert_eq!(writer.write(&mut message, &mut out, room), Ok(Turn::Full));
@@ -119,7 +119,7 @@ fn what_is_no_answer_is_refused() {
         assert!(written(path, message, 1, whole).is_err(), "{what}");
         assert!(written(path, message, usize::MAX, whole).is_err(), "{what}");
     }
-    // What a newer replica may add is passed over.
+    // Unknown fields from a newer replica are skipped.
     let newer = b"\x20\x01\x78\xff\x01\x7a\x02xx\x7a\x00\x79xxxxxxxx\x7dxxxx";
     assert_eq!(written(path, newer, 1, whole).as_deref(), Ok(r#"{"count":"1"}"#));
 }

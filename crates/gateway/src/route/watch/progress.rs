@@ -1,8 +1,9 @@
-//! Progress of a stream that one or several replicas serve.
+//! Progress notifications for a stream that is served by one or more replicas.
 //!
-//! Progress at revision R tells a watcher that it has everything up to R and nothing above. A replica keeps this for its
-//! own watchers. If there are several, one answer for all watchers needs a revision that is right for each replica.
-//! While their watchers get events all the time there is none; then every watcher is told by itself.
+//! Progress at revision R means that a watcher has received every event up to R and none after it. Each replica
+//! guarantees this for its own watchers. With several replicas, a stream-wide notification needs a revision that is
+//! correct for all of them. Under a constant flow of events no such revision exists, so each watcher is notified
+//! individually.
 
 use std::task::Context;
 
@@ -14,20 +15,21 @@ use super::{Turn, WatchBody};
 use crate::route::framed;
 use crate::route::response::ResponseHead;
 
-/// The progress that the client was told, and how the next answers are passed on.
+/// The progress reported to the client so far, and how to forward the next notifications.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// The highest header revision of the responses so far; no event of them is above it.
+    /// The highest header revision sent to the client. No event sent so far has a higher revision.
     pub(super) told: i64,
-    /// The replicas must be asked once more.
+    /// Whether another progress request must be sent to the replicas.
     pub(super) is_due: bool,
-    /// Each answer goes to the watchers of its replica at once, until all replicas have answered.
+    /// Whether each progress response is sent straight to its replica's watchers. Cleared once all replicas have
+    /// responded.
     is_one_by_one: bool,
 }
 
 impl WatchBody {
-    /// Asks every replica that has watchers. A replica may leave a question without an answer, as etcd does: then the
-    /// client asks again.
+    /// Requests progress from every replica that has watchers. Like etcd, a replica may ignore the request, in which
+    /// case the client retries.
     pub(super) fn ask_progress(&mut self, cx: &Context<'_>) -> Turn {
         let is_used =
             |&at: &usize| !self.upstreams[at].ids.is_empty() || (!self.pending.is_empty() && self.pending_at == at);
@@ -36,14 +38,14 @@ impl WatchBody {
             return Turn::Later(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         }
         for at in asked {
-            // An older answer says less than the client wants to know now.
+            // An earlier response is too stale for this request.
             self.upstreams[at].progress = None;
             self.send(at, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         }
         Turn::Done
     }
 
-    /// A replica says how far all of its watchers have come.
+    /// Handles a replica's progress notification for all of its watchers.
     pub(super) fn progress_of(&mut self, at: usize, head: &ResponseHead, message: &Bytes) {
         let is_alone = self.upstreams.iter().enumerate().all(|(other, it)| other == at || it.ids.is_empty());
         if is_alone {
@@ -69,7 +71,7 @@ impl WatchBody {
                 self.progress.told = revision;
                 self.out.push_back(framed(&message));
             }
-            // Some replica's watchers are past it already.
+            // Some watchers are already past the lowest revision. Ask again, and notify each watcher individually.
             _ => (self.progress.is_one_by_one, self.progress.is_due) = (true, true),
         }
     }

@@ -6,7 +6,7 @@ use tailwater_snapshot::{Lease, Limits, SnapshotPlanner, SnapshotWriter};
 
 use super::*;
 
-/// A row: its place, its key, and whether it is a put.
+/// A row: its revision and sub-revision, its key, and whether it is a put.
 type Row = ((i64, i64), &'static str, bool);
 
 fn key_value((main, _): (i64, i64), key: &str) -> Vec<u8> {
@@ -21,7 +21,7 @@ fn key_value((main, _): (i64, i64), key: &str) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// A file as etcd writes it.
+/// Builds a file in etcd's format.
 fn file(rows: &[Row], revision: i64, leases: &[Lease], facts: &Facts) -> Vec<u8> {
     let at = |(main, sub)| RowRevision { main, sub };
     let mut planner = SnapshotPlanner::new(facts).expect("a plan");
@@ -47,7 +47,7 @@ fn file(rows: &[Row], revision: i64, leases: &[Lease], facts: &Facts) -> Vec<u8>
     writer.finish().expect("as planned")
 }
 
-/// Numbers, revisions and keys, and the rest of what is restored.
+/// The result of a restore, the revision and key of each event, and the remaining state.
 type Found = (Restored, Vec<(i64, String)>, StoredState);
 
 /// Restores a file, and reads the new store.
@@ -90,7 +90,7 @@ fn a_history_without_a_compaction_is_kept_whole() {
 
 #[test]
 fn below_a_compaction_the_newest_stays_and_its_own_record_is_watched() {
-    // Superseded and deleted rows that etcd has not removed yet are in it too.
+    // The file also contains superseded and deleted rows that etcd hasn't removed yet.
     let rows: &[Row] = &[
         ((2, 0), "a", true),
         ((5, 0), "b", true),
