@@ -1,10 +1,10 @@
-//! `--force-new-cluster`: a member of a group that is lost goes on alone, with what its own log has.
+//! `--force-new-cluster`: a member of a lost cell continues alone, with the entries in its own log.
 //!
-//! The decision is an entry at the end of the log, behind everything that is there: what was acknowledged may not be
-//! known here as committed, since that is noted with the next batch or tick only. Whatever the log holds is applied up
-//! to that entry, and flushed, before the member serves anything. So no kill brings back the old group or the old
-//! history: before the entry is durable nothing has happened, and a start that finds it above the applied position goes
-//! on from there.
+//! The decision is appended to the log after all existing entries. They are all kept because this member may not know
+//! yet that an acknowledged entry is committed: the commit index is only recorded with the next batch or tick. The log
+//! is applied up to the decision, and flushed, before the member serves anything. So a crash can't bring back the old
+//! cell or the old history. Until the decision is durable, nothing has changed. If a restart finds it above the applied
+//! position, the restart finishes the work.
 
 use raft::eraftpb::{Entry, HardState};
 use tailwater_api::write::{self, command::Command};
@@ -17,11 +17,11 @@ use crate::replica::entry::{commands, readable_commands, unreadable};
 use crate::start::{Chosen, raft_log_error};
 use crate::{ConsensusConfig, StartError};
 
-/// Bytes of entries read at once, and of events gathered into one write.
+/// Maximum bytes of entries per read, and of events per write.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Applies what the log holds, and then its new last entry, which leaves this member alone in its group. Durable when it
-/// returns, in the log and in the state.
+/// Applies the whole log, then appends and applies an entry that makes this member the only one in its cell. The log
+/// and the state are both durable on return.
 pub(crate) fn go_on_alone(
     log: &mut RaftLog,
     recovered: &mut Recovered,
@@ -51,13 +51,13 @@ pub(crate) fn go_on_alone(
     view.stage(std::slice::from_ref(&entry));
     log.append(&[entry], Some(&hard_state)).map_err(raft_log_error)?;
     log.sync().map_err(raft_log_error)?;
-    // Nobody is left to whom something could have been promised.
+    // No remaining member can depend on this member's earlier acknowledgements.
     log.settle().map_err(raft_log_error)?;
     recovered.hard_state = hard_state;
     recovered.doubtful = false;
     finish(&view, recovered, machine, events, skips)?;
     if skips {
-        // Members that join would stop at the same entries. Without a log to follow they copy the state instead.
+        // New members would fail on the same entries. Dropping the log makes them copy the state instead.
         let point = LogPoint { index: recovered.last_index, term };
         log.reset_to_snapshot(point).map_err(raft_log_error)?;
         recovered.first_index = point.index + 1;
@@ -65,8 +65,8 @@ pub(crate) fn go_on_alone(
     Ok(())
 }
 
-/// Applies what the log holds up to the newest such decision above the applied position, if there is one: an earlier start
-/// made it and was killed before its end. Durable when it returns.
+/// Finishes a `--force-new-cluster` start that was killed midway: applies the log up to the newest `ForceNewCluster`
+/// entry above the applied position, if there is one. Durable on return.
 pub(crate) fn finish(
     view: &RaftLogView,
     recovered: &Recovered,
@@ -84,7 +84,8 @@ pub(crate) fn finish(
     Ok(())
 }
 
-/// The index if such a decision stands there. It is the first entry of its term, and no leader's is: that one is empty.
+/// Returns `index` if that entry is a `ForceNewCluster`. Such an entry is always the first of its term. A leader's
+/// first entry is empty, so the two can't be confused.
 fn decides(view: &RaftLogView, index: u64) -> Result<Option<u64>, RaftLogError> {
     if view.term(index - 1).ok() == Some(view.term(index)?) {
         return Ok(None);
@@ -94,8 +95,8 @@ fn decides(view: &RaftLogView, index: u64) -> Result<Option<u64>, RaftLogError> 
     Ok(all.iter().any(|command| matches!(command.command, Some(Command::ForceNewCluster(_)))).then_some(index))
 }
 
-/// Applies the log up to and including `to`, as the apply thread would. Nothing of it is durable when it returns. With
-/// `skips`, commands that can't be read or aren't known are left out, each with a warning.
+/// Applies the log up to and including `to`, as the apply thread would. The result is not yet durable on return. With
+/// `skips`, unreadable and unknown commands are skipped with a warning.
 fn replay(
     machine: &mut Machine,
     events: &EventLog,
@@ -126,7 +127,7 @@ fn replay(
                 }
             }
         }
-        // Raft begins with the group as it is then.
+        // Raft starts with the final membership, so it doesn't need the individual changes.
         machine.take_group_changed();
         events.write(&machine.take_output().write)?;
     }

@@ -5,10 +5,10 @@ use tailwater_eventlog::{Member, Position, Revision, StorageError};
 
 use crate::AuthError;
 
-/// An answer and where it holds.
+/// The response to a command, and the position at which the command was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The applied position of the command: a reader that has reached it sees what the command did.
+    /// The command's position. A reader that has reached it sees the command's effects.
     pub position: Position,
     /// The answer.
     pub answer: Answer,
@@ -25,11 +25,11 @@ pub enum Answer {
     LeaseGrant(pb::LeaseGrantResponse),
     LeaseRevoke(pb::LeaseRevokeResponse),
     Alarm(pb::AlarmResponse),
-    /// The members after a change of membership, by id; of an added one, its id is the command's.
+    /// The members after a membership change, sorted by ID. An added member has the ID given in the command.
     Members(Vec<Member>),
-    /// The auth state is as it was asked to be, at this revision of the store.
+    /// The auth change was applied. Holds the store's current revision.
     AuthChanged(Revision),
-    /// A command whose effect is its answer.
+    /// The command succeeded and has no response data.
     Done,
 }
 
@@ -42,16 +42,16 @@ pub enum ApplyError {
     /// The lease does not exist.
     #[error("lease not found")]
     LeaseNotFound,
-    /// A lease of this id exists.
+    /// A lease with this ID already exists.
     #[error("lease exists")]
     LeaseExists,
     /// The TTL is above 9,000,000,000 s.
     #[error("lease TTL too large")]
     LeaseTtlTooLarge,
-    /// The revision lies below the compacted one, or is already compacted.
+    /// The revision is below the compacted revision, or has already been compacted.
     #[error("revision compacted")]
     Compacted,
-    /// The revision lies above the current one.
+    /// The revision is above the current revision.
     #[error("future revision")]
     FutureRevision,
     /// A NOSPACE alarm is raised.
@@ -60,27 +60,27 @@ pub enum ApplyError {
     /// A CORRUPT alarm is raised.
     #[error("corrupt")]
     Corrupt,
-    /// A member of this id exists.
+    /// A member with this ID already exists.
     #[error("member exists")]
     MemberExists,
-    /// There is no such member, or it was removed: the id of a removed member never returns.
+    /// The member doesn't exist or was removed. IDs of removed members are never reused.
     #[error("member not found")]
     MemberNotFound,
     /// One of the peer URLs belongs to another member.
     #[error("peer URL exists")]
     PeerUrlExists,
-    /// The member to be promoted votes already.
+    /// The member to promote is already a voter.
     #[error("not a learner")]
     NotLearner,
-    /// The group has as many learners as it may have.
+    /// The cell already has the maximum number of learners.
     #[error("too many learners")]
     TooManyLearners,
-    /// The auth rules refuse it.
+    /// The auth rules reject the command.
     #[error(transparent)]
     Auth(#[from] AuthError),
 }
 
-/// A proposal has no answer, or a refusal.
+/// Why a proposal was rejected or got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     /// Applied and refused.
@@ -89,34 +89,34 @@ pub enum ProposeError {
     /// The encoded command is above `max_request_bytes`.
     #[error("request too large")]
     TooLarge,
-    /// A queue is at its bound, or too much is committed and not yet applied.
+    /// A queue is full, or too many committed entries are waiting to be applied.
     #[error("too many requests")]
     TooManyRequests,
     /// No leader is known, or another member leads.
     #[error("no leader")]
     NoLeader,
-    /// Not enough members have ever started for a quorum of the changed group.
+    /// Too few members have ever started to form a quorum after the change.
     #[error("not enough started members")]
     NotEnoughStarted,
-    /// The change could cost the group its quorum: members that vote are not heard from.
+    /// The change could cost the cell its quorum, because some voters aren't responding.
     #[error("unhealthy cluster")]
     UnhealthyCluster,
-    /// The learner's log is not yet near the leader's.
+    /// The learner's log is still too far behind the leader's.
     #[error("learner not ready")]
     LearnerNotReady,
-    /// Leadership can't be handed to a learner or to who is no member.
+    /// Leadership can't be transferred to a learner or a non-member.
     #[error("bad leader transferee")]
     BadTransferee,
-    /// The leader changed while it waited; the outcome is unknown.
+    /// The leader changed while the proposal was pending. The outcome is unknown.
     #[error("leader changed")]
     LeaderChanged,
     /// No answer in time; the outcome is unknown.
     #[error("timed out")]
     Timeout,
-    /// This member stops.
+    /// This member is stopping.
     #[error("stopped")]
     Stopped,
-    /// The member's storage failed and it stops for that reason.
+    /// This member is stopping because its storage failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

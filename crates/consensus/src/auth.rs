@@ -1,10 +1,10 @@
-//! Users, roles and what they permit: etcd's rules, as state and as checks.
+//! Users, roles and permissions: the auth state, and checks that follow etcd's rules.
 //!
-//! The apply machine owns one [`Auth`] and changes it; a gateway makes its own from the facts in the tail and checks
-//! reads against it. Both ask the same questions in the same words, so a right means the same everywhere.
+//! The apply machine owns and updates one [`Auth`]. A gateway builds its own copy from the facts in the tail and checks
+//! reads against it. Both use the same checks, so a permission means the same everywhere.
 //!
-//! Invariants: the roles of a user are sorted and without duplicates; `revision` grows with each change of a user or a role
-//! and when auth is turned off, as in etcd, and never goes back.
+//! Invariants: a user's roles are sorted and unique. As in etcd, `revision` increases whenever a user or a role changes
+//! or auth is disabled. It never decreases.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -32,25 +32,25 @@ pub const ROOT: &str = "root";
 /// The revision of a store in which nothing has changed yet.
 const FIRST_REVISION: u64 = 1;
 
-/// Why auth refuses; etcd's reasons.
+/// Why auth rejects a request. The reasons match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    /// No credentials where some are needed, or a user without a name.
+    /// Required credentials are missing, or the user name is empty.
     #[error("user name is empty")]
     UserEmpty,
     /// There is no such user.
     #[error("user not found")]
     UserNotFound,
-    /// A user of this name exists.
+    /// A user with this name already exists.
     #[error("user exists")]
     UserExists,
-    /// A role without a name.
+    /// The role name is empty.
     #[error("role name is empty")]
     RoleEmpty,
     /// There is no such role.
     #[error("role not found")]
     RoleNotFound,
-    /// A role of this name exists.
+    /// A role with this name already exists.
     #[error("role exists")]
     RoleExists,
     /// Auth can't be turned on without the user root.
@@ -59,10 +59,10 @@ pub enum AuthError {
     /// Auth can't be turned on while the user root does not have the role root.
     #[error("root user without root role")]
     NoRootRole,
-    /// The user may not.
+    /// The user lacks the required permission.
     #[error("permission denied")]
     PermissionDenied,
-    /// A permission to be granted is missing.
+    /// The grant request contains no permission.
     #[error("permission not given")]
     PermissionNotGiven,
     /// The role has no such permission.
@@ -71,7 +71,8 @@ pub enum AuthError {
     /// The user does not have the role.
     #[error("role not granted")]
     RoleNotGranted,
-    /// It would break auth: root without its role, a permission for no key.
+    /// The change would break auth, such as taking the root role from root, or granting a permission that covers no
+    /// key.
     #[error("invalid auth management")]
     InvalidManagement,
     /// Users or roles changed since the caller's credentials were checked.
@@ -82,18 +83,18 @@ pub enum AuthError {
     NoPasswordUser,
 }
 
-/// A user, and what its roles permit together. States with other roles have another one.
+/// A user and the merged permissions of its roles. Replaced whenever those roles change.
 #[derive(Debug)]
 pub(crate) struct User {
     pub(crate) stored: Arc<authpb::User>,
-    /// The same as a message.
+    /// `stored`, encoded as protobuf.
     encoded: Bytes,
-    /// Worked out when it is asked for.
+    /// Computed on first use.
     permits: OnceLock<UserPermits>,
 }
 
 impl User {
-    /// The same for a state with other roles.
+    /// Returns a copy without the cached permissions, for a state whose roles have changed.
     fn without_permits(&self) -> Arc<Self> {
         Arc::new(Self { stored: self.stored.clone(), encoded: self.encoded.clone(), permits: OnceLock::new() })
     }
@@ -102,7 +103,7 @@ impl User {
 #[derive(Debug)]
 struct Role {
     stored: authpb::Role,
-    /// The same as a message.
+    /// `stored`, encoded as protobuf.
     encoded: Bytes,
 }
 
@@ -112,7 +113,7 @@ pub struct Auth {
     enabled: bool,
     revision: u64,
     token_secret: Bytes,
-    /// Whether this is only a mark, as are the hashes of the users' passwords.
+    /// Whether the token secret and the password hashes have been replaced by marks.
     has_marks: bool,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<Role>>,
@@ -138,13 +139,14 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Reads the facts of a tail. Users and roles that can't be read are left out, so they permit nothing.
+    /// Builds the state from a tail's facts. Users and roles that can't be decoded are skipped, so they grant nothing.
     #[must_use]
     pub fn from_facts(facts: &AuthFacts) -> Self {
         Self::default().followed_by(facts)
     }
 
-    /// Returns the state after newer facts of the same tail. The cost is that of the changes, because the rest is shared.
+    /// Returns the state after newer facts from the same tail. Unchanged users and roles are shared, so the cost
+    /// depends on the changes.
     #[must_use]
     pub fn followed_by(&self, facts: &AuthFacts) -> Self {
         let mut auth = Self {
@@ -180,7 +182,7 @@ impl Auth {
         auth
     }
 
-    /// The state as a tail carries it.
+    /// Returns the state in the form that is sent in the tail.
     #[must_use]
     pub fn to_facts(&self) -> AuthFacts {
         AuthFacts {
@@ -205,7 +207,7 @@ impl Auth {
         self.revision
     }
 
-    /// The secret that tokens are made and checked with; empty if none was chosen.
+    /// The secret that signs and verifies tokens; empty if none was chosen.
     #[must_use]
     pub fn token_secret(&self) -> &[u8] {
         &self.token_secret
@@ -244,7 +246,7 @@ impl Auth {
         self.users.get(user).is_some_and(|user| has_role(&user.stored, role))
     }
 
-    /// Whether the caller has shown who it is.
+    /// Checks that the caller is authenticated.
     ///
     /// # Errors
     /// `UserEmpty`.
@@ -252,7 +254,7 @@ impl Auth {
         if self.enabled && caller.auth_revision == 0 { Err(AuthError::UserEmpty) } else { Ok(()) }
     }
 
-    /// Whether the caller has the role root.
+    /// Checks that the caller has the root role.
     ///
     /// # Errors
     /// `UserEmpty`, `UserNotFound`, `PermissionDenied`.
@@ -267,8 +269,8 @@ impl Auth {
         if has_role(&user.stored, ROOT) { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
 
-    /// Whether the caller may read or write every key of a range, given as etcd's pair: the roles of a user permit
-    /// together what each permits alone.
+    /// Checks that the caller may read or write every key in a range, given as etcd's `key` and `range_end`. A user has
+    /// the union of its roles' permissions.
     ///
     /// # Errors
     /// `UserEmpty`, `OldRevision`, `PermissionDenied`.
@@ -301,7 +303,7 @@ impl Auth {
         self.token_secret = secret;
     }
 
-    /// The permissions of a user's roles together.
+    /// Returns the merged permissions of a user's roles.
     fn permits<'a>(&self, user: &'a User) -> &'a UserPermits {
         user.permits.get_or_init(|| {
             let roles = user.stored.roles.iter().filter_map(|role| self.roles.get(role));
@@ -317,7 +319,7 @@ impl Auth {
         self.roles.get(name).map(|role| &role.stored)
     }
 
-    /// A name that is no text is left out: no request can name it.
+    /// Inserts a user. Skips names that aren't valid UTF-8, because no request can refer to them.
     pub(crate) fn insert_user(&mut self, mut user: authpb::User) {
         user.roles.sort();
         user.roles.dedup();
@@ -344,7 +346,7 @@ impl Auth {
         self.roles.remove(name);
     }
 
-    /// A role changes, and with it what its users may.
+    /// Drops the cached permissions of every user that has this role.
     fn forget_permits(&mut self, role: &str) {
         for user in self.users.values_mut().filter(|user| has_role(&user.stored, role)) {
             *user = user.without_permits();

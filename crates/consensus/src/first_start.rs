@@ -1,8 +1,9 @@
-//! The first start of a member, in an empty data directory: it founds a group with the others, or joins one, and never takes
-//! part under an ID that has started before.
+//! The first start of a member, with an empty data directory. The member either founds a cell with the others or joins
+//! one. It never takes part under an ID that has already been started.
 //!
-//! The member asks the others again and again. [`FirstStart`] takes their words and says what to do. Anyone who runs it does the
-//! IO: asks, writes down what [`Step::Hold`] names, and answers the questions of others with [`FirstStart::standing`].
+//! The member polls the other members. [`FirstStart`] takes their responses and decides the next step. The caller does
+//! the IO: it sends the requests, persists the list in [`Step::Hold`], and responds to other members with
+//! [`FirstStart::standing`].
 
 mod core;
 mod group;
@@ -14,45 +15,45 @@ use tailwater_eventlog::{Member, MemberId, Position, Term};
 pub use core::{FirstStart, Running, Step, Waits, Word};
 pub use group::{Own, nobody_to_join};
 
-/// The identity of a member; made once, then read from its data directory.
+/// A member's identity. Created once, then read from the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its ID in the group.
+    /// The member's ID in the cell.
     pub member_id: u64,
-    /// The group.
+    /// The cluster ID.
     pub cluster_id: u64,
 }
 
-/// The first contents of a data directory.
+/// The initial contents of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beginning {
     /// The member's identity.
     pub identity: Identity,
-    /// Whether it begins together with its group; else it joins one.
+    /// Whether the member founds a new cell rather than joining an existing one.
     pub founds: bool,
-    /// The members, by ID.
+    /// The members, sorted by ID.
     pub members: Vec<Member>,
 }
 
-/// The group as a member's flags name it.
+/// The cell as configured by a member's flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founding {
-    /// By ID: this member and the others that were named.
+    /// This member and the other configured members, sorted by ID.
     pub members: Vec<Member>,
-    /// This member, as it follows from its URLs. One that joins is given its ID by the group.
+    /// This member's identity, derived from its URLs. A joining member gets its ID from the cell instead.
     pub identity: Identity,
-    /// Whether the group exists already.
+    /// Whether the cell already exists.
     pub joins: bool,
 }
 
 impl Founding {
-    /// The first contents of a founding member's directory.
+    /// Returns the initial contents of a founding member's directory.
     #[must_use]
     pub fn beginning(&self) -> Beginning {
         Beginning { identity: self.identity, founds: true, members: self.members.clone() }
     }
 
-    /// Where the others reach this member, as it was named.
+    /// Returns this member's configured peer URLs.
     #[must_use]
     pub fn own_urls(&self) -> &[String] {
         let own = self.members.iter().find(|member| member.id.0 == self.identity.member_id);
@@ -60,71 +61,73 @@ impl Founding {
     }
 }
 
-/// Everything that a member has told others. It never takes any of it back: they may have started on it.
+/// Everything that a member has reported to the others. It is never retracted, because they may have relied on it to
+/// start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// The random number of its data directory; 0: it has drawn none.
+    /// The random number that identifies the data directory; 0 if none was generated.
     pub disk: u64,
-    /// The founders of the group, by ID; empty if they are not written down yet.
+    /// The cell's founders, sorted by ID; empty until they are persisted.
     pub founders: Vec<Founder>,
 }
 
-/// A member that founds a group with others.
+/// One of the members that found a cell together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
-    /// `--name`.
+    /// The member's `--name`.
     pub name: String,
-    /// Its ID, which follows from its peer URLs.
+    /// The member's ID, derived from its peer URLs.
     pub id: MemberId,
-    /// The random number of its data directory.
+    /// The random number that identifies the member's data directory.
     pub disk: u64,
 }
 
-/// How far a member has come.
+/// A member's progress through its first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Its data directory is empty.
+    /// The member's data directory is empty.
     Empty,
-    /// It has written down who founds the group.
+    /// The member has persisted the list of founders.
     Holds,
-    /// It runs in a group.
+    /// The member is running in a cell.
     Member {
-        /// Whether it has applied all that it knew as committed when it started.
+        /// Whether the member has applied every entry that it knew to be committed at startup.
         is_caught_up: bool,
     },
 }
 
-/// A member's statement about its data directory. It never takes back that it is empty, or whom it founds a group with.
+/// A member's report about its data directory. A member never retracts a report that it is empty, or its list of
+/// founders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// `--name`.
+    /// The member's `--name`.
     pub name: String,
-    /// The random number of its data directory; 0: it never drew one.
+    /// The random number that identifies the data directory; 0 if none was generated.
     pub disk: u64,
-    /// The group that it runs in, or would found.
+    /// The ID of the cluster that the member runs in, or would found.
     pub cluster_id: u64,
-    /// How far it has come.
+    /// The member's progress through its first start.
     pub state: State,
-    /// The founders of its group, by ID. Empty before they are written down, and for a member that began otherwise.
+    /// The cell's founders, sorted by ID. Empty until they are persisted, or if the member was created some other way.
     pub founders: Vec<Founder>,
 }
 
-/// How a running member sees its group.
+/// A running member's view of its cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupView {
-    /// The member itself.
+    /// The reporting member's ID.
     pub id: MemberId,
-    /// `--name`.
+    /// The reporting member's `--name`.
     pub name: String,
-    /// The group.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// Whether the group has a history, as far as this member knows.
+    /// Whether the cell has a history, as far as the member knows.
     pub has_history: bool,
-    /// The position that it has applied.
+    /// The member's applied position.
     pub applied: Position,
     /// The members.
     pub members: Vec<Member>,
-    /// The leader, if it knows one.
+    /// The leader, if known.
     pub leader: Option<MemberId>,
     /// The term.
     pub term: Term,

@@ -27,13 +27,14 @@ use crate::{Applied, ApplyError, ConsensusConfig, PeerTransport, ProposeError, S
 
 mod leases;
 
-/// Bytes that a command's envelope may add to a request: proposer, proposal, the tags and lengths around it, a chosen lease id.
+/// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, tags, lengths and a generated
+/// lease ID.
 const ENVELOPE_BYTES_MAX: usize = 64;
 
 /// The state of the write plane, for `Maintenance.Status` and the metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
-    /// 0: none known.
+    /// The current leader; 0 if unknown.
     pub leader: MemberId,
     /// The current term.
     pub term: Term,
@@ -43,22 +44,22 @@ pub struct ConsensusStatus {
     pub applied: Position,
     /// Bytes on disk.
     pub disk_bytes: u64,
-    /// Bytes of live data among them (an estimate).
+    /// Estimated bytes of live data on disk.
     pub disk_bytes_in_use: u64,
     /// Whether this member has no vote.
     pub is_learner: bool,
-    /// The format level of the group, as it is applied here; 0: not known.
+    /// The cell's format level as applied on this member; 0 if unknown.
     pub format_level: u32,
 }
 
 /// A lease as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Its id.
+    /// The lease ID.
     pub id: LeaseId,
     /// The granted TTL in seconds.
     pub granted_ttl: i64,
-    /// Left, whole seconds, rounded down.
+    /// The remaining TTL in seconds, rounded down.
     pub remaining_ttl: i64,
     /// Attached keys, sorted; empty unless asked for.
     pub keys: Vec<bytes::Bytes>,
@@ -73,29 +74,29 @@ pub enum StartError {
     /// The event log can't be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The raft log can't be opened: file, offset and reason.
+    /// The raft log can't be opened. The message gives the file, offset and reason.
     #[error("raft log: {0}")]
     RaftLog(String),
-    /// This member was removed from its group, which is no failure: its work is done.
+    /// This member was removed from its cell. This is a normal exit, not a failure.
     #[error("{}", REMOVED)]
     Removed,
 }
 
-/// A copied state is not taken over; this member goes on as it was.
+/// Why a copied state wasn't installed. The member's state is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    /// The member has gone on past it by itself.
+    /// The member has already reached or passed the copy's position.
     #[error("the copied state stands at {copied}, this member at {own}")]
     Behind {
-        /// Where this member stands.
+        /// This member's applied position.
         own: Position,
-        /// Where the copied state stands.
+        /// The copy's applied position.
         copied: Position,
     },
-    /// The copied state is of another history.
+    /// The copy belongs to a different history.
     #[error("the copied state is of another history")]
     OtherHistory,
-    /// This member stops.
+    /// This member is stopping.
     #[error("stopped")]
     Stopped,
 }
@@ -104,21 +105,23 @@ pub enum InstallError {
 #[derive(Clone)]
 pub struct Consensus {
     pub(crate) shared: Arc<Shared>,
-    /// Taken by the call that stops them.
+    /// The running threads. Taken by the first call to `stop`.
     pub(crate) threads: Arc<Mutex<Option<Threads>>>,
     pub(crate) events: EventLog,
     pub(crate) log: RaftLogView,
-    /// The threads own it, since it may own a handle like this one.
+    /// Weak because the transport may itself hold a `Consensus`. The threads own the transport.
     pub(crate) peers: Weak<dyn PeerTransport>,
-    /// Emptied at the end, so that the apply thread sees that nobody is left.
+    /// Cleared on stop, so that the apply thread sees its queue disconnect.
     pub(crate) apply: Arc<Mutex<Option<Sender<ApplyJob>>>>,
 }
 
 impl Consensus {
-    /// Opens the data directory, recovers, and starts the threads. What fanouts in this process
-    /// follow. Returns once the stored state is loaded; what the raft log holds above it is applied in the
-    /// background and reaches followers through the tail. The first start of a directory also waits until its history
-    /// is founded, which takes a quorum of the group: [`SourceReady::wait`].
+    /// Opens the data directory, recovers, and starts the threads. Returns the handle, and the pending source that
+    /// fanouts in this process follow.
+    ///
+    /// Returns once the stored state is loaded. Later entries in the raft log are applied in the background and reach
+    /// readers through the tail. On a directory's first start, [`SourceReady::wait`] blocks until the history is
+    /// founded, which requires a quorum.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -126,8 +129,8 @@ impl Consensus {
         crate::start::start(config, peers)
     }
 
-    /// A raft message of another member. One that can't be read, or for which there is no room, is dropped as if it had
-    /// been lost on the way.
+    /// Queues a raft message from another member. If the message can't be decoded or the inbox is full, it is dropped
+    /// as if the network had lost it.
     pub fn receive(&self, bytes: &[u8]) {
         let mut message = Message::default();
         match message.merge_from_bytes(bytes) {
@@ -138,7 +141,7 @@ impl Consensus {
 
     fn accept(&self, message: Message, bytes: usize) {
         let config = &self.shared.config;
-        // A member that was removed, and does not know it, must not disturb the group.
+        // A member that doesn't know it was removed must not disrupt the cell.
         if message.to != config.member_id.0 || self.is_removed(MemberId(message.from)) || self.shared.stopping() {
             return;
         }
@@ -154,39 +157,41 @@ impl Consensus {
         self.shared.wake();
     }
 
-    /// Whether a member has left the group for good: the transport refuses it, and tells it why.
+    /// Whether a member was permanently removed from the cell. The transport rejects such a member and gives it the
+    /// reason.
     #[must_use]
     pub fn is_removed(&self, member: MemberId) -> bool {
         self.shared.group.lock().removed.binary_search(&member).is_ok()
     }
 
-    /// Whether this member was forced to go on without that one, whose own group may live on. It is refused as a removed one
-    /// is, but not told that it was removed.
+    /// Whether this member was forced to continue without `member`, whose cell may still be running. The transport
+    /// rejects it like a removed member, but doesn't tell it that it was removed.
     #[must_use]
     pub fn has_left_behind(&self, member: MemberId) -> bool {
         self.shared.left_behind.contains(&member.0)
     }
 
-    /// Another member says that this one was removed: it stops for that reason. One that was away when it was removed
-    /// learns of it in no other way.
+    /// Stops this member because a peer reports that it was removed. A member that was offline during its removal has
+    /// no other way to find out.
     pub fn report_removed(&self) {
         self.shared.told_removed.store(true, Ordering::Release);
         self.shared.wake();
     }
 
-    /// The copy that this member must make before it can go on; `None` while its log goes on by itself.
+    /// Watches for a state copy that this member needs before it can continue. The value is `None` while log
+    /// replication is enough.
     #[must_use]
     pub fn catch_up_wanted(&self) -> watch::Receiver<Option<CatchUp>> {
         self.shared.catch_up.subscribe()
     }
 
-    /// Where this member keeps its state, and stages the copy that it takes over.
+    /// Returns the event log, which stores this member's state and stages incoming copies.
     #[must_use]
     pub fn event_log(&self) -> EventLog {
         self.events.clone()
     }
 
-    /// A message to this member was lost: the leader sends it one probe at a time until it answers.
+    /// Reports that a message to `member` was lost. The leader then sends it one probe at a time until it responds.
     pub fn report_unreachable(&self, member: MemberId) {
         let mut inbox = self.shared.inbox.lock();
         if !inbox.unreachable.contains(&member) {
@@ -196,9 +201,9 @@ impl Consensus {
         self.shared.wake();
     }
 
-    /// Goes on at a copied state, which [`Consensus::catch_up_wanted`] asked for: the state is switched, followers of the tail
-    /// begin again, and the raft log follows. Durable when it is answered; a crash at any point leaves a directory that
-    /// starts. Cancel safe: a dropped wait does not withdraw the copy.
+    /// Installs a copied state that [`Consensus::catch_up_wanted`] asked for. The state is switched, tail readers
+    /// restart, and then the raft log is brought in line. Durable on return; the directory can be opened after a crash
+    /// at any point. Cancel safe: dropping the future doesn't withdraw the copy.
     ///
     /// # Errors
     /// See [`InstallError`].
@@ -210,7 +215,7 @@ impl Consensus {
             job = match apply.try_send(job) {
                 Ok(()) => break,
                 Err(TrySendError::Disconnected(_)) => return Err(InstallError::Stopped),
-                // The apply thread is behind; a copy took long, and may wait.
+                // The apply thread is busy. Copying already took a long time, so a short delay is harmless.
                 Err(TrySendError::Full(job)) => job,
             };
             drop(apply);
@@ -219,10 +224,11 @@ impl Consensus {
         answer.await.unwrap_or(Err(InstallError::Stopped))
     }
 
-    /// Hands leadership to a voting member; answered when that member leads.
+    /// Transfers leadership to a voter, and returns once that voter is the leader.
     ///
     /// # Errors
-    /// `NoLeader` when this member does not lead; `BadTransferee` for a learner or a stranger; `Timeout` when the other did not take over within an election timeout.
+    /// `NoLeader` if this member isn't the leader; `BadTransferee` for a learner or a non-member; `Timeout` if the
+    /// target doesn't take over within an election timeout.
     pub async fn move_leader(&self, to: MemberId) -> Result<(), ProposeError> {
         if self.status().leader != self.shared.config.member_id {
             return Err(ProposeError::NoLeader);
@@ -242,7 +248,7 @@ impl Consensus {
         Err(ProposeError::Timeout)
     }
 
-    /// Proposes a command of the system's own; see [`Consensus::propose_as`].
+    /// Proposes an internal command; see [`Consensus::propose_as`].
     ///
     /// # Errors
     /// See [`Consensus::propose_as`].
@@ -250,9 +256,9 @@ impl Consensus {
         self.propose_as(None, command).await
     }
 
-    /// Proposes a command and waits until it is committed *and applied* here, if the caller may. Cancel safe: a dropped
-    /// wait does not withdraw the command. A lease or a new member without an id gets a random one, and a TTL below
-    /// the shortest is raised to it.
+    /// Proposes a command on behalf of `caller`, subject to its permissions, and waits until the command is committed
+    /// *and applied* on this member. Cancel safe: dropping the future doesn't withdraw the command. A lease or new
+    /// member without an ID gets a random one, and a TTL below the minimum is raised to the minimum.
     ///
     /// # Errors
     /// See [`ProposeError`]; after `LeaderChanged`, `Timeout` and `Stopped` the command may have taken effect.
@@ -278,7 +284,7 @@ impl Consensus {
         (cost > 0 && over_quota(&self.events, config.quota_bytes, cost)).then(|| no_space_alarm(config.member_id))
     }
 
-    /// Fills in what must be decided once, before the command is the same for all members.
+    /// Fills in values that must be chosen once, so that all members apply the same command.
     fn complete(&self, command: &mut Command) {
         if let Command::LeaseGrant(grant) = command {
             grant.ttl = grant.ttl.max(self.shared.config.lease_ttl_min);
@@ -294,13 +300,14 @@ impl Consensus {
         }
     }
 
-    /// The position that a linearizable read which arrived before this call must have reached. Shared by all that
-    /// wait: a call joins only a confirmation of leadership that starts after it.
+    /// Returns the position that a linearizable read must wait for, if the read arrived before this call. Concurrent
+    /// calls share a leadership confirmation, but a call only joins a confirmation that starts after it.
     ///
     /// # Errors
     /// `NoLeader`, `Timeout`, `LeaderChanged`, `Stopped`.
     pub async fn barrier(&self) -> Result<Position, ProposeError> {
-        // In this order: what is acknowledged, or seen in the tail, before the first look is known at the second.
+        // The order matters: the second load sees every write that was acknowledged, or visible in the tail, before the
+        // first.
         if self.shared.serves_alone.load(Ordering::SeqCst) && !self.shared.stopping() {
             return Ok(Position(self.shared.shown.load(Ordering::Acquire)));
         }
@@ -323,13 +330,13 @@ impl Consensus {
         }
     }
 
-    /// This member.
+    /// Returns this member's ID.
     #[must_use]
     pub fn member_id(&self) -> MemberId {
         self.shared.config.member_id
     }
 
-    /// Returns what this member knows about itself now. Cheap.
+    /// Returns this member's current status. Cheap to call.
     #[must_use]
     pub fn status(&self) -> ConsensusStatus {
         let mut status = self.shared.status.lock().clone();
@@ -349,34 +356,33 @@ impl Consensus {
         }
     }
 
-    /// Whether the replica has stopped because this member was removed from its group.
+    /// Whether the replica has stopped because this member was removed from its cell.
     #[must_use]
     pub fn has_left(&self) -> bool {
         matches!(&*self.shared.end.borrow(), Some(Some(reason)) if reason == REMOVED)
     }
 
-    /// Stops the threads after what is queued was synced, and flushes. Blocks. The threads let go of the files; they
-    /// are closed, and the directory can be opened again, once the last clone of this handle and of the source is
-    /// dropped too.
+    /// Stops the threads once the queued appends are synced, and flushes the state. Blocks. The files stay open until
+    /// the last clone of this handle and of the source is dropped. After that, the directory can be reopened.
     pub fn stop(&self) {
         self.shared.stop();
         self.apply.lock().take();
         let Some(threads) = self.threads.lock().take() else { return };
         threads.join();
         if let Err(error) = self.events.flush() {
-            // The raft log holds what was not flushed.
+            // The raft log still has the unflushed changes.
             tracing::error!(%error, "last flush failed");
         }
         self.shared.end.send_if_modified(|end| end.is_none() && end.replace(None).is_none());
     }
 }
 
-/// Whether a command of this cost does not fit any more.
+/// Whether a command with this cost would exhaust the quota.
 pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
     quota > 0 && events.disk_bytes().0 + cost >= quota
 }
 
-/// Proposes this member's NOSPACE alarm; nobody waits for it.
+/// Proposes this member's NOSPACE alarm without waiting for the result.
 pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
     if let Err(error) = enqueue(shared, None, no_space_alarm(shared.config.member_id)) {
         tracing::warn!(%error, "NOSPACE could not be raised");
@@ -393,7 +399,7 @@ fn no_space_alarm(member: MemberId) -> Command {
 
 type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-/// Puts a command into the inbox, within the bounds.
+/// Adds a command to the inbox, unless that would exceed a limit.
 fn enqueue(shared: &Arc<Shared>, caller: Option<Caller>, command: Command) -> Result<AnswerReceiver, ProposeError> {
     let config = &shared.config;
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
@@ -425,8 +431,8 @@ fn enqueue(shared: &Arc<Shared>, caller: Option<Caller>, command: Command) -> Re
     Ok(receiver)
 }
 
-/// Refuses what could be applied, but not be copied or backed up later. Gateways check the same limits and tell clients
-/// the reason. Older gateways don't, and they know this error.
+/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current gateways check
+/// the same limits and give clients the reason. Older gateways don't, but they understand `TooLarge`.
 fn check_size(shared: &Shared, command: &Command) -> Result<(), ProposeError> {
     if let Err(error) = check_limits(command) {
         tracing::warn!(%error, "refused a write of an older gateway");

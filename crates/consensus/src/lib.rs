@@ -1,21 +1,22 @@
 //! The write plane: the raft replica, the deterministic apply machine, the raft log and the read index.
 //!
-//! It serves no watch and no client's list, and does no work that grows with the number of watchers. Start at
-//! [`Consensus`]. Its threads: *replica* (drives raft-rs), *log* (appends and syncs the raft log), *apply* (runs the
-//! machine, writes the event log, publishes to the tail, answers), *upkeep* (flush, trim, fold). A simulation gives each of
-//! them its turns through [`Parts`] instead.
+//! This crate serves no watches or client lists, and none of its work grows with the number of watchers. Start at
+//! [`Consensus`]. It runs four threads: *replica* (drives raft-rs), *log* (appends to and syncs the raft log), *apply*
+//! (runs the machine, writes the event log, publishes to the tail, sends responses) and *upkeep* (flushes, trims,
+//! folds). A simulation steps them through [`Parts`] instead.
 //!
-//! With several members, the program that runs one
+//! In a cell with several members, the program that hosts a member must:
 //!
-//! * carries messages ([`PeerTransport`], [`Consensus::receive`], [`Consensus::report_unreachable`]), refuses those of members
-//!   that are gone for good ([`Consensus::is_removed`]), and reports when it is refused itself ([`Consensus::report_removed`]);
-//! * lets members compare their pasts before they exchange anything else ([`Consensus::past`], [`Consensus::compare`]);
-//! * refuses members whose programs support less than the group's format level ([`ConsensusStatus::format_level`]), and tells
-//!   what each member's program supports ([`PeerTransport::format_level`]);
-//! * sends commands and barriers to the leader: a member that does not lead answers `NoLeader`, and has done nothing;
-//! * watches [`Consensus::catch_up_wanted`]: when it names a position, the leader's log no longer reaches this member, which
-//!   copies the state of any member that has reached that position and hands it to [`Consensus::install`];
-//! * ends the process when [`Consensus::stopped`] gives a reason: a member that can't persist, or was removed.
+//! * deliver messages ([`PeerTransport`], [`Consensus::receive`], [`Consensus::report_unreachable`]), reject messages
+//!   from removed members ([`Consensus::is_removed`]), and report when a peer rejects this member as removed
+//!   ([`Consensus::report_removed`]);
+//! * have members compare their pasts before they exchange anything else ([`Consensus::past`], [`Consensus::compare`]);
+//! * reject members that don't support the cell's format level ([`ConsensusStatus::format_level`]), and report the
+//!   level that each member supports ([`PeerTransport::format_level`]);
+//! * send commands and barriers to the leader, because other members return `NoLeader` and do nothing;
+//! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
+//!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
+//! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
 mod alone;
 mod answer;

@@ -1,47 +1,48 @@
 //! Limits on what a command may hold, so that whatever is accepted can also be replicated, copied and backed up.
 //!
-//! They are checked before a command is proposed: by the gateway, which tells the client the reason, and by the leader,
-//! because the gateway may be of an older version. `apply` never checks them, or members of different versions would
-//! differ. Everything that handles a command later takes more than these limits allow:
+//! The limits are checked twice before a command is proposed: by the gateway, which gives the client the reason, and by
+//! the leader, because the gateway may run an older version. `apply` never checks them, or members of different
+//! versions would diverge. Every later stage accepts more than these limits allow:
 //!
-//! | what | takes | needs at most |
+//! | stage | accepts | needs at most |
 //! |---|---|---|
-//! | decoders of a command and of its answer | 100 messages inside each other | 2 × [`TXN_LEVELS_MAX`] + 6 |
+//! | command and response decoders | 100 levels of nested messages | 2 × [`TXN_LEVELS_MAX`] + 6 |
 //! | streams of raft messages and of forwarded writes | 256 MiB in a message | [`REQUEST_BYTES_MAX`] + 2 MiB |
 //! | the tail, and copies for new members | 4 GiB in a message | [`REQUEST_BYTES_MAX`], and users and roles |
 //! | snapshot files | names of 32,768 bytes, values of 1 GiB | [`NAME_BYTES_MAX`], [`REQUEST_BYTES_MAX`] |
-//! | members' lists for those that join | 16 MiB | [`MEMBER_URL_BYTES_MAX`] for each member |
+//! | member lists sent to joining members | 16 MiB | [`MEMBER_URL_BYTES_MAX`] for each member |
 
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::write::command::Command;
 
-/// Txns may be nested this deep, the outermost one included. Each takes two messages, and JSON is read down to 42 of them.
+/// Maximum nesting depth of txns, including the outermost. Each level takes two messages, and the JSON decoder accepts
+/// 42 levels.
 pub const TXN_LEVELS_MAX: usize = 40;
-/// The largest request that a server may be told to accept, in bytes.
+/// The highest request size limit that can be configured, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 240 << 20;
-/// The longest name of a user or a role, in bytes: it is a key in snapshot files.
+/// Maximum length of a user or role name, in bytes. Names are keys in snapshot files.
 pub const NAME_BYTES_MAX: usize = 32_768;
-/// Bytes of a member's peer URLs together.
+/// Maximum total length of a member's peer URLs, in bytes.
 pub const MEMBER_URL_BYTES_MAX: usize = 16 << 10;
-/// Bytes of all users and roles together. Nothing is added above this. Proposals that are already under way may still
-/// exceed it, by 256 MiB at most.
+/// Maximum total bytes of users and roles. Additions are rejected above this limit. Proposals already in flight can
+/// exceed it by up to 256 MiB.
 pub const AUTH_BYTES_MAX: usize = 256 << 20;
 
 /// Why a command isn't proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitError {
-    /// Above [`TXN_LEVELS_MAX`].
+    /// Txns are nested deeper than [`TXN_LEVELS_MAX`].
     #[error("txns may be nested at most {TXN_LEVELS_MAX} levels deep")]
     TxnLevels,
-    /// Above [`NAME_BYTES_MAX`].
+    /// A name is longer than [`NAME_BYTES_MAX`].
     #[error("the name of a user or a role may have at most {NAME_BYTES_MAX} bytes")]
     Name,
-    /// Above [`MEMBER_URL_BYTES_MAX`].
+    /// The peer URLs are longer than [`MEMBER_URL_BYTES_MAX`].
     #[error("the peer URLs of a member may have at most {MEMBER_URL_BYTES_MAX} bytes together")]
     MemberUrls,
 }
 
-/// Checks a command against every limit that it can exceed by itself.
+/// Checks a command against all limits that don't depend on the stored state.
 ///
 /// # Errors
 /// The first limit that it exceeds.

@@ -1,7 +1,8 @@
-//! A start whose raft log ends too early: not all that was acknowledged is there.
+//! Startup with a raft log that has lost acknowledged entries at its end.
 //!
-//! A member with other voters gets back from them what it lacks. Until it has, it neither votes nor campaigns
-//! (`replica/core/doubt.rs`). Without other voters nobody has what is missing, so the member doesn't start.
+//! If there are other voters, the member recovers the missing entries from them. Until then, it neither votes nor
+//! campaigns (`replica/core/doubt.rs`). If there are none, the entries can't be recovered, and the member refuses to
+//! start.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +16,11 @@ use crate::replica::entry::commands;
 use crate::start::raft_log_error;
 use crate::{ConsensusConfig, StartError};
 
-/// Bytes of entries read at once.
+/// Maximum bytes of entries per read.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
-/// Refuses to start with a log that has lost acknowledged entries, if no other voter can have them and nobody has accepted the
-/// loss. Changes nothing on the disk.
+/// Refuses to start if the log has lost acknowledged entries, no other voter can have them, and the operator hasn't
+/// accepted the loss. Changes nothing on disk.
 pub(crate) fn refuse_loss(
     found: &FoundLog,
     events: &EventLog,
@@ -54,7 +55,7 @@ pub(crate) fn refuse_loss(
     )))
 }
 
-/// Whether the newest group that this directory knows of has another voter.
+/// Whether the latest membership stored in this directory includes another voter.
 fn has_other_voters(found: &FoundLog, machine: &Machine, config: &ConsensusConfig) -> Result<bool, StartError> {
     let group = machine.group();
     let members = if machine.bootstrapped() { &group.members } else { &config.initial_members };
@@ -79,8 +80,8 @@ fn has_other_voters(found: &FoundLog, machine: &Machine, config: &ConsensusConfi
     Ok(!voters.is_empty())
 }
 
-/// Lets the log go on where the state stands, if the log ends before that. What is applied was committed, so nothing is missing
-/// up to there; the member may have acknowledged more.
+/// Resets the log to the applied position if the log ends before it. Applied entries were committed, so nothing is
+/// missing up to that position, but the member may have acknowledged later entries.
 pub(crate) fn follow_state(log: &mut RaftLog, recovered: &mut Recovered, state: LogState) -> Result<(), StartError> {
     let applied = state.applied.0;
     if applied + 1 < recovered.first_index {
@@ -96,7 +97,7 @@ pub(crate) fn follow_state(log: &mut RaftLog, recovered: &mut Recovered, state: 
     Ok(())
 }
 
-/// A copied state was taken over, and a crash came before the raft log was known to stand behind it: now it does.
+/// Brings the raft log in line with an installed state copy, in case a crash interrupted the install.
 pub(crate) fn settle_install(log: &mut RaftLog, recovered: &mut Recovered, at: Installed) -> Result<(), StartError> {
     let point = LogPoint { index: at.applied.0, term: at.term.0 };
     let view = log.view();
@@ -104,7 +105,7 @@ pub(crate) fn settle_install(log: &mut RaftLog, recovered: &mut Recovered, at: I
         return Ok(());
     }
     log.reset_to_snapshot(point).map_err(raft_log_error)?;
-    // A log is never of a later term than its owner.
+    // The member's term must be at least the term of its last log entry.
     if recovered.hard_state.term < point.term {
         recovered.hard_state = HardState { term: point.term, vote: 0, commit: point.index };
         log.append(&[], Some(&recovered.hard_state)).map_err(raft_log_error)?;

@@ -1,12 +1,12 @@
 //! The apply machine: (state, command) → events, facts, state changes, answer.
 //!
-//! Plain synchronous code without a clock, randomness, hash order or IO of its own: every member that applies the same
-//! commands in the same order reaches the same state and the same bytes. What a command changes gathers in a batch
-//! that the driver takes ([`Machine::take_output`]), writes and publishes; until then the machine reads its own
-//! unwritten events from it.
+//! This is synchronous code that uses no clock, randomness, hash order or direct IO. All members that apply the same
+//! commands in the same order reach the same state, byte for byte. Changes accumulate in a batch, which the driver
+//! takes ([`Machine::take_output`]), writes and publishes. Until then, the machine reads its unwritten events from that
+//! batch.
 //!
-//! Invariants: a command makes at most one revision (a `LeaseExpire` one per lease), and none
-//! when it changes nothing or is refused; `compacted <= revision`; a key attached to a lease is in that lease's set.
+//! Invariants: a command creates at most one revision (`LeaseExpire`: one per lease), and none if it changes nothing or
+//! is rejected; `compacted <= revision`; a key attached to a lease is in that lease's set.
 
 mod alarm;
 mod auth;
@@ -45,7 +45,7 @@ pub(crate) use lease::{LeaseChange, LeaseRecord};
 pub use level::FORMAT_LEVEL;
 pub(crate) use members::{Group, conf_state_of, member_message};
 
-/// How the machine reads storage: event by event, at the places that the key index names.
+/// The machine's read access to storage: one event at a time, located through the key index.
 pub(crate) trait Values {
     /// The event at (revision, sub) of `key`; `None` when there is none.
     fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError>;
@@ -57,16 +57,16 @@ impl Values for EventLog {
     }
 }
 
-/// Why a command has no answer but a refusal, or stops the member.
+/// Why a command failed: either it was rejected, or the member must stop.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MachineError {
-    /// Refused; nothing changed. The same on every member.
+    /// The command was rejected and changed nothing. Every member rejects it in the same way.
     #[error(transparent)]
     Refused(#[from] ApplyError),
-    /// The member must stop.
+    /// Storage failed. The member must stop.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A command of a newer release: this program supports less than the group's format level.
+    /// The command is from a newer release: this program doesn't support the cell's format level.
     #[error("this version doesn't know the command")]
     Unknown,
     /// An entry of the raft log that this version can't apply. The member must stop.
@@ -75,11 +75,11 @@ pub(crate) enum MachineError {
          cluster; if that doesn't help, see \"An entry that can't be applied\" in docs/operating/runbook.md"
     )]
     Unreadable {
-        /// Its raft index.
+        /// The entry's raft index.
         index: u64,
-        /// Its term.
+        /// The entry's term.
         term: u64,
-        /// Why it can't be read.
+        /// Why the entry can't be read.
         reason: String,
     },
 }
@@ -87,11 +87,11 @@ pub(crate) enum MachineError {
 /// The effects of one batch of commands.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    /// To be written, all or nothing.
+    /// Changes to write atomically.
     pub(crate) write: WriteBatch,
-    /// To be published with the events.
+    /// Facts to publish with the events.
     pub(crate) facts: Vec<Fact>,
-    /// For the leader's clock.
+    /// Updates for the leader's lease timers.
     pub(crate) leases: Vec<LeaseChange>,
     /// Whether a compaction was accepted.
     pub(crate) compacted: bool,
@@ -107,32 +107,32 @@ pub(crate) struct Machine {
     leases: BTreeMap<LeaseId, LeaseRecord>,
     alarms: BTreeSet<Alarm>,
     auth: Auth,
-    /// Whether readers must be told of the auth state.
+    /// Whether the auth state has changed and must be published to readers.
     auth_fact: bool,
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
     cluster_version: String,
-    /// The format level of the group.
+    /// The cell's format level.
     level: u32,
-    /// From format level 2 on.
+    /// The first position of each term. Kept from format level 2 onwards.
     terms: TermTable,
     /// The version that members are about to be downgraded to; empty if none.
     downgrade: String,
     conf_state: ConfState,
     /// Whether a compaction at revision 0 was accepted.
     compacted_at_zero: bool,
-    /// Digest of the backup that the store began with; empty if none.
+    /// Digest of the backup that the store was restored from; empty if none.
     restored: Vec<u8>,
     /// Whether [`Machine::index_step`] has work left.
     index_behind: bool,
-    /// Not yet taken; events are in (revision, sub) order.
+    /// Output that the driver hasn't taken yet. Events are in (revision, sub) order.
     output: Output,
     /// Bytes of the events in `output`.
     output_bytes: usize,
 }
 
 impl Machine {
-    /// The machine of what is stored, given the index of its keys.
+    /// Loads the machine from the event log, given the key index.
     pub(crate) fn open(events: &EventLog, index: KeyIndex) -> Result<Self, StorageError> {
         let mut rows = Vec::new();
         for prefix in PREFIXES {
@@ -141,7 +141,7 @@ impl Machine {
         Self::load(index, events.state(), rows)
     }
 
-    /// The machine of a stored state: what `state_scan` found under the machine's prefixes, and the index of all keys.
+    /// Builds the machine from the key index and the rows that `state_scan` found under the machine's prefixes.
     pub(crate) fn load(
         index: KeyIndex,
         state: LogState,
@@ -178,7 +178,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Attachments are not stored: each live key's own lease field tells them.
+    /// Rebuilds each lease's key set from the lease fields of the live keys. The sets aren't stored.
     fn attach_all(&mut self) {
         if self.leases.is_empty() {
             return;
@@ -190,7 +190,7 @@ impl Machine {
         }
     }
 
-    /// The numbers after everything applied so far.
+    /// Returns the revisions and position after everything applied so far.
     pub(crate) fn state(&self) -> LogState {
         self.state
     }
@@ -200,7 +200,7 @@ impl Machine {
         self.state.history != HistoryId(0)
     }
 
-    /// Whether the group has changed since the last call.
+    /// Whether the membership has changed since the last call.
     pub(crate) fn take_group_changed(&mut self) -> bool {
         std::mem::take(&mut self.output.group_changed)
     }
@@ -211,7 +211,7 @@ impl Machine {
         &self.leases
     }
 
-    /// The leases as the leader's clock starts from them: id, TTL, seconds left at the last checkpoint.
+    /// Returns the initial values for the lease timers: ID, TTL, and seconds left at the last checkpoint.
     pub(crate) fn lease_times(&self) -> impl Iterator<Item = (LeaseId, i64, i64)> {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl, lease.remaining))
     }
@@ -221,12 +221,12 @@ impl Machine {
         self.alarms.iter().copied()
     }
 
-    /// "major.minor.0"; empty before it is decided.
+    /// The cluster version as "major.minor.0"; empty until it is decided.
     pub(crate) fn cluster_version(&self) -> &str {
         &self.cluster_version
     }
 
-    /// Users, roles and whether they matter.
+    /// Returns the users, the roles and whether auth is enabled.
     pub(crate) fn auth_facts(&self) -> AuthFacts {
         self.auth.to_facts()
     }
@@ -236,7 +236,7 @@ impl Machine {
         self.leases.get(&id).map(|lease| lease.keys.iter().cloned().collect())
     }
 
-    /// The facts that a reader must know when it starts here.
+    /// Returns the facts that a reader needs to start at the current position.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = vec![
             Fact::Compacted(self.state.compacted),
@@ -251,16 +251,16 @@ impl Machine {
         facts
     }
 
-    /// Bytes of events that wait to be taken.
+    /// Bytes of events in the pending output.
     pub(crate) fn output_bytes(&self) -> usize {
         self.output_bytes
     }
 
-    /// Everything since the last call, with the numbers that hold after it.
+    /// Takes all changes since the last call, along with the resulting log state.
     pub(crate) fn take_output(&mut self) -> Output {
         self.output_bytes = 0;
         let mut output = std::mem::take(&mut self.output);
-        // Once per batch: it tells the whole state.
+        // One fact per batch is enough, because it contains the whole auth state.
         if std::mem::take(&mut self.auth_fact) {
             output.facts.push(Fact::Auth(self.auth.to_facts()));
         }
@@ -268,7 +268,7 @@ impl Machine {
         output
     }
 
-    /// The entry at `position` was applied; also told for entries without a command.
+    /// Advances the applied position. Called for every entry, including entries without commands.
     pub(crate) fn advance(&mut self, position: Position, term: Term) {
         assert!(position > self.state.applied, "entry {position} applied twice");
         self.state.applied = position;
@@ -277,8 +277,8 @@ impl Machine {
         }
     }
 
-    /// Applies one command, if the client that it comes from may: `None` is the system itself. `waiting` says whether
-    /// somebody waits for the answer: without, prev_kv and range results are not computed.
+    /// Applies one command if `caller` has permission. A `caller` of `None` means an internal command. `waiting` says
+    /// whether a client is waiting for the response. If not, prev_kv and range results aren't computed.
     pub(crate) fn apply(
         &mut self,
         values: &dyn Values,
@@ -326,7 +326,7 @@ impl Machine {
         }
     }
 
-    /// Forgets index entries that no read can see, at most `keys_max` keys of them. `true` when nothing is left.
+    /// Drops index entries that no read can see, for at most `keys_max` keys. Returns `true` when no work is left.
     pub(crate) fn index_step(&mut self, keys_max: usize) -> bool {
         if self.index_behind && self.index.compact_step(self.state.compacted, keys_max) {
             self.index_behind = false;
@@ -336,7 +336,8 @@ impl Machine {
 
     fn compact(&mut self, request: pb::CompactionRequest) -> Result<Answer, MachineError> {
         let at = Revision(request.revision);
-        // A store that was never compacted accepts 0, once, as etcd does: it counts from -1.
+        // A store that was never compacted accepts revision 0 once. So does etcd, whose compacted revision starts at
+        // -1.
         let first_at_zero = at == Revision(0) && self.state.compacted == Revision(0) && !self.compacted_at_zero;
         if !first_at_zero && at <= self.state.compacted {
             return Err(ApplyError::Compacted.into());
@@ -356,19 +357,19 @@ impl Machine {
         Ok(Answer::Compact(pb::CompactionResponse { header: header(self.state.revision) }))
     }
 
-    /// Stores and indexes an event of the revision in the making.
+    /// Stores and indexes an event of the revision being built.
     fn record(&mut self, event: Event) {
         self.index.insert(&event);
         self.output_bytes += event.bytes().len();
         self.output.write.events.push(Arc::new(event));
     }
 
-    /// A change of the machine's own state; `None` deletes the row.
+    /// Queues a write to one of the machine's state rows. `None` deletes the row.
     fn store(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         self.output.write.state.push((key, value));
     }
 
-    /// An event that the index says exists: of this batch, else stored.
+    /// Reads an indexed event from the current batch, or else from storage.
     fn event(&self, values: &dyn Values, key: &[u8], revision: Revision, sub: u32) -> Result<Arc<Event>, StorageError> {
         let fresh = &self.output.write.events;
         let found = fresh.binary_search_by_key(&(revision, sub), |event| (event.revision(), event.sub()));
@@ -381,7 +382,7 @@ impl Machine {
     }
 }
 
-/// A header as the machine fills it: the revision only.
+/// Returns a response header with only the revision set.
 #[expect(clippy::unnecessary_wraps, reason = "the field it fills is optional")]
 fn header(revision: Revision) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { revision: revision.0, ..Default::default() })

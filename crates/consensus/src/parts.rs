@@ -1,4 +1,4 @@
-//! The parts of a replica, one for each of its threads: they run in threads, or get their turns from a simulation.
+//! The parts of a replica, one per thread. They either run on real threads or are stepped by a simulation.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -18,8 +18,7 @@ use crate::replica::shared::{Shared, spawn};
 use crate::replica::upkeep::Upkeep;
 use crate::start::JOBS_MAX;
 
-/// A replica whose threads have not been started: a simulation gives each of them its turns on a thread of its own
-/// choosing instead.
+/// A replica whose threads haven't been started. A simulation steps each part instead, on any thread it likes.
 pub struct Parts {
     driver: Driver,
     storing: Arc<Mutex<Storing>>,
@@ -44,12 +43,12 @@ impl Parts {
         Self { driver, storing: Arc::new(Mutex::new(Storing { log, upkeep })), applier, apply_jobs, upkeep_end }
     }
 
-    /// Tells this member the time, in seconds since 1970: terms are numbered by it. It may stand still or jump.
+    /// Sets this member's clock, in seconds since 1970. Term numbers are derived from it. The clock may stall or jump.
     pub fn set_now(&mut self, seconds: u64) {
         self.driver.core.set_now(seconds);
     }
 
-    /// A turn of the replica thread; with `is_tick`, a tick has passed.
+    /// Runs one step of the replica thread. `is_tick` means that a tick has elapsed.
     ///
     /// # Errors
     /// Why the member must stop.
@@ -57,9 +56,9 @@ impl Parts {
         self.driver.step(is_tick)
     }
 
-    /// Like [`step_replica`](Self::step_replica), but the upkeep and log threads have a turn in the middle of it: once the
-    /// replica thread has read the raft log's files on `disk` this many times, and is about to do it again. They may have one
-    /// at any moment; this is where it matters most. `false` when there were no more reads.
+    /// Like [`step_replica`](Self::step_replica), but runs a step of the upkeep and log threads in the middle: after
+    /// the replica thread has read the raft log's files on `disk` `reads` times, just before the next read. Real
+    /// threads can interleave anywhere, but this point matters most. Returns `false` if there was no next read.
     ///
     /// # Errors
     /// Why the member must stop.
@@ -81,7 +80,7 @@ impl Parts {
         turn.map_or(Ok(false), |turn| turn.map(|_| true))
     }
 
-    /// A turn of the log thread: appends what waits, and syncs. `false` when nothing waited.
+    /// Runs one step of the log thread: appends the queued entries and syncs. Returns `false` if the queue was empty.
     ///
     /// # Errors
     /// Why the member must stop.
@@ -89,12 +88,12 @@ impl Parts {
         self.storing.lock().log.step()
     }
 
-    /// Whether the log's queue is about to be full. The replica thread then waits for the log thread, and so for the disk.
+    /// Whether the log thread's queue is nearly full. A full queue blocks the replica thread until the disk catches up.
     pub fn log_is_behind(&self) -> bool {
         self.storing.lock().log.jobs.len() > JOBS_MAX * 3 / 4
     }
 
-    /// A turn of the apply thread; `false` when it had nothing to do.
+    /// Runs one step of the apply thread. Returns `false` if there was nothing to do.
     ///
     /// # Errors
     /// Why the member must stop.
@@ -102,7 +101,7 @@ impl Parts {
         self.applier.step(&self.apply_jobs)
     }
 
-    /// A turn of the upkeep thread.
+    /// Runs one step of the upkeep thread.
     ///
     /// # Errors
     /// Why the member must stop.
@@ -133,7 +132,7 @@ impl Parts {
     }
 }
 
-/// While it lives, reads of a disk call something; also when the reader panics.
+/// Guard that installs a read callback on a disk and removes it on drop, even if the reader panics.
 struct Reading<'a>(&'a SimDisk);
 
 impl<'a> Reading<'a> {
@@ -152,16 +151,16 @@ impl Drop for Reading<'_> {
 /// The running threads.
 pub(crate) struct Threads {
     handles: Vec<JoinHandle<()>>,
-    /// Upkeep ends when it is dropped.
+    /// Dropping this sender stops the upkeep thread.
     upkeep_end: channel::Sender<()>,
 }
 
 impl Threads {
-    /// Waits for their end; they must have been asked to.
+    /// Waits for the threads to exit. They must already have been asked to stop.
     pub(crate) fn join(self) {
         drop(self.upkeep_end);
         for handle in self.handles {
-            // A panic was reported where the thread was started.
+            // `spawn` has already reported any panic.
             let _ = handle.join();
         }
     }

@@ -1,8 +1,8 @@
-//! Whether two members have the same past. They compare before anything else passes between them, since raft takes that for
-//! granted: a member that follows another cuts its own log back to what the other has.
+//! Checks whether two members have the same past, meaning that their committed logs agree. Members compare pasts before
+//! they exchange anything else, because raft assumes that they match: a follower truncates its log to fit the leader's.
 //!
-//! Members' pasts differ after a backup was restored and one member was forgotten, after disks were put back to an earlier
-//! state, and after a member was forced to go on alone. Then one side goes on, and the other [stands aside](Consensus::rival).
+//! Pasts diverge when a restore from backup misses a member, when disks are rolled back, or when a member is forced to
+//! continue alone. One side then continues, and the other [stands aside](Consensus::rival).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,51 +15,51 @@ use crate::replica::core::Known;
 use crate::replica::shared::Shared;
 use crate::stored::restored_digest;
 
-/// For how long it counts what a member with another past has said. It is asked again every second.
+/// How long a report from a member with a different past stays valid. The member is polled every second.
 const HEARD_FOR: Duration = Duration::from_secs(5);
 
-/// How many stand behind a member, to tell which of two sides goes on: the later is the greater.
+/// The strength of a member's side. When pasts diverge, the side with the higher rank continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// Voters of its group; 0 while it knows no leader.
+    /// Number of voters in the member's cell; 0 while it knows no leader.
     pub voters: u32,
     /// The leader's term.
     pub term: Term,
 }
 
-/// A member's statement about its past.
+/// A member's summary of its past.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
-    /// Digest of the backup that its data began with; empty if none.
+    /// Digest of the backup that the member was restored from; empty if none.
     pub restored: Bytes,
-    /// The newest entry that it knows to be committed; 0: it has no data yet.
+    /// The newest entry that the member knows to be committed; 0 if it has no data yet.
     pub committed: Position,
-    /// That entry's term; 0: not known.
+    /// The term of that entry; 0 if unknown.
     pub term: Term,
-    /// How much weight its side has.
+    /// The rank of the member's side.
     pub rank: Rank,
 }
 
 /// How the pasts of two members differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// They began with different backups, or only one of them with a backup.
+    /// The members were restored from different backups, or only one of them was restored.
     Backup,
-    /// They have different entries at the same positions.
+    /// The members have different entries at the same positions.
     Entries,
-    /// One of them was forced to go on without the other.
+    /// One member was forced to continue without the other.
     LeftBehind,
 }
 
-/// The last word of a member with another past.
+/// The latest report from a member with a different past.
 #[derive(Debug)]
 pub(crate) struct Heard {
-    /// The tick at which it was heard last, and the one at which it last knew a leader.
+    /// The tick of the latest report. `led_at` is the last tick at which the member knew a leader.
     tick: u64,
     led_at: u64,
     stranger: Stranger,
-    /// Whether that member has found the difference. This one may not see it: a log that has gone on may look like one that is
-    /// merely ahead.
+    /// Whether the other member detected the difference. This member may not see it, because a diverged log can look as
+    /// if it were merely ahead.
     is_told: bool,
 }
 
@@ -68,20 +68,21 @@ pub(crate) struct Heard {
 pub struct Stranger {
     /// The member.
     pub member: MemberId,
-    /// Its last statement.
+    /// The member's latest summary of its past.
     pub past: Past,
     /// The difference.
     pub difference: Difference,
 }
 
 impl Past {
-    /// A member without data fits to any past.
+    /// Whether the member has no data, which is compatible with any past.
     fn is_blank(&self) -> bool {
         self.restored.is_empty() && self.committed == Position(0)
     }
 
-    /// How the other one differs, if it surely does. `terms` says where each term begins in this member's log. Terms never fall
-    /// along a log, and none is used twice: so one that is known at a position limits those before and after it.
+    /// Returns how `other` differs, if the difference is certain. `terms` gives the first position of each term in this
+    /// member's log. Terms never decrease along a log and are never reused, so a known term at one position bounds the
+    /// terms before and after it.
     fn difference(&self, terms: &[(Position, Term)], other: &Self) -> Option<Difference> {
         if self.is_blank() || other.is_blank() {
             return None;
@@ -109,12 +110,12 @@ impl Past {
 }
 
 impl Consensus {
-    /// Returns this member's statement, which it makes before it works with another member.
+    /// Returns the summary that this member sends before it works with another member.
     #[must_use]
     pub fn past(&self) -> Past {
         let state = self.events.state();
         let committed = self.shared.committed.load(Ordering::Relaxed);
-        // Up to what is committed, the log is final.
+        // The log is final up to the commit index.
         let newest = self.log.term(committed).ok().filter(|term| *term > 0 && committed > state.applied.0);
         let (committed, term) =
             newest.map_or((state.applied, state.applied_term), |term| (Position(committed), Term(term)));
@@ -122,22 +123,23 @@ impl Consensus {
         Past { restored, committed, term, rank: self.shared.rank() }
     }
 
-    /// Takes what another member says of its past, and whether that one has found that the two differ. `false`: they do, and
-    /// may exchange nothing else.
+    /// Compares another member's past with this member's. `is_refused` says whether the other member already found a
+    /// difference. Returns `false` if the pasts differ, in which case the two must exchange nothing else.
     pub fn compare(&self, from: MemberId, other: &Past, is_refused: bool) -> bool {
         let own = self.past();
-        // One that was left behind may have nothing that this member lacks. It is another cluster all the same.
+        // A member that was left behind belongs to a different cluster, even if it has no entries that this member
+        // lacks.
         let difference = match self.has_left_behind(from) {
             true => Some(Difference::LeftBehind),
             false => own.difference(&self.log.terms(), other),
         };
-        // The other one may see what this one can't, because this log is trimmed.
+        // The other member may see a difference in entries that have been trimmed from this log.
         match difference.or(is_refused.then_some(Difference::Entries)) {
             Some(difference) => {
                 self.note_stranger(Stranger { member: from, past: other.clone(), difference }, &own, is_refused);
                 return false;
             }
-            // It knows better, and says so when this member asks.
+            // The other member recently found a difference, and will report it again when this member asks.
             None if self.shared.is_told_apart(from) => {}
             None => self.agree(from, other),
         }
@@ -174,14 +176,15 @@ impl Consensus {
         }
     }
 
-    /// Members with another past that were heard lately, by ID.
+    /// Returns the members that recently reported a different past, sorted by ID.
     #[must_use]
     pub fn strangers(&self) -> Vec<Stranger> {
         self.shared.strangers()
     }
 
-    /// The member with another past for which this one stands aside: its group has a leader and more voters than this one's, or
-    /// as many and the newer leader. While there is one, this member must not serve: its data isn't what the others go on with.
+    /// Returns the member with a different past for which this member stands aside. The rival's cell has a leader and
+    /// either more voters, or as many voters and a newer leader. While there is a rival, this member must not serve,
+    /// because the others are continuing with different data.
     #[must_use]
     pub fn rival(&self) -> Option<Stranger> {
         self.shared.rival()
@@ -189,7 +192,7 @@ impl Consensus {
 }
 
 impl Shared {
-    /// A member with another past was heard. `true`: it is the first time.
+    /// Records a report from a member with a different past. Returns `true` for its first report.
     pub(crate) fn note_stranger(&self, mut stranger: Stranger, is_told: bool) -> bool {
         let tick = self.ticks.load(Ordering::Relaxed);
         let mut strangers = self.strangers.lock();
@@ -197,7 +200,7 @@ impl Shared {
         let is_told = is_told || before.is_some_and(|heard| heard.is_told);
         let mut led_at = tick;
         if let Some(before) = before.filter(|_| stranger.past.rank == Rank::default()) {
-            // An election over there is no reason to serve again.
+            // An election in the other cell is no reason to resume serving.
             led_at = before.led_at;
             if self.is_recent(led_at) {
                 stranger.past.rank = before.stranger.past.rank;
@@ -206,7 +209,7 @@ impl Shared {
         strangers.insert(stranger.member, Heard { tick, led_at, stranger, is_told }).is_none()
     }
 
-    /// Whether another member has said lately that its past differs.
+    /// Whether `member` recently reported that its past differs.
     fn is_told_apart(&self, member: MemberId) -> bool {
         self.strangers.lock().get(&member).is_some_and(|heard| heard.is_told && self.is_recent(heard.tick))
     }
@@ -244,7 +247,7 @@ impl Shared {
         Rank { voters: self.voters(), term }
     }
 
-    /// How many voters its group has, as far as it is applied here.
+    /// Number of voters in the membership applied on this member.
     pub(crate) fn voters(&self) -> u32 {
         u32::try_from(self.group.lock().conf_state.voters.len()).unwrap_or(u32::MAX)
     }
@@ -258,7 +261,7 @@ mod tests {
         Past { committed: Position(committed), term: Term(term), ..Past::default() }
     }
 
-    /// A log whose entries 10 to 19 are of term 3, and 20 to 30 of term 7; what was before is trimmed.
+    /// Compares with a log that has term 3 in entries 10 to 19, and term 7 in 20 to 30. Earlier entries are trimmed.
     fn differs(other: &Past) -> bool {
         past(30, 7).difference(&[(Position(10), Term(3)), (Position(20), Term(7))], other).is_some()
     }

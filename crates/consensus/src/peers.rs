@@ -1,4 +1,4 @@
-//! The network as the replica needs it: a place to leave messages for other members.
+//! The replica's interface to the network, used to send messages to other members.
 
 use std::time::Duration;
 
@@ -9,36 +9,36 @@ use tailwater_eventlog::{Member, MemberId};
 
 use crate::FORMAT_LEVEL;
 
-/// Carries raft messages to other members. It may lose, delay, repeat or reorder them: raft mends that. It must not
-/// block, and what waits for one peer is bounded in bytes: a peer that does not read costs what is sent to it, and
-/// nothing else.
+/// Delivers raft messages to other members. It may lose, delay, duplicate or reorder them, which raft tolerates. It
+/// must not block, and each peer's queue must be bounded in bytes, so that a stalled peer loses its own messages and
+/// affects nothing else.
 pub trait PeerTransport: Send + Sync {
-    /// Takes an encoded raft message for `to`. One for a peer that is not known, or behind too much, is dropped.
+    /// Queues an encoded raft message for `to`. Drops the message if the peer is unknown or too far behind.
     fn send(&self, to: MemberId, message: Bytes);
 
-    /// The members of the group from now on, this one included: whom to reach, and where.
+    /// Sets the cell's members and their addresses, including this member.
     fn set_members(&self, members: &[Member]);
 
-    /// How long the peer has been within reach without a break; `None` when it is not. A transport that knows no
-    /// connections says that it always was.
+    /// How long the peer has been continuously connected; `None` if it is disconnected. A transport without connections
+    /// reports every peer as always connected.
     fn connected_for(&self, _to: MemberId) -> Option<Duration> {
         Some(Duration::MAX)
     }
 
-    /// The highest format level that the program of this member supports, as far as it is known now: 1 if nothing is known. A
-    /// transport that doesn't tell releases apart says that all members run this one.
+    /// The highest format level that a member is currently known to support; 1 if unknown. A transport that doesn't
+    /// track releases assumes that all members run this release.
     fn format_level(&self, _of: MemberId) -> u32 {
         FORMAT_LEVEL
     }
 
-    /// One of these members that answers and has a leader, and that leader; asked before this member is forced to go on
-    /// without them. May take seconds. A transport that can't ask finds none.
+    /// Finds one of `members` that responds and has a leader, and returns it with that leader. Called before this
+    /// member is forced to continue without them. May take seconds. A transport that can't query peers returns `None`.
     fn find_led(&self, _members: &[Member]) -> Option<(Member, MemberId)> {
         None
     }
 }
 
-/// For a group of one.
+/// The transport for a single-member cell.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoPeers;
 
@@ -48,12 +48,12 @@ impl PeerTransport for NoPeers {
     fn set_members(&self, _members: &[Member]) {}
 }
 
-/// Encodes and hands over.
+/// Encodes the messages and passes them to the transport.
 pub(crate) fn send_all(peers: &dyn PeerTransport, messages: Vec<Message>) {
     for message in messages {
         match message.write_to_bytes() {
             Ok(bytes) => peers.send(MemberId(message.to), bytes.into()),
-            // As if it were lost on the way.
+            // Treat the message as lost in transit.
             Err(error) => tracing::error!(%error, "a raft message can't be encoded"),
         }
     }

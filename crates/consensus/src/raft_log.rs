@@ -1,81 +1,85 @@
-//! The raft log: entries and hard state in segments that only grow. It is also the write-ahead log of the state, which
-//! has none of its own.
+//! The raft log: entries and hard state, stored in append-only segments. It also serves as the write-ahead log for the
+//! state.
 //!
-//! Two halves share it. [`RaftLogView`] belongs to the thread that drives raft and sees *staged* entries at once;
-//! [`RaftLog`] belongs to the log thread, which writes and syncs. Per batch, in this order:
+//! The log has two halves. [`RaftLogView`] belongs to the thread that drives raft, and sees *staged* entries
+//! immediately. [`RaftLog`] belongs to the log thread, which writes and syncs. Each batch goes through these steps:
 //!
-//! 1. raft's thread: [`RaftLogView::stage`] (accepted: raft may read them, and the leader send them);
-//! 2. log thread: [`RaftLog::append`] with the same entries, batches in the order in which they were staged (appended);
-//! 3. log thread: [`RaftLog::sync`] (durable: now raft may be told, and a follower may acknowledge).
+//! 1. raft's thread: [`RaftLogView::stage`] (accepted: raft may read the entries, and the leader may send them);
+//! 2. log thread: [`RaftLog::append`] with the same entries, in staging order (appended);
+//! 3. log thread: [`RaftLog::sync`] (durable: raft may be notified, and a follower may acknowledge).
 //!
 //! Trimming works the same way: [`RaftLogView::stage_trim`] between two calls of raft, then [`RaftLog::trim_staged`].
 //!
 //! # Files
 //!
-//! `raft/<sequence>-<first index>.log`, both 16 hex digits. Sequences have no gaps; the first index is the one after
-//! the last entry when the segment was begun. Numbers are little endian.
+//! Segments are named `raft/<sequence>-<first index>.log`, with 16 hex digits for each number. Sequence numbers have no
+//! gaps. The first index is one past the log's last entry when the segment was created. Numbers are little endian.
 //!
-//! A segment begins with a header of 108 bytes: the magic `TWRFTLOG`; version (u32, 1); then as u64 salt, sequence, bytes of
-//! the previous segment in force, hard state (term, vote, commit), trim point (index, term), last entry before this segment (index, term);
-//! 12 zero bytes; crc32c (u32) of all before. So the log is complete without the segments before the trim point. A
-//! segment is written and synced under a temporary name (`.new`), so a header under the final name always checks.
+//! A segment starts with a 108-byte header: the magic `TWRFTLOG`; version (u32, 1); then, as u64, salt, sequence, valid
+//! length of the previous segment, hard state (term, vote, commit), trim point (index, term), last entry before this
+//! segment (index, term); 12 zero bytes; crc32c (u32) of the preceding bytes. The log is therefore complete without the
+//! segments before the trim point. A segment is written and synced under a temporary name (`.new`), so a file with the
+//! final name always has a valid header.
 //!
-//! Records follow without padding: crc32c (u32), length of the payload (u32), the tag `twr` and a byte for the kind, the
-//! payload. The checksum runs over salt and the record's own offset (16 bytes that are not stored), then over length,
-//! tag and payload: a block that turns up at another place, or out of another segment, does not check.
+//! Records follow without padding: crc32c (u32), payload length (u32), the tag `twr` and a kind byte, and the payload.
+//! The checksum covers the salt and the record's offset (16 bytes that aren't stored), then the length, tag and
+//! payload. So a block that ends up at the wrong offset, or in the wrong segment, fails its checksum.
 //!
 //! | kind | payload |
 //! |---|---|
 //! | 1 batch | flags (u8; 1: hard state follows as term, vote, commit), count (u32), first index (u64), then per entry term (u64), type (u8, raft's number), bytes of context (u32), bytes of data (u32), context, data |
 //! | 2 sync mark | offset (u64) in this file below which everything is synced |
 //! | 3 trim | index, term (u64 each): entries up to here are no longer needed |
-//! | 4 reset | index, term: all entries are dropped, the log goes on above (a snapshot was taken over) |
+//! | 4 reset | index, term: all entries are dropped, and the log continues after this index (snapshot install) |
 //! | 5 seal | sequence and first index (u64 each) of the next segment |
 //!
-//! A batch that begins at or below the last index replaces the conflicting suffix: of two entries with one index the
-//! later in the files counts.
+//! A batch that starts at or below the last index replaces the conflicting suffix. If two entries have the same index,
+//! the one written later wins.
 //!
 //! # What is synced and what is not
 //!
-//! After each sync the log writes two notes, without syncing them: a *sync mark* behind the synced records, and the file
-//! `synced`. After a kill both are there. After a loss of power they may be older, and are still true.
+//! After each sync, the log records the synced offset in two places, without syncing either: a *sync mark* after the
+//! synced records, and the file `synced`. Both survive a process kill. After a power loss they may be out of date, but
+//! they never claim too much.
 //!
-//! A start reads the newest segment up to the first record that does not check:
+//! Recovery reads the newest segment up to the first invalid record:
 //!
-//! * If a mark follows, the record was synced and is damaged now. That is an error, with file and offset, unless somebody
-//!   accepts the damage ([`RaftLogConfig::accepts_damage`]).
-//! * If the file `synced` names a later place, the end of the log is lost. So it is when a seal or that file names a
-//!   newer segment that is missing, or when the newest one has lost its header. [`FoundLog::lost`] says which entries
-//!   were there, before anything changes on the disk.
-//! * Else the rest was never acknowledged: a torn write, or zeros (see below). It is left out, and [`Recovered::cut`]
-//!   tells of a torn write.
+//! * If a mark follows, the record was synced and has since been damaged. Recovery fails with the file and offset,
+//!   unless the caller accepts the damage ([`RaftLogConfig::accepts_damage`]).
+//! * If the file `synced` points to a later offset, the end of the log is lost. The same is true if a seal or that file
+//!   refers to a missing newer segment, or if the newest segment has lost its header. [`FoundLog::lost`] reports the
+//!   lost entries before anything changes on disk.
+//! * Otherwise the remainder was never acknowledged: it is a torn write, or zeros (see below). It is discarded, and
+//!   [`Recovered::cut`] reports a torn write.
 //!
-//! After a loss of power the last batch may have been synced though neither note says so. So a member that leaves out or
-//! lacks more than a torn mark asks its group before it votes. Until it has, there is a file named `cut`, which is made
-//! durable before anything is cut ([`RaftLog::settle`] removes it).
+//! After a power loss, the last batch may have been synced even though neither the mark nor `synced` shows it. So a
+//! member that discards or has lost more than a torn mark checks with its cell before it votes. Until then, a file
+//! named `cut` exists. It is made durable before anything is discarded, and [`RaftLog::settle`] removes it.
 //!
-//! A start may read bytes that are only in memory. When a sync fails, Linux takes the pages for written, shows them to every
-//! reader, and forgets them when the power goes. Some file systems don't even write them when the same bytes are written to
-//! the same file again. So a start trusts the newest segment only if `synced` vouches for its whole length, as after
-//! [`RaftLog::close`]. Otherwise it writes what it has read to a new file, syncs that, and gives it the segment's name.
-//! Segments that another follows were synced before that one was made, so there every byte must check.
+//! Recovery may read bytes that exist only in the page cache. When a sync fails, Linux marks the pages as clean and
+//! keeps serving them to readers, but they vanish in a power loss. Some file systems don't write them even if the same
+//! bytes are written to the same file again. So recovery trusts the newest segment only if `synced` covers its whole
+//! length, as it does after [`RaftLog::close`]. Otherwise recovery copies the bytes to a new file, syncs it, and
+//! renames it over the segment. Older segments were synced before their successors were created, so all their bytes
+//! must be valid.
 //!
 //! # The small files
 //!
 //! | file | content |
 //! |---|---|
-//! | `synced` | the magic `TWRFTSYN`; version (u32, 1); then as u64 salt and sequence of the newest segment, bytes of it that are synced, last entry (index, term), commit index; crc32c (u32) |
-//! | `cut` | last index that was synced and an index that was committed (u64 each), before entries were lost; crc32c (u32). 2^64 - 1 as the first: nothing tells. Empty, or zeros, when nothing is known to be lost |
-//! | `removed` | empty: the group goes on without this member and knows it ([`RaftLog::note_removed`]) |
-//! | `left-behind-` and an ID | empty: this member was forced to go on without that one ([`RaftLog::note_left_behind`]) |
+//! | `synced` | the magic `TWRFTSYN`; version (u32, 1); then as u64 salt and sequence of the newest segment, its synced length, last entry (index, term), commit index; crc32c (u32) |
+//! | `cut` | last index that was synced and an index that was committed (u64 each), before entries were lost; crc32c (u32). A last index of 2^64 - 1 means unknown. Empty, or zeros, when nothing is known to be lost |
+//! | `removed` | empty: this member was removed, and the remaining members know it ([`RaftLog::note_removed`]) |
+//! | `left-behind-` and an ID | empty: this member was forced to continue without that member ([`RaftLog::note_left_behind`]) |
 //!
-//! Releases without the file `synced` pass over it, and look only for the name of `cut`.
+//! Releases that predate the file `synced` ignore it, and only check whether `cut` exists.
 //!
-//! # Room and seals
+//! # Preallocation and seals
 //!
-//! After the last record of the newest segment there may be zeros: room made ahead, so that a sync need not make a longer
-//! file durable. The seal is written once the next segment is durable. It tells a newest segment that was removed from a log
-//! that ends. The trim point tells of the oldest ones, and the sequence of those between.
+//! Zeros may follow the last record of the newest segment. This space is preallocated so that a sync doesn't have to
+//! persist a new file length. A seal is written once the next segment is durable, and lets recovery detect that the
+//! newest segment was deleted. The trim point reveals missing segments at the start of the log, and the sequence
+//! numbers reveal gaps in between.
 
 mod disk;
 mod error;
@@ -109,25 +113,25 @@ use notes::{Promised, REMOVED, Synced, note, note_doubt, remove_doubt};
 use open::create_segment;
 use view::{Place, Segment};
 
-/// How the raft log writes.
+/// Raft log settings.
 #[derive(Clone, Debug)]
 pub struct RaftLogConfig {
-    /// A segment that has reached this many bytes is followed by another. Default 64 MiB.
+    /// A new segment is started once the current one reaches this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
-    /// Newest entries kept in memory until they are [released](RaftLogView::release), in bytes that they take there; entries
-    /// not yet written come on top. Default 64 MiB.
+    /// Memory limit, in bytes, for recent entries that are cached until they are [released](RaftLogView::release).
+    /// Unwritten entries are kept even beyond this limit. Default 64 MiB.
     pub recent_bytes_max: usize,
-    /// Batches that lie closer together than this in a segment are found, and trimmed, together, in bytes. Default 64 KiB.
+    /// Batches within this many bytes of each other in a segment are indexed and trimmed as a unit. Default 64 KiB.
     pub place_bytes: u64,
-    /// Slept in each sync; only tests and experiments set it. Default 0.
+    /// Extra delay in each sync. Only tests and experiments set it. Default 0.
     pub sync_delay: Duration,
-    /// Room that is made ahead in the newest segment, so that most syncs need not make a longer file durable, in bytes.
-    /// Default 4 MiB; 0: none.
+    /// Bytes to preallocate in the newest segment, so that most syncs don't have to persist a new file length. 0
+    /// disables preallocation. Default 4 MiB.
     pub reserved_bytes: u64,
-    /// Cut the newest segment where it is damaged, though it was synced there, rather than fail. Default false.
+    /// If synced data in the newest segment is damaged, truncate the segment there instead of failing. Default false.
     pub accepts_damage: bool,
-    /// Mixed into the checksums of new segments, so that bytes of another log, or bytes that a client made up, never
-    /// check as records. Should be random. Default 0.
+    /// Mixed into the checksums of new segments, so that bytes from another log, or crafted by a client, never pass as
+    /// valid records. Should be random. Default 0.
     pub salt: u64,
 }
 
@@ -152,16 +156,16 @@ pub struct RaftLog {
     disk: Arc<dyn Disk>,
     config: RaftLogConfig,
     view: RaftLogView,
-    /// The segment that grows.
+    /// The segment being appended to.
     current: Segment,
     sequence: u64,
-    /// Bytes of `current` that are synced; what follows is at most a mark when `dirty` is false.
+    /// Synced length of `current` in bytes. When `dirty` is false, at most a mark follows.
     synced: u64,
     dirty: bool,
-    /// How far room was made in the file of `current`.
+    /// The offset up to which `current` is preallocated.
     reserved: u64,
     unsynced_entries: u64,
-    /// The last entry in the files, which may lag behind what is staged.
+    /// The last entry in the files. May lag behind the staged entries.
     last: LogPoint,
     trim: LogPoint,
     hard_state: HardState,
@@ -171,11 +175,11 @@ pub struct RaftLog {
 }
 
 impl RaftLog {
-    /// Opens the log, cuts what does not check off its end, and makes what it recovered durable. An empty directory
+    /// Opens the log, discards invalid bytes at its end, and makes the recovered data durable. An empty directory
     /// becomes an empty log. [`FoundLog`] does the same in two steps.
     ///
     /// # Errors
-    /// `Corrupt` and `Missing` for what was once synced and can't be left out; `Io`.
+    /// `Corrupt` or `Missing` if synced data is damaged or gone and can't be discarded; `Io`.
     pub fn open(disk: Arc<dyn Disk>, config: RaftLogConfig) -> Result<(Self, Recovered), RaftLogError> {
         FoundLog::read(disk, config)?.open()
     }
@@ -186,9 +190,9 @@ impl RaftLog {
         self.view.clone()
     }
 
-    /// Writes a batch: level *appended* when it returns, durable after the next [`sync`](Self::sync). The entries must
-    /// have been [staged](RaftLogView::stage) before, batches in the same order. Entries and hard state of one call
-    /// survive a crash together, or the hard state does not: it never refers to entries that were cut.
+    /// Writes a batch. It is *appended* on return, and durable after the next [`sync`](Self::sync). The entries must
+    /// already be [staged](RaftLogView::stage), and batches must come in staging order. The hard state survives a crash
+    /// only if the entries of the same call do, so it never refers to discarded entries.
     ///
     /// # Errors
     /// `TooLarge` (nothing was written); `Io`, after which the log takes no more writes; `Failed`.
@@ -213,8 +217,8 @@ impl RaftLog {
         self.guarded(|log| log.append_batch(entries, hard_state))
     }
 
-    /// Makes all that was appended durable and returns how long that took, the artificial delay included; at once when
-    /// there is nothing to sync.
+    /// Makes all appended data durable and returns how long that took, including the artificial delay. Returns
+    /// immediately if there is nothing to sync.
     ///
     /// # Errors
     /// `Io`, after which it is unknown what is durable and the log takes no more writes; `Failed`.
@@ -222,9 +226,9 @@ impl RaftLog {
         self.guarded(Self::sync_and_mark)
     }
 
-    /// Lets go of entries up to `index`, for readers and in the files. For a log that nobody reads meanwhile; else the
-    /// reader's thread [stages the trim](RaftLogView::stage_trim), and [`trim_staged`](Self::trim_staged) follows.
-    /// At or below the trim point nothing is done.
+    /// Drops entries up to `index`, from both the view and the files. Use this only if there are no concurrent readers.
+    /// Otherwise the reader's thread [stages the trim](RaftLogView::stage_trim), followed by
+    /// [`trim_staged`](Self::trim_staged). Does nothing at or below the trim point.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.
@@ -236,13 +240,13 @@ impl RaftLog {
             return Ok(());
         }
         assert!(index <= self.last.index, "trim to {index}, above the last index {}", self.last.index);
-        // A snapshot that is staged, but not yet here, has already dropped these entries for all readers.
+        // A staged snapshot may already have dropped these entries from the view before reaching the writer.
         self.view.stage_trim(index).map_or(Ok(()), |point| self.trim_staged(point))
     }
 
-    /// Lets go, in the files, of entries up to `point`, which must be applied durably elsewhere. Follows
-    /// [`RaftLogView::stage_trim`], in its order among the appends. Whole segments below are removed, and then the trim
-    /// point is durable. At or below the trim point nothing is done.
+    /// Drops entries up to `point` from the files. They must already be durably applied elsewhere. Call this after
+    /// [`RaftLogView::stage_trim`], in staging order relative to appends. Segments entirely below `point` are removed,
+    /// in which case the trim point is also durable. Does nothing at or below the trim point.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.
@@ -257,8 +261,8 @@ impl RaftLog {
         self.guarded(|log| log.trim(point))
     }
 
-    /// Drops all entries, durably; the log goes on above `point`. Follows
-    /// [`RaftLogView::stage_snapshot`], in its order among the appends; without it, it does the same to the view.
+    /// Durably drops all entries; the log continues after `point`. Call this after [`RaftLogView::stage_snapshot`], in
+    /// staging order relative to appends. If the snapshot wasn't staged, this resets the view too.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.
@@ -266,7 +270,7 @@ impl RaftLog {
         self.guarded(|log| log.reset(point))
     }
 
-    /// The group has lost nothing by what was cut: [`Recovered::doubtful`] is `false` from the next open on.
+    /// Records that the cell lost nothing when this log was cut. [`Recovered::doubtful`] is `false` on later opens.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.
@@ -274,9 +278,9 @@ impl RaftLog {
         self.guarded(|log| remove_doubt(&*log.disk))
     }
 
-    /// This member may have promised what its log doesn't hold: [`Recovered::doubtful`] is `true` from the next open on.
-    /// `committed` is an index that it knows to be committed; while the log ends below, [`FoundLog::lost`] names it. Durable
-    /// when this returns.
+    /// Records that this member may have acknowledged entries that its log lacks. [`Recovered::doubtful`] is `true` on
+    /// later opens. `committed` is an index known to be committed, which [`FoundLog::lost`] reports as long as the log
+    /// ends below it. Durable on return.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.
@@ -284,7 +288,8 @@ impl RaftLog {
         self.guarded(|log| note_doubt(&*log.disk, Promised { last_index: committed, commit: committed }))
     }
 
-    /// This member was removed, and those who stay know it: [`RaftLog::was_removed`] from now on. Durable when it returns.
+    /// Records that this member was removed and that the remaining members know it; see [`RaftLog::was_removed`].
+    /// Durable on return.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.
@@ -292,7 +297,7 @@ impl RaftLog {
         self.guarded(|log| note(&*log.disk, REMOVED))
     }
 
-    /// Whether it was noted that this member was removed.
+    /// Whether this member's removal has been recorded.
     ///
     /// # Errors
     /// `Io`.
@@ -301,7 +306,7 @@ impl RaftLog {
         Ok(names.iter().any(|name| name == REMOVED))
     }
 
-    /// Syncs, and leaves a synced mark, so that the next open can vouch for every record and goes on in the same file.
+    /// Syncs the log and its final mark, so that the next open can trust every record and continue in the same file.
     ///
     /// # Errors
     /// `Io`, `Failed`.
@@ -314,7 +319,7 @@ impl RaftLog {
         self.synced_file.sync().map_err(RaftLogError::io("synced", "sync"))
     }
 
-    /// After a failed write or sync nothing more is written: what the file holds is unknown.
+    /// Runs `work` unless an earlier write or sync failed. After a failure, the file's contents are unknown.
     fn guarded<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, RaftLogError>) -> Result<T, RaftLogError> {
         if self.failed {
             return Err(RaftLogError::Failed);
@@ -333,7 +338,7 @@ impl RaftLog {
         loop {
             let (part, after) = rest.split_at(part_len(rest));
             let start = self.current.bytes + self.buffer.len() as u64;
-            // Last, so that it is never there without the entries that came with it.
+            // The hard state goes in the last record, so it can't survive without its entries.
             let state = hard_state.filter(|_| after.is_empty());
             put_batch(&mut self.buffer, self.current.salt, self.current.bytes, state, part);
             let end = self.current.bytes + self.buffer.len() as u64;
@@ -371,7 +376,7 @@ impl RaftLog {
             .write_at(self.current.bytes, &self.buffer)
             .map_err(RaftLogError::io(&self.current.name, "write"))?;
         self.buffer.clear();
-        // One large batch must not hold its memory for ever.
+        // Don't keep the memory of one large batch forever.
         self.buffer.shrink_to(PAYLOAD_BYTES_SOFT_MAX);
         self.current.bytes += len;
         self.dirty = true;
@@ -380,12 +385,12 @@ impl RaftLog {
         Ok(())
     }
 
-    /// A file that grows costs each sync a second write, that of its length.
+    /// Preallocates space. If the file had to grow, each sync would need a second write for the new length.
     fn make_room(&mut self, end: u64) -> Result<(), RaftLogError> {
         if end > self.reserved && self.config.reserved_bytes > 0 {
             let made = self.current.file.reserve(end + self.config.reserved_bytes);
             let made = made.map_err(RaftLogError::io(&self.current.name, "reserve"))?;
-            // Where no room could be made, each try would cost another call: the next comes as much further on.
+            // If preallocation failed, retry only after more data is written, since each attempt costs a system call.
             self.reserved = made.max(end.saturating_add(self.config.reserved_bytes / 4));
         }
         Ok(())
@@ -419,12 +424,12 @@ impl RaftLog {
         self.write_numbers(Kind::Mark, &[self.synced])?;
         debug_assert_eq!(self.current.bytes, self.synced + MARK_BYTES as u64, "a mark has one size");
         self.note_synced()?;
-        // The mark alone is worth no sync.
+        // The mark alone doesn't need a sync.
         self.dirty = false;
         Ok(took)
     }
 
-    /// Says in a file of its own how far the log is synced, for the case that it is cut together with its marks.
+    /// Records the synced offset in a separate file, in case the segment is truncated along with its marks.
     fn note_synced(&self) -> Result<(), RaftLogError> {
         let (salt, sequence, bytes, last) = (self.current.salt, self.sequence, self.synced, self.last);
         Synced { salt, sequence, bytes, last, commit: self.hard_state.commit }.write(&*self.synced_file)
@@ -456,7 +461,8 @@ impl RaftLog {
     fn trim(&mut self, point: LogPoint) -> Result<(), RaftLogError> {
         self.write_numbers(Kind::Trim, &[point.index, point.term])?;
         self.trim = point;
-        // By this point alone: readers may have let go of more since, and a start goes by what the files say.
+        // Use only this point. The view may have been trimmed further since, but recovery depends on the trim point in
+        // the files.
         let needed = self.view.shared.lock().needed_above(point.index);
         self.remove_segments_below(needed)
     }
@@ -481,7 +487,7 @@ impl RaftLog {
         loop {
             let oldest = self.view.shared.lock().segments.first_key_value().map(|(key, old)| (*key, old.name.clone()));
             let Some((_, name)) = oldest.filter(|(sequence, _)| *sequence < needed) else { return Ok(()) };
-            // The trim point first: without it the log would miss what is removed.
+            // Sync the trim point first, or recovery would report the removed segment as missing.
             self.sync_and_mark()?;
             self.disk.remove(&name).map_err(RaftLogError::io(&name, "remove"))?;
             self.disk.sync_dir().map_err(RaftLogError::io("", "sync directory"))?;
@@ -497,6 +503,6 @@ fn part_len(entries: &[Entry]) -> usize {
         bytes += entry_bytes(entry);
         bytes <= PAYLOAD_BYTES_SOFT_MAX
     });
-    // One entry always fits, and no entries make one empty part.
+    // A single entry always fits. An empty list yields one empty record.
     fitting.count().max(1).min(entries.len())
 }

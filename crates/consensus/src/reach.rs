@@ -1,5 +1,6 @@
-//! Whether a change of membership may be proposed, by etcd's rules on who has started and who is connected. The member
-//! that takes the proposal judges by its own connections; the leader's core, which has none, by whom it hears.
+//! Decides whether a membership change may be proposed, using etcd's rules on started and connected members. The member
+//! that receives the proposal checks its own connections. The leader's core has no connections, so it checks which
+//! peers sent messages recently.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use crate::{PeerTransport, ProposeError};
 /// How long a peer must have been connected to count as healthy: etcd's `HealthInterval`.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Refuses a change that could cost the quorum, by the connections of this member, which is `own`; `members` is all of the
-/// group.
+/// Rejects a change that could cost the quorum, based on the connections of this member (`own`). `members` is the whole
+/// cell.
 pub(crate) fn check_connected(
     change: Change,
     own: MemberId,
@@ -24,7 +25,7 @@ pub(crate) fn check_connected(
     check(change, members, |id| connected_for(id).is_some(), is_healthy)
 }
 
-/// Refuses a change that could cost the quorum. Who is not even there is no part of the quorum that works now.
+/// Rejects a change that could cost the quorum. An unreachable member isn't part of the working quorum.
 pub(crate) fn check(
     change: Change,
     members: &[Member],
@@ -38,10 +39,10 @@ pub(crate) fn check(
             if !is_learner {
                 check_started_for_one_more(members)?;
             }
-            // One that is alone may grow.
+            // A single-voter cell may always grow.
             voters.len() <= 1 || healthy() >= quorum(voters.len() + 1)
         }
-        // One that is unknown is refused when it is applied.
+        // Removing an unknown member is rejected when the command is applied.
         Change::Remove(id) if !voters.contains(&id) => true,
         Change::Remove(id) => {
             let (started, left) = started_voters(members, Some(id));
@@ -55,8 +56,8 @@ pub(crate) fn check(
     if is_enough { Ok(()) } else { Err(ProposeError::UnhealthyCluster) }
 }
 
-/// A voter more must not make the quorum larger than the number of those that have ever started. One that is alone may
-/// grow: that is how a group is restored.
+/// Checks that adding a voter doesn't raise the quorum above the number of voters that have ever started. A
+/// single-voter cell may grow anyway, because that is how a cell is restored.
 fn check_started_for_one_more(members: &[Member]) -> Result<(), ProposeError> {
     let (started, voters) = started_voters(members, None);
     match (started, voters) != (1, 1) && started < quorum(voters + 1) {
@@ -65,7 +66,8 @@ fn check_started_for_one_more(members: &[Member]) -> Result<(), ProposeError> {
     }
 }
 
-/// How many voters, but for one, have ever started (they have a name then), and how many there are.
+/// Returns the number of voters that have ever started (and so have a name), and the total number of voters. Both
+/// exclude `but`.
 pub(crate) fn started_voters(members: &[Member], but: Option<MemberId>) -> (usize, usize) {
     let voters = || members.iter().filter(|member| !member.is_learner && Some(member.id) != but);
     (voters().filter(|member| !member.name.is_empty()).count(), voters().count())
@@ -83,7 +85,7 @@ mod tests {
 
     use super::*;
 
-    /// Seconds for which members have been connected.
+    /// How long each member has been connected, in seconds.
     struct Connected(BTreeMap<u64, u64>);
 
     impl PeerTransport for Connected {

@@ -1,11 +1,12 @@
-//! One replica of the group: raft-rs behind a synchronous core, and the threads that drive it.
+//! One replica in a cell: raft-rs wrapped in a synchronous core, and the threads that drive it.
 //!
-//! * [`core`]: what raft decides, without IO, clock or threads.
-//! * `driver`: the replica thread; `log`: append and sync; `apply`: machine, event log, tail, answers; `upkeep`: flush,
-//!   trim, fold. They report progress in atomics and a wake token, so none of them ever waits for the replica thread;
-//!   `queue` and `progress` are what they hand over with, and `question` what clients ask the apply thread.
-//! * `entry`: the commands in an entry of the raft log, and the check that members can read them.
-//! * `wall_clock`: the time of day, for hints and the numbers of terms.
+//! * [`core`]: raft's decisions, without IO, clocks or threads.
+//! * The threads: `driver` (the replica thread), `log` (append and sync), `apply` (machine, event log, tail, responses)
+//!   and `upkeep` (flush, trim, fold). They report progress through atomics and a wake token, so none of them ever
+//!   waits for the replica thread.
+//! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
+//! * `entry`: decodes the commands in a raft entry, and checks that all members can read them.
+//! * `wall_clock`: the time of day, for hints and term numbers.
 
 pub(crate) mod apply;
 pub(crate) mod core;

@@ -31,13 +31,14 @@ use crate::replica::wall_clock;
 use crate::stored::restored_digest;
 use crate::{Consensus, ConsensusConfig, ConsensusStatus, PeerTransport, StartError};
 
-/// Jobs between two threads; their bytes are bounded by what was proposed and not answered, and by the driver.
+/// Capacity of the job queues between threads. Their bytes are limited by the cap on pending proposals, and by the
+/// driver.
 pub(crate) const JOBS_MAX: usize = 256;
-/// A read index without an answer is asked again after this.
+/// An unanswered read index request is retried after this long.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
-/// How long the first start waits for the group's first leader.
+/// How long the first start waits for the cell's first leader.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often a waiting start looks whether the replica has failed.
+/// How often startup checks whether the replica has failed during that wait.
 const FOUNDING_POLL: Duration = Duration::from_millis(50);
 
 fn validate(config: &ConsensusConfig) -> Result<(), StartError> {
@@ -71,14 +72,14 @@ pub(crate) fn start(
     Ok((consensus, source))
 }
 
-/// The numbers that make one run of one member unlike any other.
+/// The random values that make each run of a member unique.
 #[derive(Clone, Copy, Debug)]
 pub struct Chosen {
     /// Salt of the raft log's checksums.
     pub salt: u64,
     /// Identifies this run's proposals; not 0.
     pub proposer_id: u64,
-    /// The history ID, should this member found the history; not 0.
+    /// The history ID to use if this member founds the history; not 0.
     pub history_id: u64,
     /// Seed of election timeouts and terms.
     pub seed: u64,
@@ -104,8 +105,8 @@ pub fn assemble(
     assemble_at(config, disk, peers, chosen, 0)
 }
 
-/// Opens the data directory and puts a replica together; nothing runs yet. `now` is in seconds since 1970;
-/// [`Parts::set_now`] tells it later.
+/// Opens the data directory and assembles a replica without starting it. `now` is in seconds since 1970, and can be
+/// updated with [`Parts::set_now`].
 ///
 /// # Errors
 /// See [`StartError`].
@@ -129,7 +130,7 @@ pub fn assemble_at(
     let mut machine = Machine::open(&events, index)?;
     let log_config = RaftLogConfig {
         recent_bytes_max: config.raft_recent_bytes_max,
-        // A short log is trimmed in shorter steps.
+        // A small log is trimmed in smaller steps.
         place_bytes: (config.raft_log_bytes / 16).min(64 << 10),
         sync_delay: config.sync_delay,
         accepts_damage: config.force_new_cluster,
@@ -163,11 +164,11 @@ pub fn assemble_at(
     let group = group(&config, &machine)?;
     let is_alone = group.conf_state.voters == [config.member_id.0];
     if recovered.doubtful && is_alone {
-        // Nobody could tell more than its own log does.
+        // There is no other voter that could know more than this log does.
         raft_log.settle().map_err(raft_log_error)?;
         recovered.doubtful = false;
     }
-    // The members to reach at first: those named at the start, until the log or the state tells.
+    // Use the configured members until the log or the state provides a member list.
     peers.set_members(if group.members.is_empty() { &config.initial_members } else { &group.members });
     let core_config = CoreConfig {
         member_id: config.member_id,
@@ -189,7 +190,7 @@ pub fn assemble_at(
     let core = ReplicaCore::new(core_config, view.clone(), recovered.hard_state, group.clone())
         .map_err(|error| StartError::Config(error.to_string()))?;
 
-    // One that was removed, and does not know whether the others know it, stops as soon as it hears that.
+    // A removed member whose removal wasn't confirmed before the restart stops as soon as a peer confirms it.
     let removed_ticks = group.removed.contains(&config.member_id).then_some(config.election_ticks);
     let wake = Parker::new();
     let shared = Arc::new(shared(config, chosen.proposer_id, &machine, group, left_behind, wake.unparker().clone()));
@@ -239,7 +240,7 @@ pub fn assemble_at(
     Ok((consensus, Parts::new(driver, log, (applier, apply_jobs), (upkeep, upkeep_end)), source))
 }
 
-/// A member is forced to go on alone only where its group is lost: if the others go on as well, there are two clusters.
+/// Refuses `--force-new-cluster` if the other members have a leader, because that would create two clusters.
 fn check_nobody_leads(
     config: &ConsensusConfig,
     members: &[Member],
@@ -260,8 +261,8 @@ fn check_nobody_leads(
     )))
 }
 
-/// The group that raft starts with: what the state holds, else what founds it. A member that joins knows none until the
-/// log or a copied state tells.
+/// Returns raft's initial membership: the stored members, or else the founders. A joining member has none until the log
+/// or a copied state provides it.
 fn group(config: &ConsensusConfig, machine: &Machine) -> Result<Group, StartError> {
     let mut group = machine.group();
     if !machine.bootstrapped() && config.founding {
@@ -274,25 +275,25 @@ fn group(config: &ConsensusConfig, machine: &Machine) -> Result<Group, StartErro
     Ok(group)
 }
 
-/// Resolves to what fanouts follow, once there is a history.
+/// Yields the source that fanouts follow, once there is a history.
 pub struct SourceReady {
     consensus: Consensus,
     tail: channel::Receiver<Tail>,
 }
 
 impl SourceReady {
-    /// Waits until the history is known: at once where a directory holds one, else until the group has a leader that
-    /// founded it. Blocks.
+    /// Blocks until the history is known. Returns immediately if the directory has one, and otherwise once the cell's
+    /// leader has founded it.
     ///
     /// # Errors
-    /// The replica has stopped, or found no leader in time; it is stopped then.
+    /// The replica has stopped, or found no leader in time. Either way, it is stopped on return.
     pub fn wait(self) -> Result<LocalSource, StartError> {
         let mut polls = FOUNDING_TIMEOUT.as_millis() / FOUNDING_POLL.as_millis();
         while polls > 0 && !self.consensus.shared.stopping() {
             if let Ok(tail) = self.tail.recv_timeout(FOUNDING_POLL) {
                 return Ok(self.source(tail));
             }
-            // A member that joins may first have much to copy.
+            // A joining member may have a lot to copy first, so that time doesn't count.
             let is_copying = self.consensus.shared.catch_up.borrow().is_some();
             polls -= u128::from(!is_copying);
         }
@@ -304,7 +305,7 @@ impl SourceReady {
         Err(StartError::Config(reason.unwrap_or_else(|| "no leader founded the group's history in time".to_owned())))
     }
 
-    /// The source if it is there.
+    /// Returns the source if it is ready.
     #[must_use]
     pub fn poll(&self) -> Option<LocalSource> {
         self.tail.try_recv().ok().map(|tail| self.source(tail))
@@ -360,7 +361,7 @@ fn shared(
         ticks: AtomicU64::new(0),
         syncs: AtomicU64::new(0),
         sync_micros: AtomicU64::new(0),
-        // A compaction that a crash or stop interrupted goes on.
+        // Resume any compaction that a crash or stop interrupted.
         fold_wanted: AtomicBool::new(state.compacted.0 > 0),
         status: Mutex::new(status),
         group: Mutex::new(group),
@@ -375,7 +376,7 @@ fn shared(
     }
 }
 
-/// The random history id comes from outside, not from the machine.
+/// Encodes the bootstrap command. It carries the random history ID, because the machine must be deterministic.
 fn bootstrap_command(config: &ConsensusConfig, history_id: u64, restored: bytes::Bytes) -> bytes::Bytes {
     let bootstrap = write::Bootstrap {
         history_id,

@@ -1,4 +1,4 @@
-//! The machine's own state as a backup takes and gives it.
+//! Converts the machine's state to and from the form used by backups.
 
 use bytes::Bytes;
 use prost::DecodeError;
@@ -9,38 +9,38 @@ use crate::machine::{LeaseRecord, Machine, rows_of};
 /// A lease as it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredLease {
-    /// Its id.
+    /// The lease ID.
     pub id: LeaseId,
-    /// Seconds, as granted.
+    /// The granted TTL in seconds.
     pub ttl: i64,
-    /// Seconds left at the last checkpoint; 0: none was made.
+    /// Seconds left at the last checkpoint; 0 if there is no checkpoint.
     pub remaining: i64,
 }
 
 /// A stored state, without its events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredState {
-    /// By id.
+    /// The leases, sorted by ID.
     pub leases: Vec<StoredLease>,
-    /// Those that are raised.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
-    /// By id.
+    /// The members, sorted by ID.
     pub members: Vec<Member>,
-    /// Ids that never return.
+    /// IDs of removed members. They are never reused.
     pub removed: Vec<MemberId>,
-    /// "major.minor.0"; empty before it is decided.
+    /// The cluster version as "major.minor.0"; empty until it is decided.
     pub cluster_version: String,
-    /// Users, roles and whether they matter.
+    /// The users, the roles and whether auth is enabled.
     pub auth: AuthFacts,
 }
 
 impl StoredState {
-    /// From the rows of the machine's own state, in any order.
+    /// Decodes the machine's state rows, which may be in any order.
     ///
     /// # Errors
     /// A row can't be read.
     pub fn from_rows(state: LogState, rows: &[(Bytes, Bytes)]) -> Result<Self, StorageError> {
-        // Attachments aside, which stand in the events, an index of no key is enough.
+        // An empty key index is enough. It is only needed for lease attachments, which are stored in the events.
         let machine = Machine::load(KeyIndex::default(), state, rows.iter().cloned())?;
         let lease = |(id, ttl, remaining)| StoredLease { id, ttl, remaining };
         let group = machine.group();
@@ -58,17 +58,17 @@ impl StoredState {
 /// Key and value of a row of the machine's own state.
 pub type StoredRow = (Vec<u8>, Vec<u8>);
 
-/// The first state of a restored store, without its events. Its members, their configuration and the cluster version come
-/// with the start of its group.
+/// The initial state of a restored store, without its events. The members, raft configuration and cluster version are
+/// added when the cell starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoredState {
     /// Leases, by id.
     pub leases: Vec<StoredLease>,
     /// Alarms that are raised.
     pub alarms: Vec<Alarm>,
-    /// Users, roles and whether they matter. Without a secret for tokens, which is chosen anew.
+    /// The users, the roles and whether auth is enabled. Has no token secret, because a new one is generated.
     pub auth: AuthFacts,
-    /// Digest of the backup. Members that begin with different contents refuse each other. Not empty.
+    /// Digest of the backup; never empty. Members restored from different backups reject each other.
     pub digest: Vec<u8>,
 }
 
@@ -76,7 +76,7 @@ impl RestoredState {
     /// Returns the state as rows of the machine.
     ///
     /// # Errors
-    /// A user or a role is no message.
+    /// A user or role can't be decoded.
     pub fn to_rows(&self) -> Result<Vec<StoredRow>, DecodeError> {
         let lease = |lease: &StoredLease| {
             let record = LeaseRecord { ttl: lease.ttl, remaining: lease.remaining, ..Default::default() };
@@ -90,7 +90,8 @@ impl RestoredState {
     }
 }
 
-/// Digest of the backup that a data directory was restored from, for the group's first command; empty if there was none.
+/// Returns the digest of the backup that the directory was restored from, for the bootstrap command; empty if it wasn't
+/// restored.
 pub(crate) fn restored_digest(events: &EventLog) -> Result<Bytes, StorageError> {
     rows_of::restored_digest(events)
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use tailwater_eventlog::{ELECTIONS_MAX, Position, Term};
 
-/// Where each term begins, as far as it is known: the newest [`ELECTIONS_MAX`] elections.
+/// The first position of each known term, for the latest [`ELECTIONS_MAX`] elections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TermTable {
     by_first: BTreeMap<Position, Term>,
 }
 
 impl TermTable {
-    /// The entries from `first` on are of this term. Returns the first position of a term that is forgotten for it.
+    /// Records that `term` starts at `first`. If this evicts the oldest term, returns that term's first position.
     pub(crate) fn begin(&mut self, first: Position, term: Term) -> Option<Position> {
         self.by_first.insert(first, term);
         if self.by_first.len() <= ELECTIONS_MAX {
@@ -20,7 +20,7 @@ impl TermTable {
         self.by_first.pop_first().map(|(oldest, _)| oldest)
     }
 
-    /// The term of the entry at a position that the log has, or had; `None` below the table's beginning.
+    /// Returns the term of a current or trimmed entry; `None` if it is before the start of the table.
     pub(crate) fn term_at(&self, position: Position) -> Option<Term> {
         self.by_first.range(..=position).next_back().map(|(_, term)| *term)
     }

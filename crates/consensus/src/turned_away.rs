@@ -1,49 +1,50 @@
-//! Members that don't take part because of their data, as this member knows them. For operators: nothing is decided here.
+//! Reports the members that this member knows to be excluded because of their data. The report is for operators, and
+//! affects no decisions.
 
 use tailwater_eventlog::{MemberId, Position};
 
 use crate::{Consensus, Difference, Stranger};
 
-/// The reason why a member's data doesn't fit.
+/// Why a member's data excludes it from the cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misfit {
-    /// It has another past. The two sides found that when they compared.
+    /// A comparison showed that the member has a different past.
     Differs(Difference),
-    /// It has committed entries that its leader lacks. The leader counts none of its answers.
+    /// The member has committed entries that its leader lacks. The leader ignores its responses.
     Ahead,
-    /// Its log may lack entries that it had acknowledged. It votes again once it has them.
+    /// The member's log may lack entries that it had acknowledged. It votes again once it has them.
     Doubtful,
 }
 
 /// A member that doesn't take part because of its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TurnedAway {
-    /// The member: another one, or the one that reports.
+    /// The excluded member, which may be the reporting member itself.
     pub member: MemberId,
     /// The reason.
     pub misfit: Misfit,
-    /// The newest entry that it has committed; 0: not known.
+    /// The member's commit index; 0 if unknown.
     pub position: Position,
-    /// A member of the other side; 0: none is known.
+    /// A member of the other side; 0 if unknown.
     pub other: MemberId,
-    /// The newest entry that the other side has committed; 0: not known.
+    /// The other side's commit index; 0 if unknown.
     pub other_position: Position,
-    /// Whether the other side goes on. Else neither does yet.
+    /// Whether the other side continues. If not, neither side does yet.
     pub other_goes_on: bool,
 }
 
-/// Misfits that the core notices without a comparison.
+/// Data mismatches that the core detects without comparing pasts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Misfits {
-    /// A leader's peers with another past, each with the last position that it has committed.
+    /// On a leader, the peers with a different past, each with its commit index.
     pub(crate) strays: Vec<(MemberId, Position)>,
-    /// There while this member is in doubt: the position up to which it must have everything.
+    /// The position that this member must reach, if it is in doubt.
     pub(crate) missing: Option<Position>,
 }
 
 impl Consensus {
-    /// Members that don't take part because of their data. Of two sides it names the one that stands aside, or the other one
-    /// while neither goes on.
+    /// Returns the members that are excluded because of their data. When two sides differ, reports the side that stands
+    /// aside, or the remote side if neither continues.
     #[must_use]
     pub fn turned_away(&self) -> Vec<TurnedAway> {
         let misfits = self.shared.misfits.lock().clone();

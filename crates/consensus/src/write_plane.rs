@@ -1,4 +1,4 @@
-//! The write plane as a gateway uses it, wherever its leader is.
+//! A gateway's interface to the write plane, whether the leader is local or remote.
 
 use std::pin::Pin;
 
@@ -7,37 +7,38 @@ use tailwater_eventlog::{LeaseId, MemberId, Position};
 
 use crate::{Applied, Consensus, ConsensusStatus, LeaseInfo, ProposeError, Right};
 
-/// An answer to come. Dropping it withdraws nothing.
+/// A pending response. Dropping it doesn't cancel the request.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, ProposeError>> + Send + 'a>>;
 
-/// The write plane as a gateway reaches it: this process's own replica while that leads, else the leader over a stream.
+/// A gateway's access to the write plane: through the local replica if that is the leader, and otherwise over a stream
+/// to the leader.
 ///
 /// A command is handed to a leader at most once. After `LeaderChanged`, `Timeout` and `Stopped` its outcome is unknown;
 /// after any other error it has no effect.
 pub trait WritePlane: Send + Sync {
-    /// Proposes a command for a client, or of the system's own (`None`); answered when the leader has applied it. What a
-    /// client's rights do not allow is refused when it is applied.
+    /// Proposes a command for a client, or an internal command (`None`). Resolves once the leader has applied it. The
+    /// client's permissions are checked when the command is applied.
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied>;
 
-    /// Proposes a command of the system's own.
+    /// Proposes an internal command.
     fn propose(&self, command: Command) -> Reply<'_, Applied> {
         self.propose_as(None, command)
     }
 
-    /// The alarm to raise in place of a command for which this process's own storage has no space. Members may have
-    /// different quotas, so each asks this for what its clients send, also when another member leads.
+    /// Returns the alarm to raise instead of a command that doesn't fit in the local quota. Members may have different
+    /// quotas, so each checks its own clients' commands, even if another member is the leader.
     fn alarm_instead_of(&self, _command: &Command) -> Option<Command> {
         None
     }
 
-    /// A position that a linearizable read which arrived before this call must have reached.
+    /// Returns the position that a linearizable read must wait for, if the read arrived before this call.
     fn barrier(&self) -> Reply<'_, Position>;
 
-    /// Renews a lease; the granted TTL in seconds, `None` when there is no such lease.
+    /// Renews a lease. Returns the granted TTL in seconds, or `None` if the lease doesn't exist.
     fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>>;
 
-    /// Renews leases that are asked for together, and answers in their order. What they have in common is done once where
-    /// that is possible; else they are renewed one after the other.
+    /// Renews several leases, and returns the results in request order. Implementations share work between the leases
+    /// if they can. The default renews them one by one.
     fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
         Box::pin(async move {
             let mut renewed = Vec::with_capacity(ids.len());
@@ -51,17 +52,17 @@ pub trait WritePlane: Send + Sync {
     /// Returns what the leader knows about a lease, with its keys if `keys` is set.
     fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>>;
 
-    /// Whether a client may read, or write, the keys attached to a lease, or to any (`None`), as the leader knows them; the
-    /// reason is a refusal.
+    /// Checks against the leader's state that a client may read or write the keys attached to a lease, or to all leases
+    /// (`None`). A denial is returned as `Refused`.
     fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()>;
 
-    /// The leases, the first to expire first. As this member knows them when it has a replica.
+    /// Returns the leases in order of expiry. Uses the local replica if there is one.
     fn leases(&self) -> Reply<'_, Vec<LeaseId>>;
 
-    /// Hands leadership to a voting member; answered when that member leads.
+    /// Transfers leadership to a voter. Resolves once that voter is the leader.
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()>;
 
-    /// Returns what this process knows about the write plane now. Cheap.
+    /// Returns this process's current view of the write plane. Cheap to call.
     fn status(&self) -> ConsensusStatus;
 }
 

@@ -32,7 +32,7 @@ impl Candidate for Own {
     }
 }
 
-/// raft-engine wants entries of protobuf 2; its own length-delimited wrapper carries ours.
+/// raft-engine requires protobuf 2 entries, so ours are wrapped in a length-delimited message.
 #[derive(Clone)]
 struct Wrapped;
 
@@ -85,7 +85,7 @@ fn open(name: &str, dir: &Path) -> Result<Box<dyn Candidate>> {
         "raft-engine" => {
             let config = Config {
                 dir: dir.to_str().context("the directory is no UTF-8")?.to_owned(),
-                // The own log compresses nothing either.
+                // Tailwater's log doesn't compress either.
                 batch_compression_threshold: ReadableSize::kb(0),
                 ..Config::default()
             };
@@ -137,7 +137,7 @@ fn measure(name: &str, len: u64, period: Duration, base: &Path) -> Result<()> {
     let mut candidate = open(name, &dir.path().join("log"))?;
     let mut next = 1;
     let mut took = Vec::new();
-    // Made before, so that only the log's own work is counted.
+    // Batches are built outside the timed section, so only the log's work is counted.
     let mut busy = Duration::ZERO;
     let (bytes, begun) = (written_bytes()?, Instant::now());
     while begun.elapsed() < period {

@@ -1,8 +1,9 @@
-//! Auth state for nodes that can do without its secrets.
+//! Auth state for nodes that don't need the secrets.
 //!
-//! A *mark* stands in place of the hash of each password, and of the secret that signs tokens. It changes with them, and doesn't
-//! tell what they are: both have enough random bytes that nobody can guess them. A node with marks knows rights as well as any
-//! other. It can't check passwords or make tokens, and asks a node with the secrets who a client is ([`Shown`], [`Vouched`]).
+//! A *mark* replaces each password hash, and the secret that signs tokens. A mark changes when its secret does, but
+//! doesn't reveal it: both kinds of secret contain too many random bytes to be guessed. A node with marks checks
+//! permissions like any other node. It can't verify passwords or issue tokens, so it asks a node with the secrets to
+//! identify clients ([`Shown`], [`Vouched`]).
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,41 +13,41 @@ use tailwater_eventlog::AuthFacts;
 
 use super::Auth;
 
-/// Tells the logins of a user before a change of the password, or before auth was turned off, from those after it.
+/// Changes when a user's password changes or auth is disabled, which distinguishes earlier logins from later ones.
 pub type LoginMark = [u8; 32];
 
-/// The proof of identity that a client shows.
+/// The credentials that a client presents.
 #[derive(Clone)]
 pub enum Shown {
-    /// To log in.
+    /// A name and password, used to log in.
     Password {
         /// The user's name.
         name: String,
         /// The password, as the client sent it.
         password: String,
     },
-    /// From an earlier login.
+    /// A token from an earlier login.
     Token(String),
 }
 
-/// A client that a node with the secrets has recognised.
+/// A client that was authenticated by a node with the secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vouched {
     /// The user's name.
     pub user: String,
-    /// The token that the client shows from now on, or has shown.
+    /// The client's token: either newly issued, or the one it presented.
     pub token: String,
-    /// The token is good while the user has this mark.
+    /// The token is valid as long as the user has this mark.
     pub mark: LoginMark,
 }
 
-/// Nothing stays nothing.
+/// Hashes a secret. An empty secret has an empty mark.
 fn mark(secret: &[u8]) -> Vec<u8> {
     if secret.is_empty() { Vec::new() } else { Sha256::digest(secret).to_vec() }
 }
 
 impl Auth {
-    /// The same state with marks in place of secrets. A user that can't be read is left out.
+    /// Returns the facts with secrets replaced by marks. Users that can't be decoded are skipped.
     #[must_use]
     pub fn without_secrets(facts: &AuthFacts) -> AuthFacts {
         if facts.has_marks {
@@ -62,13 +63,13 @@ impl Auth {
         }
     }
 
-    /// Whether marks stand in place of secrets here.
+    /// Whether this state holds marks instead of secrets.
     #[must_use]
     pub fn has_marks(&self) -> bool {
         self.has_marks
     }
 
-    /// The mark of a user's logins. Every node has the same one. `None`: there is no such user.
+    /// Returns a user's login mark, which is the same on every node, or `None` if the user doesn't exist.
     #[must_use]
     pub fn login_mark(&self, name: &str) -> Option<LoginMark> {
         let user = self.user(name)?;

@@ -7,9 +7,9 @@ use tailwater_api::authpb::permission::Type;
 /// An action on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// Their values are to be seen.
+    /// Reading values.
     Read,
-    /// They are to be put or deleted.
+    /// Putting or deleting keys.
     Write,
 }
 
@@ -32,7 +32,7 @@ impl UserPermits {
                     read.push(span.clone());
                     write.push(span);
                 }
-                // A kind of a newer version permits nothing here.
+                // A permission type from a newer version grants nothing.
                 Err(_) => {}
             }
         }
@@ -57,7 +57,7 @@ struct Span {
 }
 
 impl Span {
-    /// Reads etcd's pair: without a `range_end` it is one key, and the single byte 0 leaves the end open.
+    /// Converts etcd's range format: an empty `range_end` means a single key, and a single 0 byte means no upper bound.
     fn of(key: &[u8], range_end: &[u8]) -> Self {
         let start = Bytes::copy_from_slice(key);
         let end = match range_end {
@@ -87,7 +87,7 @@ impl Span {
     }
 }
 
-/// Spans in order, none of which touches the next.
+/// Sorted spans that neither overlap nor touch.
 #[derive(Debug)]
 struct Cover(Vec<Span>);
 
@@ -112,7 +112,7 @@ impl Cover {
     fn holds(&self, wanted: &Span) -> bool {
         let after = self.0.partition_point(|span| span.start <= wanted.start);
         let Some(span) = after.checked_sub(1).map(|at| &self.0[at]) else { return false };
-        // A range whose end lies before its start holds no key; its start decides, as in etcd.
+        // A range that ends before it starts contains no keys. As in etcd, only its start is checked.
         !span.ends_by(&wanted.start) && wanted.end_is_within(span)
     }
 }

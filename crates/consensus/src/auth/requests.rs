@@ -11,15 +11,15 @@ use tailwater_eventlog::LeaseId;
 
 use super::{Auth, AuthError, Right};
 
-/// The keys attached to a lease, where they are known.
+/// Looks up the keys attached to a lease. Returns `None` if they aren't known.
 pub type LeaseKeys<'a> = &'a dyn Fn(LeaseId) -> Option<&'a BTreeSet<Bytes>>;
 
 impl Auth {
-    /// Whether the caller may have a command applied. The same rules hold where it is proposed, without
-    /// the keys of leases, and where it is applied, with them.
+    /// Checks that the caller may run a command. The check runs when the command is proposed, without the keys attached
+    /// to leases, and again when it is applied, with them.
     ///
     /// # Errors
-    /// The reason, as the checks of this type give it.
+    /// The error of the first check that fails.
     pub fn check_command(
         &self,
         caller: &Caller,
@@ -56,7 +56,8 @@ impl Auth {
             | Command::AuthRoleDelete(_)
             | Command::AuthRoleGrantPermission(_)
             | Command::AuthRoleRevokePermission(_) => self.check_root(caller),
-            // The system's own. A gateway checks who asks for a downgrade, and then proposes it in the system's name.
+            // Internal commands. For a downgrade, the gateway checks the caller and then proposes it as an internal
+            // command.
             Command::LeaseExpire(_)
             | Command::LeaseCheckpoint(_)
             | Command::SetClusterVersion(_)
@@ -69,7 +70,7 @@ impl Auth {
         }
     }
 
-    /// Every operation of both branches counts, nested ones and those that will not be executed included.
+    /// Checks every operation in both branches, including nested operations and those that won't be executed.
     ///
     /// # Errors
     /// See [`Auth::check_range`].
@@ -106,8 +107,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Whether the caller may read, or write, every key attached to a lease. Of a lease that does not exist there are
-    /// none.
+    /// Checks that the caller may read or write every key attached to a lease. A lease that doesn't exist has no keys.
     ///
     /// # Errors
     /// See [`Auth::check_range`].

@@ -7,7 +7,7 @@ fn permission(perm_type: Type, key: &[u8], range_end: &[u8]) -> authpb::Permissi
     authpb::Permission { perm_type: perm_type as i32, key: key.to_vec(), range_end: range_end.to_vec() }
 }
 
-/// Auth that is on, with a user `u` that holds these permissions in two roles.
+/// Returns an enabled auth state in which user `u` has these permissions, split across two roles.
 fn auth(permissions: &[authpb::Permission]) -> Auth {
     let mut auth = Auth::default();
     auth.set_enabled(true);
@@ -52,7 +52,7 @@ fn roles_cover_a_range_together() {
     }
 }
 
-/// GHSA-xg4h-6gfc-h4m8: an open end is no single key.
+/// GHSA-xg4h-6gfc-h4m8: an open-ended range must not be treated as a single key.
 #[test]
 fn a_right_to_one_key_is_none_to_what_follows() {
     let auth = auth(&[permission(Type::Readwrite, b"a", b"")]);
@@ -92,24 +92,24 @@ fn facts_carry_the_whole_state() {
     auth.set_revision(9);
     auth.set_token_secret(Bytes::from_static(b"secret"));
     assert_eq!(Auth::from_facts(&auth.to_facts()), auth);
-    // A source that says nothing of auth is one of a fresh store.
+    // Empty auth facts describe a fresh store.
     assert_eq!(Auth::from_facts(&AuthFacts::default()), Auth::default());
 }
 
 proptest! {
-    /// Against a model over a small alphabet: a range is covered if each of its keys is.
+    /// Compares with a model over a small alphabet: a range is covered if each of its keys is.
     #[test]
     fn a_range_is_permitted_if_each_key_is(
         spans in prop::collection::vec((0u8..12, 0u8..14), 0..6),
         (from, to) in (0u8..12, 0u8..14),
     ) {
-        // Keys are two bytes with nothing between them but what the model knows: 0 and 1 behind each letter.
+        // All bounds are single letters, so each letter stands for every key that starts with it. 13 is an open end.
         let end_of = |end: u8| match end { 13 => vec![0], end => vec![b'a' + end] };
         let permissions: Vec<_> =
             spans.iter().map(|&(from, to)| permission(Type::Read, &[b'a' + from], &end_of(to))).collect();
         let auth = auth(&permissions);
         let inside = |letter: u8, from: u8, to: u8| letter >= from && (to == 13 || letter < to);
-        // 25 stands for everything behind the alphabet.
+        // 25 stands for all keys after the alphabet.
         let mut wanted = (0..26).filter(|&letter| inside(letter, from, to)).peekable();
         prop_assume!(wanted.peek().is_some());
         let expected = wanted.all(|letter| spans.iter().any(|&(from, to)| inside(letter, from, to)));
@@ -118,7 +118,7 @@ proptest! {
     }
 }
 
-/// Rights are shared with the state before, but a right must not outlive its role.
+/// Cached permissions are shared with the previous state, but must not outlive their role.
 #[test]
 fn a_state_that_follows_has_the_rights_of_its_own_roles() {
     let mut first = auth(&[permission(Type::Read, b"a", b""), permission(Type::Read, b"b", b"")]);

@@ -1,8 +1,9 @@
-//! Decides what an empty member does next, from the answers of the others. Without IO.
+//! Decides an empty member's next step from the other members' responses. Does no IO.
 //!
-//! Members found a group in two steps. One that has heard from all others that they are empty writes down who they are, with
-//! the random numbers of their data directories. It starts once all hold the very same list. Nobody takes back what it has
-//! said, since another may have started on it. So there is at most one such list that all can hold.
+//! Members found a cell in two steps. First, once all the others have reported that they are empty, a member persists
+//! the list of members with the random numbers of their data directories. Second, it starts once all members hold
+//! exactly the same list. No member retracts a report, because another may have relied on it to start. So there is at
+//! most one list that all members can hold.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,67 +13,68 @@ use tailwater_eventlog::Member;
 use super::group::{self, Own};
 use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};
 
-/// A decision that better answers could change must stand for this long. That is also how long a member of an older version
-/// has to apply what it knew before its restart.
+/// A decision that later responses could change must stay the same for this long. Members of older versions also get
+/// this long to apply the entries that they knew of before a restart.
 pub(super) const SETTLING: Duration = Duration::from_secs(2);
 
-/// The last answer of a node.
+/// The latest response from a node.
 #[derive(Clone, Debug)]
 pub enum Word {
-    /// It runs in no group yet.
+    /// The node isn't running in a cell yet.
     Waiting(Standing),
-    /// It runs in a group, which may have no history yet.
+    /// The node is running in a cell, which may have no history yet.
     Running(Box<Running>),
-    /// It gave no answer, for this reason.
+    /// The node didn't respond. Holds the reason.
     Silent(String),
 }
 
-/// The answer of a running member.
+/// The response of a running member.
 #[derive(Clone, Debug)]
 pub struct Running {
-    /// Those that founded its group; empty: it began otherwise.
+    /// The cell's founders; empty if the member was created some other way.
     pub founders: Vec<Founder>,
-    /// Whether it has applied all that it knew as committed when it started; `None`: its version can't tell.
+    /// Whether the member has applied every entry that it knew to be committed at startup; `None` if its version
+    /// doesn't report this.
     pub is_caught_up: Option<bool>,
-    /// How it sees its group.
+    /// The member's view of its cell.
     pub group: GroupView,
 }
 
 /// The next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Go on asking.
+    /// Keep polling.
     Wait(Waits),
-    /// Write this list down, and tell the others once it is durable.
+    /// Persist this list, and report it to the others once it is durable.
     Hold(Vec<Founder>),
-    /// Begin so.
+    /// Start with these initial contents.
     Begin(Beginning),
-    /// End this start, for this reason.
+    /// Abort the start for this reason.
     Refuse(String),
 }
 
 /// The reason why a member waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waits {
-    /// These members, with the reasons why they don't answer.
+    /// Some members aren't responding.
     Silent {
         /// The members, as written in `--initial-cluster`.
         members: String,
-        /// One for each.
+        /// One reason per member.
         reasons: String,
     },
-    /// The others, for a moment.
+    /// The other members need a moment to catch up.
     Others,
-    /// Somebody has to do this.
+    /// An operator must follow these instructions.
     Operator(String),
 }
 
 struct Node {
-    /// Whether `--initial-cluster` names it; else another node did.
+    /// Whether the node is listed in `--initial-cluster`. If not, another node reported it.
     is_named: bool,
     name: String,
     word: Word,
-    /// When it began to say that it runs in a group with a history.
+    /// When the node first reported that it runs in a cell with a history.
     running_since: Option<Duration>,
 }
 
@@ -81,14 +83,14 @@ pub struct FirstStart {
     founding: Founding,
     own: Own,
     told: Told,
-    /// By their sorted peer URLs.
+    /// The other nodes, keyed by their sorted peer URLs.
     nodes: BTreeMap<Vec<String>, Node>,
-    /// A decision that has to stand for a while, and since when it does.
+    /// A tentative decision, and the time at which it was first reached.
     leaning: Option<(Step, Duration)>,
 }
 
 impl FirstStart {
-    /// With what the flags say, and what this directory's member has told others before.
+    /// Creates the core from the flags and from anything that this directory's member has already reported to others.
     #[must_use]
     pub fn new(founding: Founding, own: Own, told: Told) -> Self {
         let mut core = Self { founding, own, told, nodes: BTreeMap::new(), leaning: None };
@@ -98,12 +100,12 @@ impl FirstStart {
         core
     }
 
-    /// Peer URLs of all nodes that are to be asked.
+    /// Returns the peer URLs of all nodes to poll.
     pub fn nodes(&self) -> impl Iterator<Item = &Vec<String>> {
         self.nodes.keys()
     }
 
-    /// Returns what others may be told now.
+    /// Returns the current report for other members.
     #[must_use]
     pub fn standing(&self) -> Standing {
         Standing {
@@ -115,12 +117,12 @@ impl FirstStart {
         }
     }
 
-    /// Notes that everything it has told others is durable.
+    /// Records that `told` is durable, so it can be reported to others.
     pub fn on_written(&mut self, told: Told) {
         self.told = told;
     }
 
-    /// The node at these URLs has said something. `now` counts from the start of this process.
+    /// Records a response from the node at these URLs. `now` is the time since this process started.
     pub fn hear(&mut self, urls: &[String], word: Word, now: Duration) {
         if let Word::Running(running) = &word {
             for member in &running.group.members {
@@ -166,15 +168,15 @@ impl FirstStart {
         self.nodes.entry(urls).or_insert(Node { is_named, name: member.name.clone(), word, running_since: None });
     }
 
-    /// The second value says whether more answers can't change the first.
+    /// Returns the next step, and whether it is final regardless of further responses.
     fn decide(&self, now: Duration) -> (Step, bool) {
         if self.nodes.is_empty() {
             return (Step::Refuse(group::nobody_to_join("--initial-cluster names no other member")), true);
         }
         let holds = !self.told.founders.is_empty();
         if holds && self.running().any(|(_, running)| running.founders == self.told.founders) {
-            // It has started, so all have held this list. A member that has published itself has an identity, unless its disk
-            // was put back to an earlier state.
+            // A founder has started, so every founder has held this list. If this member had already published itself,
+            // it would have a stored identity, unless its disk was rolled back.
             let mut refusals = self.running().filter_map(|(_, one)| group::has_published(&one.group, &self.own));
             return (refusals.next().map_or_else(|| self.found(), Step::Refuse), true);
         }
@@ -194,7 +196,7 @@ impl FirstStart {
         if self.founding.joins { (Step::Wait(self.silent()), true) } else { self.found_with_others() }
     }
 
-    /// No group with a history has answered.
+    /// Decides the next step when no cell with a history has responded.
     fn found_with_others(&self) -> (Step, bool) {
         let wait = |waits| (Step::Wait(waits), true);
         let (own_id, holds) = (self.founding.identity.member_id, !self.told.founders.is_empty());
@@ -237,7 +239,7 @@ impl FirstStart {
             ));
         }
         if begun().any(|running| running.is_caught_up.is_none()) {
-            // Members of an older version start raft without asking, and wait for this one there.
+            // Members of older versions start raft without polling, and then wait for this member.
             return (self.found(), false);
         }
         if begun().next().is_some() {
@@ -254,7 +256,7 @@ impl FirstStart {
         }
     }
 
-    /// All members with their disks, by ID.
+    /// Returns all members with their disk numbers, sorted by ID.
     fn list(&self, others: &[&Standing]) -> Vec<Founder> {
         let founder = |member: &Member| {
             let other = others.iter().find(|standing| standing.name == member.name);

@@ -1,31 +1,31 @@
-//! Finds out which member of an existing group an empty member is, and whether it has started there before.
+//! Identifies an empty member within an existing cell, and determines whether it has started there before.
 
 use tailwater_eventlog::{Member, MemberId};
 
 use super::core::Step;
 use super::{Beginning, Founder, GroupView, Identity};
 
-/// This member as its flags have it.
+/// This member's settings, from its flags.
 #[derive(Clone, Debug)]
 pub struct Own {
-    /// `--name`.
+    /// The member's `--name`.
     pub name: String,
-    /// Sorted.
+    /// The peer URLs, sorted.
     pub peer_urls: Vec<String>,
-    /// None: it serves no clients.
+    /// The client URLs; empty if the member serves no clients.
     pub client_urls: Vec<String>,
-    /// Where its data directory is.
+    /// The path of the data directory.
     pub data_dir: String,
 }
 
-/// A running member: who founded its group, if that is known, and how it sees the group.
+/// A running member's report: the cell's founders, if known, and its view of the cell.
 pub(super) type Witness = (Vec<Founder>, GroupView);
 
-/// Concludes it from the answers of running members. The second value says whether more answers can't change the first.
-/// `None` if it can't be told yet.
+/// Decides the next step from the reports of running members. Also returns whether the step is final regardless of
+/// further reports. Returns `None` if it is too early to decide.
 ///
-/// That this member has started before stands in an entry of the log, which a quorum had. So one of any
-/// `voters - quorum + 1` voters has it, and so does the leader.
+/// If this member has started before, a log entry records that, and a quorum had the entry. So the leader has it, and
+/// so does at least one of any `voters - quorum + 1` voters.
 pub(super) fn judge(witnesses: &[Witness], own: &Own) -> Option<(Step, bool)> {
     let leads = |group: &GroupView| group.leader == Some(group.id);
     let leading = witnesses.iter().filter(|(_, group)| leads(group)).max_by_key(|(_, one)| one.term);
@@ -45,13 +45,13 @@ pub(super) fn judge(witnesses: &[Witness], own: &Own) -> Option<(Step, bool)> {
         return Some((Step::Refuse(unknown(own)), is_certain));
     };
     let has_founded = witnesses.iter().any(|(founders, _)| founders.iter().any(|founder| founder.id == this.id));
-    // A member publishes its name and its client URLs at each start, as in etcd. Founding members have their names from the
-    // beginning, so only URLs tell, where there are any.
+    // As in etcd, a member publishes its name and client URLs at every start. Founding members have names from the
+    // outset, so if the member serves clients, only its URLs prove an earlier start.
     let has_published = !this.client_urls.is_empty() || own.client_urls.is_empty() && !this.name.is_empty();
     if has_founded || has_published {
         return Some((Step::Refuse(replace(this, group, own)), is_certain));
     }
-    // Without a leader or enough others, somebody who doesn't answer may know that it has started.
+    // Without a report from the leader or enough voters, an unreachable member might know of an earlier start.
     is_certain.then(|| {
         let identity = Identity { member_id: this.id.0, cluster_id: group.cluster_id };
         (Step::Begin(Beginning { identity, founds: false, members: group.members.clone() }), true)
@@ -68,13 +68,13 @@ fn find<'a>(group: &'a GroupView, own: &Own) -> Option<&'a Member> {
     group.members.iter().find(|member| sorted(&member.peer_urls) == own.peer_urls)
 }
 
-/// Why this member may not start, if the group knows where clients reach it.
+/// Returns the reason to refuse this member's start, if the cell already knows its client URLs.
 pub(super) fn has_published(group: &GroupView, own: &Own) -> Option<String> {
     let this = find(group, own).filter(|this| !this.client_urls.is_empty())?;
     Some(replace(this, group, own))
 }
 
-/// Why a member that was told to join a group doesn't.
+/// Returns the error message for a member that should join a cell but can't reach any of its members.
 #[must_use]
 pub fn nobody_to_join(reasons: &str) -> String {
     format!(
@@ -91,7 +91,7 @@ fn unknown(own: &Own) -> String {
     )
 }
 
-/// Why a member may not start, and the commands that replace it.
+/// Returns the error message for a member that has started before, with the commands to replace it.
 fn replace(this: &Member, group: &GroupView, own: &Own) -> String {
     let others = group.members.iter().filter(|member| member.id != this.id);
     let endpoints: Vec<_> = others.flat_map(|member| member.client_urls.iter().map(String::as_str)).collect();
@@ -118,7 +118,7 @@ fn replace(this: &Member, group: &GroupView, own: &Own) -> String {
     )
 }
 
-/// Why a member that was about to found a group may not start any more.
+/// Returns the error message for a member that was about to found a cell, but whose peers run without it.
 pub(super) fn founded_without(cluster_id: u64, own: &Own) -> String {
     format!(
         "this member was about to found a cluster with others, but they run in cluster {cluster_id:x} without it; remove its data \

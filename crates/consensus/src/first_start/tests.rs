@@ -18,7 +18,7 @@ fn urls(slot: usize) -> Vec<String> {
     vec![format!("http://{}:2380", name(slot))]
 }
 
-/// A founding member; `has_started`: it has published where clients reach it.
+/// A founding member. With `has_started`, it has published its client URLs.
 fn member(slot: usize, has_started: bool) -> Member {
     let client_urls = if has_started { vec![format!("http://{}:2379", name(slot))] } else { Vec::new() };
     Member { id: MemberId(slot as u64 + 1), name: name(slot), peer_urls: urls(slot), client_urls, is_learner: false }
@@ -49,7 +49,7 @@ fn standing(slot: usize, founders: Vec<Founder>) -> Standing {
     Standing { name: name(slot), disk: slot as u64 + 10, cluster_id: CLUSTER, state, founders }
 }
 
-/// A member of a group with a history, which has these members.
+/// A running member of a cell that has a history and these members.
 fn running(slot: usize, leader: Option<usize>, members: Vec<Member>) -> Running {
     let group = GroupView {
         id: MemberId(slot as u64 + 1),
@@ -90,7 +90,7 @@ fn members_write_their_disks_down_and_begin_when_all_hold_the_same() {
     assert!(matches!(core.next(START), Step::Begin(beginning) if beginning.founds && beginning.members.len() == 3));
 }
 
-/// It was killed when it had told the others that it was empty, or later.
+/// The member was killed some time after it reported that it was empty.
 #[test]
 fn a_member_that_was_killed_meanwhile_goes_on_with_the_others() {
     let mut core = empty(0);
@@ -102,7 +102,7 @@ fn a_member_that_was_killed_meanwhile_goes_on_with_the_others() {
     assert!(matches!(core.next(START), Step::Begin(beginning) if beginning.founds));
 }
 
-/// A snapshot of its volume was put back.
+/// The member's volume was rolled back to a snapshot.
 #[test]
 fn a_founder_that_has_published_itself_does_not_begin_again() {
     let mut core = core(0, false, Told { disk: 10, founders: founders() });
@@ -160,7 +160,7 @@ fn a_member_that_has_started_before_is_refused_with_the_commands_that_replace_it
     }
 }
 
-/// Its group was founded together with another disk, which may have voted before it published anything.
+/// The cell was founded with this member's previous disk, which may have voted before it published anything.
 #[test]
 fn a_founding_member_with_another_disk_is_refused_though_it_has_published_nothing() {
     let mut core = core(2, false, Told { disk: 99, founders: Vec::new() });
@@ -169,7 +169,7 @@ fn a_founding_member_with_another_disk_is_refused_though_it_has_published_nothin
     assert!(refusal(core.next(START)).contains("already been bootstrapped"));
 }
 
-/// The only disk that is left is up again: there is no leader, and there may never be one.
+/// Only the member with the last surviving disk is back. There is no leader, and there may never be one.
 #[test]
 fn one_old_member_without_a_leader_is_enough_to_refuse() {
     let mut core = empty(1);
@@ -193,7 +193,7 @@ fn an_added_member_joins_whatever_its_flags_say() {
     }
 }
 
-/// The second of two members is needed for a leader.
+/// A two-member cell can't elect a leader until the second member joins.
 #[test]
 fn a_second_member_joins_a_group_that_has_no_leader_without_it() {
     let mut core = core(2, true, Told::default());
@@ -202,7 +202,7 @@ fn a_second_member_joins_a_group_that_has_no_leader_without_it() {
     assert!(matches!(core.next(START), Step::Begin(_)));
 }
 
-/// The silent one may have acknowledged writes together with this one's lost disk.
+/// The unreachable member may have formed a write quorum with this member's lost disk.
 #[test]
 fn a_member_does_not_join_on_the_word_of_a_minority() {
     let mut core = core(2, true, Told::default());
@@ -221,7 +221,7 @@ fn a_stranger_is_told_to_be_added_first() {
     assert!(refusal(core.next(START)).contains("`etcdctl member add c --peer-urls=http://c:2380` first"));
 }
 
-/// Older members start raft without asking, and say neither who founded their group nor how far they are.
+/// Older members start raft without polling, and report neither their founders nor whether they have caught up.
 #[test]
 fn members_of_an_older_version_are_joined_in_founding_a_group() {
     let older = |slot, ready| {
@@ -235,7 +235,7 @@ fn members_of_an_older_version_are_joined_in_founding_a_group() {
     core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())), START);
     assert_eq!(core.next(START), Step::Wait(Waits::Others));
     assert!(matches!(core.next(SETTLING), Step::Begin(beginning) if beginning.founds));
-    // One that restarts says for a moment that it has no history.
+    // A restarting member briefly reports that it has no history.
     let mut core = empty(0);
     core.hear(&urls(2), Word::Waiting(standing(2, Vec::new())), START);
     hear(&mut core, 1, older(1, false), START);
@@ -274,7 +274,7 @@ impl Disk {
     }
 }
 
-/// Members hear old words in any order, are killed and started again, and addresses lead to other disks and back.
+/// Members act on stale responses in any order and are killed and restarted, while addresses switch between disks.
 #[test]
 fn no_two_lists_of_founders_are_started_by_a_majority_each() {
     let (mut seed, mut founded) = (0x9e37_79b9_7f4a_7c15_u64, 0);

@@ -1,4 +1,4 @@
-//! Leases, as the leader's clock and the machine know them.
+//! Lease operations, served by the leader's lease timers and the state machine.
 
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_eventlog::LeaseId;
@@ -22,9 +22,9 @@ impl Consensus {
         Ok(renewed.into_iter().flatten().next())
     }
 
-    /// Renews leases in the leader's memory after its leadership was confirmed once for all of them; no raft entry, unless
-    /// some went so long without a renewal that their remaining time was recorded. Returns the granted TTLs in seconds, in
-    /// order; `None` where the lease does not exist.
+    /// Renews leases in the leader's memory, after a single leadership confirmation for all of them. Writes no raft
+    /// entry unless a lease went unrenewed long enough to be checkpointed. Returns the granted TTLs in seconds, in
+    /// request order, with `None` for leases that don't exist.
     ///
     /// # Errors
     /// See [`Consensus::barrier`].
@@ -84,8 +84,8 @@ impl Consensus {
         Ok(Some(info))
     }
 
-    /// Whether a client may read, or write, the keys attached to a lease, or to any (`None`): by the state that is applied
-    /// here when it is asked.
+    /// Checks that a client may read or write the keys attached to a lease, or to all leases (`None`). Uses this
+    /// member's currently applied state.
     ///
     /// # Errors
     /// `Refused` with the reason; `TooManyRequests`, `Stopped`.
@@ -93,7 +93,7 @@ impl Consensus {
         Ok(self.ask_apply(|reply| Question::CheckLease(caller, right, id, reply)).await??)
     }
 
-    /// Asks the apply thread. Questions share one job, so that no number of them takes the room that entries need.
+    /// Queries the apply thread. All pending questions share one job, so they can't crowd entries out of the queue.
     async fn ask_apply<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, ProposeError> {
         let (reply, answer) = oneshot::channel();
         let is_first = {
@@ -108,20 +108,20 @@ impl Consensus {
             questions.len() == 1
         };
         if is_first && let Some(apply) = &*self.apply.lock() {
-            // Where the queue is full, the thread has work to do, and answers questions after each piece of it.
+            // If the queue is full, the thread is busy and will answer questions after its current round anyway.
             let _ = apply.try_send(ApplyJob::Questions);
         }
         answer.await.map_err(|_| ProposeError::Stopped)
     }
 
-    /// Leases known here, the first to expire first. A local read.
+    /// Returns the leases known to this member, in order of expiry. This is a local read.
     #[must_use]
     pub fn leases(&self) -> Vec<LeaseId> {
         self.shared.lessor.lock().ids()
     }
 }
 
-/// Keepalives on their way; while they may succeed, their leases do not expire.
+/// Keepalives in flight. Their leases don't expire as long as the keepalives can still succeed.
 struct Announced<'a> {
     shared: &'a Shared,
     ids: Vec<LeaseId>,

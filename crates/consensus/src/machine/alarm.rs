@@ -9,7 +9,7 @@ use super::{Machine, encode, header, quota};
 use crate::{Answer, ApplyError};
 
 impl Machine {
-    /// NOSPACE, wherever raised, forbids what needs space; CORRUPT forbids every change of data.
+    /// A NOSPACE alarm on any member rejects commands that need space. A CORRUPT alarm rejects every data change.
     pub(super) fn refuse_for_alarms(&self, command: &Command) -> Result<(), ApplyError> {
         if self.alarms.is_empty() {
             return Ok(());
@@ -54,7 +54,7 @@ impl Machine {
         Answer::Alarm(pb::AlarmResponse { header: header(self.state.revision), alarms })
     }
 
-    /// One that is raised already is answered as well, and changes nothing.
+    /// Raises an alarm. If it is already raised, nothing changes, but it is still returned.
     fn activate(&mut self, member: u64, kind: AlarmKind) -> Vec<Alarm> {
         let alarm = Alarm { member: MemberId(member), kind };
         if self.alarms.insert(alarm) {

@@ -1,4 +1,4 @@
-//! Changes of the auth state, by etcd's rules.
+//! Applies auth commands, following etcd's rules.
 
 use std::borrow::Cow;
 
@@ -16,14 +16,15 @@ use crate::auth::{AuthError, ROOT, Right, has_role};
 use crate::{Answer, ApplyError};
 
 impl Machine {
-    /// Whether the client that a command comes from may have it applied.
+    /// Checks that the caller may run this command.
     pub(super) fn check_caller(&self, caller: &Caller, command: &Command) -> Result<(), ApplyError> {
         let leases = &self.leases;
         let keys = |lease| leases.get(&lease).map(|record| &record.keys);
         Ok(self.auth.check_command(caller, command, &keys)?)
     }
 
-    /// Whether a client may look at a lease, or at all of them (`None`), with its keys; or keep it alive, which is a write.
+    /// Checks that a client may access the keys of a lease, or of all leases (`None`). Inspecting a lease is a read,
+    /// and a keepalive is a write.
     pub(crate) fn check_lease_caller(
         &self,
         caller: &Caller,
@@ -47,7 +48,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Answers any command about auth.
+    /// Applies an auth command.
     pub(super) fn auth(&mut self, command: Command) -> Result<Answer, ApplyError> {
         match command {
             Command::AuthEnable(request) => self.auth_enable(request.token_secret)?,
@@ -81,7 +82,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Tokens end with it.
+    /// Disables auth, which invalidates all tokens.
     fn auth_disable(&mut self) {
         if self.auth.is_enabled() {
             self.auth.set_enabled(false);
@@ -135,7 +136,7 @@ impl Machine {
 
     fn user_grant_role(&mut self, name: &str, role: String) -> Result<(), AuthError> {
         let mut user = self.user_named(name)?;
-        // The role root permits everything without being there.
+        // The root role permits everything even if it was never created.
         if role != ROOT && self.auth.role(&role).is_none() {
             return Err(AuthError::RoleNotFound);
         }
@@ -175,7 +176,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The role goes from all its users too.
+    /// Deletes a role and revokes it from all users.
     fn role_delete(&mut self, name: &str) -> Result<(), AuthError> {
         if self.auth.is_enabled() && name == ROOT {
             return Err(AuthError::InvalidManagement);
@@ -200,7 +201,7 @@ impl Machine {
             return Err(AuthError::InvalidManagement);
         }
         let mut role = self.role_named(name)?;
-        // etcd looks only at the first permission of this key or above; one of the same range behind it is not found.
+        // etcd checks only the first permission at or above this key, so it misses a later one with the same range.
         let at = role.key_permission.partition_point(|held| held.key < given.key);
         match role.key_permission.get_mut(at) {
             Some(held) if held.key == given.key && held.range_end == given.range_end => {
@@ -228,7 +229,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The auth revision of a password that is being set. It tells that change from others that set the same hash.
+    /// Returns the auth revision to store with a new password. It distinguishes changes that set the same hash.
     fn password_revision(&self) -> u64 {
         if self.level() < PASSWORDS_LEVEL { 0 } else { self.auth.revision() + 1 }
     }
@@ -251,7 +252,7 @@ impl Machine {
         self.auth.insert_role(role);
     }
 
-    /// Ends a change: readers hear of it, and of the new revision.
+    /// Completes a change: increments the auth revision, and queues the new state for storage and readers.
     fn auth_changed(&mut self) {
         self.auth.set_revision(self.auth.revision() + 1);
         self.store_auth();
@@ -263,7 +264,7 @@ impl Machine {
     }
 }
 
-/// The hash of a password, which travels as text.
+/// Decodes a password hash, which is sent as base64 text.
 fn password(hashed: &str) -> Result<Vec<u8>, AuthError> {
     BASE64.decode(Cow::from(hashed).as_bytes()).map_err(|_| AuthError::NoPasswordUser)
 }

@@ -13,16 +13,16 @@
 //! | `auth/role/` + name | encoded `authpb.Role` |
 //! | `cluster_id` | 8 bytes |
 //! | `cluster_version` | UTF-8 text |
-//! | `downgrade` | UTF-8 text: the version that members are about to be replaced by; no row when there is none |
+//! | `downgrade` | UTF-8 text: the target version of a pending downgrade; no row if there is none |
 //! | `compacted_at_zero` | nothing; the row exists once a compaction at revision 0 was accepted |
-//! | `restored` | a digest; what the store began with was restored from a backup with it |
+//! | `restored` | digest of the backup that the store was restored from |
 //! | `cluster_version/a newer release wrote this: start that one` | the format level (4 bytes), from 2 on |
 //! | `term/` + position (8 bytes) | the term of the entries from there on (8 bytes); from format level 2 on |
-//! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and so many ids (8 bytes) |
+//! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and that many ids (8 bytes) |
 //!
-//! Releases that don't know format levels must not open a state that has one. They read every row whose key begins with
-//! `cluster_version`, and stop with the key of the first one that they can't read. So the level stands under a key that tells
-//! what to do.
+//! Releases that predate format levels must not open a state that has a level. They read every row whose key starts
+//! with `cluster_version`, and exit with the key of the first row that they can't decode. So the level is stored under
+//! a key that tells the operator what to do.
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -53,7 +53,7 @@ pub(super) const AUTH: &[u8] = b"auth";
 const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
-/// The prefixes under which all rows of the machine lie.
+/// The prefixes that cover all of the machine's rows.
 pub(crate) const PREFIXES: [&[u8]; 12] = [
     LEASE,
     MEMBER,
@@ -121,7 +121,7 @@ pub(super) fn auth(auth: &Auth) -> Vec<u8> {
     [&[FORMAT, enabled][..], &auth.revision().to_be_bytes(), auth.token_secret()].concat()
 }
 
-/// An encoded message as a value.
+/// Prepends the format byte to an encoded message.
 pub(super) fn sealed(message: Vec<u8>) -> Vec<u8> {
     [vec![FORMAT], message].concat()
 }
@@ -143,7 +143,7 @@ pub(super) fn conf_state(conf: &ConfState) -> Vec<u8> {
     out
 }
 
-/// Puts one stored row into the machine; `None` when it can't be read.
+/// Loads one stored row into the machine. Returns `None` if the row can't be decoded.
 pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Option<()> {
     let (&FORMAT, mut value) = value.split_first()? else { return None };
     if let Some(id) = key.strip_prefix(LEASE) {

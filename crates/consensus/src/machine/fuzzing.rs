@@ -12,7 +12,7 @@ use tailwater_eventlog::{Event, KeyIndex, LogState, Position, Revision, StorageE
 use super::{Machine, MachineError, Values};
 use crate::{RestoredState, StoredState};
 
-/// Keys that the index looks at in one step.
+/// Keys per index compaction step.
 const INDEX_KEYS: usize = 3;
 
 /// A member without a disk.
@@ -37,7 +37,7 @@ impl Member {
         Self { machine, events: BTreeMap::new(), rows: BTreeMap::new() }
     }
 
-    /// Applies one command, writes what it did, and tells all of it as text.
+    /// Applies one command, stores its changes, and returns the response and output as text.
     fn apply(&mut self, caller: Option<&Caller>, command: Option<Command>) -> String {
         let position = Position(self.machine.state().applied.0 + 1);
         self.machine.advance(position, Term(1));
@@ -61,7 +61,7 @@ impl Member {
         format!("{answer:?} {output:?}")
     }
 
-    /// Starts again from the written rows alone.
+    /// Restarts the machine from the written data only.
     fn restart(&mut self) {
         let mut index = KeyIndex::default();
         self.events.values().for_each(|event| index.insert(event));
@@ -74,9 +74,9 @@ fn loaded(index: KeyIndex, state: LogState, rows: &BTreeMap<Vec<u8>, Vec<u8>>) -
     Machine::load(index, state, rows).expect("rows as they were written")
 }
 
-/// Applies commands on two members, of which one forgets what no read can see, and the other begins anew from what it has
-/// written after each `restart_every` commands. Both do the same, or this panics. Of commands that come from clients only
-/// those may be given that a gateway lets through. `true` when something was applied.
+/// Applies commands on two members and checks that they behave identically. One member compacts its index as it goes.
+/// The other restarts from its written data every `restart_every` commands. Client commands must be ones that a gateway
+/// would accept. Returns `true` if the revision advanced.
 ///
 /// # Panics
 /// The members differ, or an invariant of the machine is broken.
@@ -98,10 +98,10 @@ pub fn same_everywhere(commands: Vec<Sent>, restart_every: usize) -> bool {
     one.machine.state().revision > before
 }
 
-/// Rows of a machine's state, as a backup has them: what can be read is the same when it is written and read again.
+/// Checks that state rows from a backup survive a round trip. Returns `false` if they can't be decoded.
 ///
 /// # Panics
-/// It is not.
+/// The state differs after it is written and read again.
 #[must_use]
 pub fn stored_rows(rows: &[(Bytes, Bytes)]) -> bool {
     let Ok(stored) = StoredState::from_rows(LogState::default(), rows) else { return false };
@@ -115,7 +115,7 @@ pub fn stored_rows(rows: &[(Bytes, Bytes)]) -> bool {
     true
 }
 
-/// Rows as a machine writes them.
+/// Returns the rows that a machine writes for these commands.
 #[must_use]
 pub fn written_rows(commands: Vec<Sent>) -> Vec<(Bytes, Bytes)> {
     let mut member = Member::new();

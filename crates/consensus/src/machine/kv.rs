@@ -7,23 +7,23 @@ use tailwater_eventlog::{Envelope, Event, EventKind, KeyMeta, KeyRange, LeaseId,
 use super::{Machine, MachineError, Values, header};
 use crate::{Answer, ApplyError};
 
-/// The revision in the making: what its next event is called.
+/// The revision being built. Provides the revision and sub-revision of the next event.
 pub(super) struct Step {
-    /// The revision before it.
+    /// The previous revision.
     pub(super) begin: Revision,
     /// Sub-revision of the next event; also the number of events so far.
     pub(super) sub: u32,
 }
 
 impl Step {
-    /// The revision that a reader inside sees: the new one once something was written.
+    /// The revision that reads within this step see: the new revision once anything has been written.
     pub(super) fn revision(&self) -> Revision {
         if self.sub == 0 { self.begin } else { self.begin.next() }
     }
 }
 
 impl Machine {
-    /// A revision in the making.
+    /// Starts building a revision.
     pub(super) fn begin(&self) -> Step {
         Step { begin: self.state.revision, sub: 0 }
     }
@@ -40,7 +40,7 @@ impl Machine {
         request: pb::PutRequest,
         waiting: bool,
     ) -> Result<Answer, MachineError> {
-        // The order of the two checks is etcd's.
+        // The two checks run in the same order as in etcd.
         self.check_lease(request.lease)?;
         self.check_exists(&request)?;
         let mut step = self.begin();
@@ -49,7 +49,7 @@ impl Machine {
         Ok(Answer::Put(response))
     }
 
-    /// A put of an unknown lease is refused.
+    /// Rejects a put that refers to an unknown lease.
     pub(super) fn check_lease(&self, lease: i64) -> Result<(), MachineError> {
         if lease != 0 && !self.leases.contains_key(&LeaseId(lease)) {
             return Err(ApplyError::LeaseNotFound.into());
@@ -57,7 +57,7 @@ impl Machine {
         Ok(())
     }
 
-    /// A put that keeps the value or the lease needs a key that has one.
+    /// Rejects a put with `ignore_value` or `ignore_lease` if the key doesn't exist.
     pub(super) fn check_exists(&self, request: &pb::PutRequest) -> Result<(), MachineError> {
         if (request.ignore_value || request.ignore_lease) && self.index.latest(&request.key).is_none() {
             return Err(ApplyError::KeyNotFound.into());
@@ -65,7 +65,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Writes one key; the header is the caller's.
+    /// Writes one key. The caller sets the response header.
     pub(super) fn put_step(
         &mut self,
         values: &dyn Values,
@@ -99,7 +99,7 @@ impl Machine {
             create_revision: previous.as_ref().map_or(revision, |meta| meta.create_revision),
             version: previous.as_ref().map_or(1, |meta| meta.version + 1),
             lease,
-            // A put that creates the key has none, also where this very revision deleted it.
+            // A put that creates the key has no previous version, even if the key was deleted in this same revision.
             prev: previous.as_ref().and_then(|meta| self.before(step, meta)),
         };
         let old_lease = previous.map_or(LeaseId(0), |meta| meta.lease);
@@ -121,7 +121,7 @@ impl Machine {
         Ok(Answer::DeleteRange(response))
     }
 
-    /// Deletes what lives in a range, in key order; the header is the caller's.
+    /// Deletes the live keys in a range, in key order. The caller sets the response header.
     pub(super) fn delete_step(
         &mut self,
         values: &dyn Values,
@@ -132,7 +132,7 @@ impl Machine {
         let range = KeyRange::from_etcd(request.key, request.range_end);
         let found = self.index.range(&range, step.begin.next(), 0);
         let mut response = pb::DeleteRangeResponse::default();
-        // Read before the first delete: a failed read must leave nothing behind.
+        // Read before the first delete, so that a failed read leaves no partial changes.
         if request.prev_kv && waiting {
             for meta in &found {
                 let event = self.event(values, &meta.key, meta.mod_revision, meta.sub)?;
@@ -154,7 +154,7 @@ impl Machine {
         self.attach(&meta.key, meta.lease, LeaseId(0));
     }
 
-    /// Where a key's newest version below the revision in the making is, given its newest of all.
+    /// Locates a key's last version before the revision being built, given its newest version.
     fn before(&self, step: &Step, newest: &KeyMeta) -> Option<(Revision, u32)> {
         if newest.mod_revision <= step.begin {
             return Some((newest.mod_revision, newest.sub));
@@ -163,7 +163,7 @@ impl Machine {
     }
 }
 
-/// The message of a version, with its value when its event is given.
+/// Builds the `KeyValue` for a key version. The value is included only if `event` is given.
 pub(super) fn key_value(meta: &KeyMeta, event: Option<&Event>) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: meta.key.clone(),

@@ -1,5 +1,5 @@
-//! Leases as the log knows them: what was granted and which keys are attached. When one expires is the leader's clock's
-//! affair, not the machine's.
+//! Replicated lease state: the granted leases and their attached keys. Expiry is decided by the leader's timers, not by
+//! the machine.
 
 use std::collections::BTreeSet;
 
@@ -11,35 +11,35 @@ use tailwater_eventlog::LeaseId;
 use super::{Machine, MachineError, encode, header};
 use crate::{Answer, ApplyError};
 
-/// Seconds; etcd's bound.
+/// Maximum TTL in seconds, as in etcd.
 const TTL_MAX: i64 = 9_000_000_000;
 
 /// A lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseRecord {
-    /// Seconds, as granted.
+    /// The granted TTL in seconds.
     pub(crate) ttl: i64,
-    /// Seconds left at the last checkpoint; 0: none was made.
+    /// Seconds left at the last checkpoint; 0 if there is no checkpoint.
     pub(crate) remaining: i64,
     /// Attached keys.
     pub(crate) keys: BTreeSet<Bytes>,
 }
 
-/// A change that the leader's clock must know of.
+/// A change that affects the leader's lease timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseChange {
-    /// A lease of this many seconds exists now.
+    /// The lease was granted with this TTL in seconds.
     Granted(LeaseId, i64),
-    /// It had this many seconds left when the leader looked; 0: its whole TTL.
+    /// The lease had this many seconds left at the leader's checkpoint; 0 means its full TTL.
     Checkpointed(LeaseId, i64),
-    /// It is gone.
+    /// The lease was revoked or has expired.
     Gone(LeaseId),
 }
 
 impl Machine {
     pub(super) fn lease_grant(&mut self, request: &pb::LeaseGrantRequest) -> Result<Answer, MachineError> {
         let id = LeaseId(request.id);
-        // The proposer chooses ids; 0 is none.
+        // The proposer chooses the ID, and 0 means no lease.
         if id == LeaseId(0) {
             return Err(ApplyError::LeaseNotFound.into());
         }
@@ -83,7 +83,8 @@ impl Machine {
         Answer::Done
     }
 
-    /// Removes the lease and, in one revision and in key order, its keys. `false` when there is none.
+    /// Removes the lease and deletes its keys in one revision, in key order. Returns `false` if the lease doesn't
+    /// exist.
     fn revoke(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
         let mut step = self.begin();
@@ -97,7 +98,7 @@ impl Machine {
         true
     }
 
-    /// Moves a key from one lease to another; 0 is none.
+    /// Moves a key from one lease to another. ID 0 means no lease.
     pub(super) fn attach(&mut self, key: &[u8], old: LeaseId, new: LeaseId) {
         if old == new {
             return;

@@ -1,15 +1,16 @@
-//! The format level: a number in the state that says what every member of the group can read. Commands and rows that earlier
-//! releases don't know are used only from the level on that brought them.
+//! The format level: a number in the state that says which formats every member of the cell can read. New commands and
+//! rows are used only after the cell reaches the level that introduced them.
 //!
-//! | level | brought |
+//! | level | introduced |
 //! |---|---|
-//! | 1 | what the first release knows |
+//! | 1 | the formats of the first release |
 //! | 2 | the command that raises the level, the table of terms, the revision at which a password was set, the refusal of reads below revision -1 in txns that write, and more than one learner |
 //!
-//! The leader raises the level once every member supports the next one (`replica/level.rs`). The level never falls, so a
-//! program that supports less than the level of a state refuses to open it.
+//! The leader raises the level once every member supports the next one (`replica/level.rs`). The level never decreases,
+//! and a program refuses to open a state whose level it doesn't support.
 //!
-//! The table of terms begins where the level became 2. All members have the same rows of it at the same position.
+//! The table of terms starts at the position where the level became 2. At any given position, it is the same on all
+//! members.
 
 use bytes::Bytes;
 use tailwater_api::write;
@@ -22,25 +23,26 @@ use crate::term_table::TermTable;
 /// The highest format level that this program supports.
 pub const FORMAT_LEVEL: u32 = 2;
 
-/// The level that brought the table of terms.
+/// The level that introduced the table of terms.
 const TERMS_LEVEL: u32 = 2;
 
-/// The level from which on a txn that writes can't read at a revision below -1. Members must agree on what is applied.
+/// From this level onwards, a txn that writes can't read at a revision below -1. This needs a level because all members
+/// must apply a txn in the same way.
 pub(super) const NEGATIVE_LEVEL: u32 = 2;
 
-/// The level from which on a group may have more than one learner.
+/// From this level onwards, a cell may have more than one learner.
 pub(super) const LEARNERS_LEVEL: u32 = 2;
 
-/// The level that brought `password_revision` of users.
+/// The level that introduced the `password_revision` of users.
 pub(super) const PASSWORDS_LEVEL: u32 = 2;
 
-/// Looks at the level of a stored state before anything else of it is read.
+/// Checks the format level of a stored state before any other row is decoded.
 ///
 /// # Errors
-/// A newer release wrote the state: its level, and what to do.
+/// A newer release wrote the state. The message gives the level and the remedy.
 pub(super) fn check_supported(rows: &[(Bytes, Bytes)]) -> Result<(), StorageError> {
     let row = rows.iter().find(|(key, _)| key == encode::LEVEL);
-    // After the format byte.
+    // Skip the format byte.
     let level = row.and_then(|(_, value)| value.get(1..5)?.try_into().ok()).map(u32::from_be_bytes);
     match level {
         Some(level) if level > FORMAT_LEVEL => Err(StorageError::Inconsistent(format!(
@@ -52,12 +54,12 @@ pub(super) fn check_supported(rows: &[(Bytes, Bytes)]) -> Result<(), StorageErro
 }
 
 impl Machine {
-    /// The format level of the group.
+    /// The cell's format level.
     pub(crate) fn level(&self) -> u32 {
         self.level
     }
 
-    /// Raises the level by one. A proposal that comes twice changes nothing.
+    /// Raises the level by one. A duplicate proposal changes nothing.
     pub(super) fn raise_level(&mut self, request: &write::RaiseLevel) -> Result<Answer, MachineError> {
         if request.level > FORMAT_LEVEL {
             return Err(MachineError::Unknown);
@@ -72,7 +74,7 @@ impl Machine {
         Ok(Answer::Done)
     }
 
-    /// Begins a row of the table with the last entry that was applied.
+    /// Adds a row to the table of terms, starting at the last applied entry.
     pub(super) fn note_term(&mut self) {
         if self.level < TERMS_LEVEL {
             return;

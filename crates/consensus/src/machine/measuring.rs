@@ -10,7 +10,7 @@ use tailwater_eventlog::{Event, KeyIndex, LogState, Position, Revision, StorageE
 
 use super::{Machine, Values};
 
-/// Commands of a batch.
+/// Commands per batch.
 const BATCH: u64 = 64;
 
 /// A member that writes nothing.
@@ -18,7 +18,7 @@ pub struct Applying {
     machine: Machine,
 }
 
-/// A put reads nothing.
+/// Empty storage, which is enough because a plain put reads nothing.
 struct Nothing;
 
 impl Values for Nothing {
@@ -38,10 +38,10 @@ impl Default for Applying {
 }
 
 impl Applying {
-    /// Applies a put; what a batch has gathered is dropped where a member would write it.
+    /// Applies a put. A full batch is dropped at the point where a real member would write it.
     ///
     /// # Panics
-    /// The machine refuses it.
+    /// The machine rejects the put.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
         self.apply(Command::Put(PutRequest { key, value, ..Default::default() }));
     }

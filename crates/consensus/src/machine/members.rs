@@ -1,7 +1,8 @@
-//! The group as the log knows it: bootstrap, members and the raft configuration that follows from them, cluster version.
+//! Replicated state about the cell: bootstrap, members, the raft configuration derived from them, and the cluster
+//! version.
 //!
-//! Invariants: once founded, `conf_state` names exactly the members, learners apart from voters, each list sorted; no id
-//! is both a member and removed.
+//! Invariants: after bootstrap, `conf_state` lists exactly the members, with voters and learners in separate sorted
+//! lists; no ID is both a member and removed.
 
 use raft::eraftpb::ConfState;
 use tailwater_api::{tail, write};
@@ -11,19 +12,19 @@ use super::level::LEARNERS_LEVEL;
 use super::{Machine, MachineError, encode};
 use crate::{Answer, ApplyError};
 
-/// The group at a position, for raft and the transport.
+/// The cell's membership at one position, for raft and the transport.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Group {
     /// The raft configuration.
     pub(crate) conf_state: ConfState,
-    /// By id; empty before bootstrap.
+    /// The members, sorted by ID; empty before bootstrap.
     pub(crate) members: Vec<Member>,
-    /// Ids that never return, sorted.
+    /// Sorted IDs of removed members. They are never reused.
     pub(crate) removed: Vec<MemberId>,
 }
 
 impl Machine {
-    /// Founds the history. A second one changes nothing: two leaders may both have proposed it.
+    /// Founds the history. A second bootstrap changes nothing, since two leaders may each have proposed one.
     pub(super) fn bootstrap(&mut self, request: write::Bootstrap) -> Result<Answer, MachineError> {
         if self.bootstrapped() || request.history_id == 0 {
             return Ok(Answer::Done);
@@ -33,7 +34,7 @@ impl Machine {
             return Err(StorageError::Inconsistent(reason.into()).into());
         }
         self.state.history = HistoryId(request.history_id);
-        // A restored store stands at a later one.
+        // A restored store is already at a later revision.
         self.state.revision = self.state.revision.max(Revision(1));
         self.cluster_id = request.cluster_id;
         self.store(encode::CLUSTER_ID.to_vec(), Some(encode::number(request.cluster_id)));
@@ -44,7 +45,7 @@ impl Machine {
         Ok(Answer::Done)
     }
 
-    /// The group goes on as one member alone, with a history of its own.
+    /// Shrinks the cell to a single member and starts a new history.
     pub(super) fn force_new_cluster(&mut self, request: &write::ForceNewCluster) -> Answer {
         let survivor = MemberId(request.member_id);
         if !self.members.contains_key(&survivor) || request.history_id == 0 {
@@ -61,7 +62,7 @@ impl Machine {
         Answer::Done
     }
 
-    /// Name and client URLs of a member; one that was removed stays so.
+    /// Updates a member's name and client URLs. Has no effect on a removed member.
     pub(super) fn publish_member(&mut self, request: write::PublishMember) -> Answer {
         let Some(published) = request.member.map(member) else { return Answer::Done };
         let Some(known) = self.members.get(&published.id) else { return Answer::Done };
@@ -75,7 +76,7 @@ impl Machine {
         Answer::Done
     }
 
-    /// The order of the checks, here and below, is etcd's.
+    /// Adds a member. Here and below, the checks run in the same order as in etcd.
     pub(super) fn member_add(&mut self, request: write::MemberAdd) -> Result<Answer, ApplyError> {
         let member = request.member.map(member).ok_or(ApplyError::MemberNotFound)?;
         if self.removed.contains(&member.id) || member.id == MemberId(0) {
@@ -97,7 +98,7 @@ impl Machine {
     pub(super) fn member_remove(&mut self, request: &write::MemberRemove) -> Result<Answer, ApplyError> {
         let id = MemberId(request.id);
         let member = self.members.get(&id).ok_or(ApplyError::MemberNotFound)?;
-        // A group of none could decide nothing any more, and no check of the leader may be what keeps it from that.
+        // A cell without voters could never commit again. Don't rely on the leader's checks alone to prevent that.
         let voters = self.members.values().filter(|known| !known.is_learner).count();
         if !member.is_learner && voters == 1 {
             return Err(ApplyError::MemberNotFound);
@@ -135,14 +136,14 @@ impl Machine {
             self.store(encode::CLUSTER_VERSION.to_vec(), Some(encode::text(&self.cluster_version)));
             self.output.facts.push(Fact::ClusterVersion(self.cluster_version.clone()));
             if self.cluster_version == self.downgrade {
-                // It is done.
+                // The downgrade is complete.
                 self.set_downgrade(String::new());
             }
         }
         Answer::Done
     }
 
-    /// Empty: none is under way.
+    /// Sets the downgrade target. An empty target means that no downgrade is in progress.
     pub(super) fn set_downgrade(&mut self, target: String) -> Answer {
         if self.downgrade != target {
             let stored = (!target.is_empty()).then(|| encode::text(&target));
@@ -153,7 +154,7 @@ impl Machine {
         Answer::Done
     }
 
-    /// The group as it is now.
+    /// Returns the current membership.
     pub(crate) fn group(&self) -> Group {
         Group {
             conf_state: self.conf_state.clone(),
@@ -167,7 +168,7 @@ impl Machine {
         self.members.insert(member.id, member);
     }
 
-    /// Its id never returns.
+    /// Removes a member and records its ID, so that the ID is never reused.
     fn drop_member(&mut self, id: MemberId) {
         self.members.remove(&id);
         self.store(encode::member_key(id), None);
@@ -209,7 +210,7 @@ pub(super) fn member(member: tail::Member) -> Member {
     }
 }
 
-/// A member as the log's commands carry it.
+/// Converts a member to the message used in commands.
 pub(crate) fn member_message(member: &Member) -> tail::Member {
     tail::Member {
         id: member.id.0,

@@ -4,12 +4,12 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
 
-/// Bytes beside key and value.
+/// Bytes charged for a put in addition to its key and value.
 const PUT_OVERHEAD: u64 = 256;
-/// Bytes of a lease.
+/// Bytes charged for a lease.
 const LEASE_OVERHEAD: u64 = 64;
 
-/// Bytes that a command is counted with; 0 for one that needs no space. A txn counts its dearer branch.
+/// Returns the bytes charged for a command; 0 if it needs no space. A txn is charged for its more expensive branch.
 pub(crate) fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(put) => put_cost(put),

@@ -1,4 +1,4 @@
-//! Ranges inside a txn, with etcd's order of fetching, filtering, sorting and cutting.
+//! Ranges inside a txn. Keys are fetched, filtered, sorted and truncated in the same order as in etcd.
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -11,7 +11,7 @@ use super::{Machine, MachineError, Values, header};
 use crate::ApplyError;
 
 impl Machine {
-    /// A range's revision must be readable, seen from before the txn.
+    /// Checks that a range's revision is readable in the state before the txn.
     pub(super) fn check_range(&self, request: &pb::RangeRequest) -> Result<(), MachineError> {
         if request.revision == 0 {
             return Ok(());
@@ -71,8 +71,9 @@ impl Machine {
     }
 }
 
-/// How many keys to look at: one above the limit shows whether there are more; an order or a filter needs them all.
-/// A target without an order does not count as an order here, so it sorts only the lowest keys: etcd's quirk.
+/// Returns how many keys to fetch. One more than the limit shows whether there are more; sorting or filtering needs all
+/// keys. A sort target without a sort order doesn't count here, so only the lowest keys get sorted. This matches a
+/// quirk of etcd.
 fn fetch_limit(request: &pb::RangeRequest, limit: usize) -> usize {
     let filtered = request.min_mod_revision != 0
         || request.max_mod_revision != 0
@@ -81,7 +82,7 @@ fn fetch_limit(request: &pb::RangeRequest, limit: usize) -> usize {
     if limit == 0 || filtered || request.sort_order() != SortOrder::None { 0 } else { limit.saturating_add(1) }
 }
 
-/// The revision filters; bounds are inclusive and 0 is no bound.
+/// Whether a key passes the revision filters. Bounds are inclusive, and 0 means unbounded.
 fn passes(request: &pb::RangeRequest, meta: &KeyMeta) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(meta.mod_revision.0, request.min_mod_revision, request.max_mod_revision)
@@ -92,7 +93,7 @@ fn sort_target(request: &pb::RangeRequest) -> SortTarget {
     request.sort_target()
 }
 
-/// `None` where the order of the index is what is asked for.
+/// Returns the sort order, or `None` if the index order already matches the request.
 fn sort_order(request: &pb::RangeRequest) -> Option<SortOrder> {
     match (request.sort_order(), sort_target(request)) {
         (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => None,

@@ -1,4 +1,4 @@
-//! Rows of the machine's own state for a store that is made without a machine: a restored one.
+//! Builds the machine's state rows for a restored store, which is created without running a machine.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
@@ -41,7 +41,7 @@ pub(crate) fn restored(digest: &[u8]) -> Row {
     (encode::RESTORED.to_vec(), [&[encode::FORMAT], digest].concat())
 }
 
-/// Empty: nothing was.
+/// Returns the digest of the backup that the store was restored from; empty if it wasn't restored.
 pub(crate) fn restored_digest(events: &EventLog) -> Result<Bytes, StorageError> {
     let value = events.state_get(encode::RESTORED)?;
     Ok(value.map(|value| value.slice(1.min(value.len())..)).unwrap_or_default())

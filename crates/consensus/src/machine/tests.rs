@@ -314,15 +314,15 @@ fn keys_come_to_a_lease_and_leave_it_as_in_etcd() {
     world.run(Command::Put(kept)).unwrap();
     assert_eq!((keys(&world, 1), keys(&world, 2)), (vec![Bytes::from("d")], vec![Bytes::from("b")]));
     assert_eq!(world.run(leased("a", 9)), Err(ApplyError::LeaseNotFound));
-    // In a txn: out of one lease and into another, and out by a delete.
+    // In one txn, move a key to another lease, and detach a second key by deleting it.
     let moved = pb::PutRequest { lease: 2, ..put("d", "3") };
     world.txn(then([Request::RequestPut(moved), Request::RequestDeleteRange(delete("b", ""))])).unwrap();
     assert_eq!((keys(&world, 1), keys(&world, 2)), (vec![], vec![Bytes::from("d")]));
-    // A lease without keys goes without a revision.
+    // Revoking a lease without keys creates no revision.
     let before = world.revision();
     world.run(Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 })).unwrap();
     assert_eq!(world.revision(), before);
-    // Expiry is a revision for each lease that had keys; one that is gone already is passed over.
+    // Expiry creates one revision per lease with keys, and skips leases that are already gone.
     world.run(leased("e", 3)).unwrap();
     world.run(Command::LeaseExpire(write::LeaseExpire { ids: vec![3, 1, 2] })).unwrap();
     let deleted: Vec<_> = world.last.write.events.iter().map(|event| (event.key(), event.revision().0)).collect();

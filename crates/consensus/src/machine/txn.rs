@@ -1,4 +1,4 @@
-//! Txn: the path is chosen up front, checked whole, then executed.
+//! Txns: the branches are chosen up front, then all their operations are checked, and then they are executed.
 
 use tailwater_api::compare::{Compared, holds};
 use tailwater_api::etcdserverpb as pb;
@@ -10,7 +10,7 @@ use super::kv::Step;
 use super::{Machine, MachineError, Values, header};
 use crate::Answer;
 
-/// Which branch is taken, here and in the nested txns of that branch, in their order.
+/// The branch taken by a txn, and by each nested txn in that branch, in order.
 struct Path {
     succeeded: bool,
     nested: Vec<Path>,
@@ -55,7 +55,7 @@ impl Machine {
         Ok(path)
     }
 
-    /// The path's puts and ranges in their order, nested txns in their place: the first error is the txn's.
+    /// Checks the puts and ranges on the path in execution order, including nested txns. The first error fails the txn.
     fn check_ops(&self, path: &Path, txn: &pb::TxnRequest) -> Result<(), MachineError> {
         let mut nested = path.nested.iter();
         for op in path.branch(txn) {
@@ -104,11 +104,11 @@ impl Machine {
                 Some(Request::RequestTxn(inner)) => {
                     let path = nested.next().expect("one path per nested txn");
                     let mut response = self.execute(values, step, path, inner, waiting)?;
-                    // A nested txn's header is there and empty, in etcd too.
+                    // As in etcd, a nested txn's header is present but empty.
                     response.header = Some(pb::ResponseHeader::default());
                     Some(Response::ResponseTxn(response))
                 }
-                // Refused before it is proposed; harmless should a proposer let it through.
+                // Empty operations are rejected before they are proposed, but are harmless if one gets through.
                 None => None,
             };
             if waiting {
@@ -124,7 +124,7 @@ impl Machine {
         let found = self.index.range(&range, self.state.revision, 0);
         let by_value = compare.target == CompareTarget::Value as i32;
         if found.is_empty() {
-            // A missing key has no value to compare with; its numbers are 0.
+            // A missing key has no value to compare, and its numeric fields are 0.
             return Ok(!by_value && holds(compare, Compared::default()));
         }
         for meta in &found {

@@ -1,5 +1,5 @@
-//! The seam to the storage device: a flat directory of files, each operation as strong as POSIX makes it and no
-//! stronger. [`RealDisk`] is the file system, [`SimDisk`](super::SimDisk) a directory in memory that can lose power.
+//! The storage interface: a flat directory of files, with exactly the guarantees that POSIX gives. [`RealDisk`] uses
+//! the file system. [`SimDisk`](super::SimDisk) is an in-memory directory that can simulate power loss.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,73 +12,74 @@ use rustix::io::Errno;
 
 /// One flat directory.
 ///
-/// A change is *visible* when its call returns, and *durable* only later: the content of a file after
-/// [`DiskFile::sync`], names (create, rename, remove) after [`Disk::sync_dir`], and names in the order they were made.
+/// A change is *visible* when its call returns, but becomes *durable* only later. File contents are durable after
+/// [`DiskFile::sync`], and name changes (create, rename, remove) after [`Disk::sync_dir`]. Name changes become durable
+/// in order.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes a new empty file.
+    /// Creates an empty file.
     ///
     /// # Errors
-    /// `AlreadyExists`, or what the device says.
+    /// `AlreadyExists`, or a device error.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound`, or what the device says.
+    /// `NotFound`, or a device error.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// The names in the directory, sorted.
     ///
     /// # Errors
-    /// Errors of the device.
+    /// Any device error.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// Gives a file another name, replacing what had it.
+    /// Renames a file, replacing any existing file with the new name.
     ///
     /// # Errors
-    /// Errors of the device.
+    /// Any device error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a name; who has the file open goes on reading it.
+    /// Unlinks a file. Open handles can still read it.
     ///
     /// # Errors
-    /// Errors of the device.
+    /// Any device error.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes all names durable.
     ///
     /// # Errors
-    /// Errors of the device.
+    /// Any device error.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
-/// An open file. Reads and writes name their offset; the handle has no position and may be shared.
+/// An open file. Reads and writes take an offset, so the handle has no position and can be shared.
 pub trait DiskFile: Send + Sync {
     /// Bytes in the file.
     ///
     /// # Errors
-    /// Errors of the device.
+    /// Any device error.
     fn size(&self) -> io::Result<u64>;
     /// Writes all bytes; a gap between the old end and `offset` reads as zeros.
     ///
     /// # Errors
-    /// Errors of the device; some of the bytes may have been written.
+    /// Any device error; some of the bytes may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Fills `buffer` from `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the file ends before, or what the device says.
+    /// `UnexpectedEof` if the file is too short, or a device error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Makes content and length durable.
     ///
     /// # Errors
-    /// Errors of the device. Earlier writes are then in an unknown state, so the file must not be used again.
+    /// Any device error. Earlier writes are then in an unknown state, so the file must not be used again.
     fn sync(&self) -> io::Result<()>;
-    /// Makes room ahead, which reads as zeros, so that writes up to `len` bytes don't make the file longer; tells how long it
-    /// is now. It stays shorter where the device can't or is full: then a write makes it longer, or fails.
+    /// Preallocates zero-filled space, so that writes up to `len` bytes don't extend the file. Returns the new length.
+    /// The file stays shorter if the device is full or can't preallocate. A later write then extends it or fails.
     ///
     /// # Errors
-    /// Other errors of the device.
+    /// Any other device error.
     fn reserve(&self, len: u64) -> io::Result<u64>;
-    /// Cuts the file to `len` bytes.
+    /// Truncates the file to `len` bytes.
     ///
     /// # Errors
-    /// Errors of the device.
+    /// Any device error.
     fn truncate(&self, len: u64) -> io::Result<()>;
 }
 
@@ -89,10 +90,10 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens the directory, made (and made durable in its parent) if missing.
+    /// Opens the directory. If it is missing, creates it and syncs its parent.
     ///
     /// # Errors
-    /// Errors of the file system.
+    /// Any file system error.
     pub fn new(dir: impl Into<PathBuf>) -> io::Result<Self> {
         let dir = dir.into();
         std::fs::create_dir_all(&dir)?;
@@ -116,7 +117,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
-            // A name that is no UTF-8 is none of ours.
+            // The log never creates names that aren't UTF-8.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }

@@ -5,32 +5,32 @@ use std::io;
 /// Why the raft log can't be opened, read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftLogError {
-    /// The device refused an operation.
+    /// An IO operation failed.
     #[error("{file}: {operation}: {source}")]
     Io {
-        /// The file, by its name in the raft directory; empty for the directory itself.
+        /// The file's name in the raft directory; empty for the directory itself.
         file: String,
         /// The operation that failed.
         operation: &'static str,
         /// The device's error.
         source: io::Error,
     },
-    /// Bytes that were once synced are not what was written.
+    /// Synced data no longer matches what was written.
     #[error("{file}: corrupt at offset {offset}: {reason}")]
     Corrupt {
-        /// The file, by its name in the raft directory.
+        /// The file's name in the raft directory.
         file: String,
-        /// Offset in bytes of the record (or header) that does not check.
+        /// Byte offset of the invalid record or header.
         offset: u64,
         /// The check that failed.
         reason: String,
     },
-    /// A file that must be there is not.
+    /// A required file is missing.
     #[error("{file}: missing: {reason}")]
     Missing {
-        /// Where the gap is, by a file's name in the raft directory.
+        /// The name of a file at the gap, in the raft directory.
         file: String,
-        /// How it is known.
+        /// How the gap was detected.
         reason: String,
     },
     /// One entry is larger than a record can hold.
@@ -38,22 +38,22 @@ pub enum RaftLogError {
     TooLarge {
         /// The entry's index.
         index: u64,
-        /// Its bytes.
+        /// The entry's size in bytes.
         bytes: usize,
     },
-    /// The entries asked for are below the first index.
+    /// The requested entries are below the first index.
     #[error("entries below {first_index} are trimmed")]
     Compacted {
         /// The first index held.
         first_index: u64,
     },
-    /// The entries asked for are above the last index.
+    /// The requested entries are above the last index.
     #[error("no entries above {last_index}")]
     Unavailable {
         /// The last index held.
         last_index: u64,
     },
-    /// An earlier write or sync failed; what the files hold is unknown until the log is opened again.
+    /// An earlier write or sync failed. The files' contents are unknown until the log is reopened.
     #[error("the raft log failed before and takes no more writes")]
     Failed,
 }
@@ -69,7 +69,8 @@ impl RaftLogError {
 }
 
 impl From<RaftLogError> for raft::Error {
-    /// Converts it for raft-rs's `Storage`: trimmed and missing entries have errors of their own there, and all others are opaque.
+    /// Converts the error for raft-rs's `Storage`, which has variants for trimmed and unavailable entries. Other errors
+    /// are opaque.
     fn from(error: RaftLogError) -> Self {
         Self::Store(match error {
             RaftLogError::Compacted { .. } => raft::StorageError::Compacted,

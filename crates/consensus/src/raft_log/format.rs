@@ -1,4 +1,4 @@
-//! The bytes of segments and records. The prose is in [`raft_log`](super).
+//! Encodes and decodes segments and records. The format is described in [`raft_log`](super).
 
 use raft::eraftpb::{Entry, HardState};
 
@@ -12,7 +12,7 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 108;
 pub(super) const RECORD_HEADER_BYTES: usize = 12;
 /// Bytes of a whole sync mark.
 pub(super) const MARK_BYTES: usize = RECORD_HEADER_BYTES + 8;
-/// A batch's payload is split into several records beyond this.
+/// A batch larger than this is split into several records.
 pub(super) const PAYLOAD_BYTES_SOFT_MAX: usize = 16 << 20;
 
 const TAG: [u8; 3] = *b"twr";
@@ -23,15 +23,15 @@ const ENTRY_HEADER_BYTES: usize = 17;
 /// The kind of a record; the fourth byte of its tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Entries and perhaps a hard state.
+    /// Entries and an optional hard state.
     Batch = 1,
     /// Everything below an offset of this file is synced.
     Mark = 2,
     /// Entries up to an index are no longer needed.
     Trim = 3,
-    /// All entries are dropped; the log goes on above an index.
+    /// All entries are dropped, and the log continues after the given index.
     Reset = 4,
-    /// The log goes on in another segment.
+    /// The log continues in the next segment.
     Seal = 5,
 }
 
@@ -46,16 +46,16 @@ impl Kind {
 pub struct LogPoint {
     /// The index.
     pub index: u64,
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
 }
 
-/// The head of a segment: all that is to be known of the log before it.
+/// A segment header. Contains everything that recovery needs to know about the log before this segment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct SegmentHeader {
     /// Mixed into the checksum of each record of this segment.
     pub(super) salt: u64,
-    /// 1 for the first segment ever, then one more each.
+    /// Starts at 1 and increases by one per segment.
     pub(super) sequence: u64,
     /// Bytes of the previous segment that belong to the log; 0 for the first.
     pub(super) previous_bytes: u64,
@@ -96,7 +96,7 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes the head of a segment; the error is the reason.
+    /// Decodes a segment header, or returns the reason why it is invalid.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let Some(bytes) = bytes.get(..SEGMENT_HEADER_BYTES) else {
             return Err(format!("segment header ends after {} of {SEGMENT_HEADER_BYTES} bytes", bytes.len()));
@@ -108,7 +108,7 @@ impl SegmentHeader {
         let version = reader.u32().expect("length checked above");
         let body = SEGMENT_HEADER_BYTES - 4;
         let stored = Reader(&bytes[body..]).u32().expect("length checked above");
-        // The checksum is judged first: a flipped bit in the version is corruption and not a newer release.
+        // Verify the checksum first, so that a flipped bit in the version isn't mistaken for a newer release.
         if crc32c::crc32c(&bytes[..body]) != stored {
             return Err("segment header checksum".to_owned());
         }
@@ -124,7 +124,7 @@ impl SegmentHeader {
             trim: LogPoint { index: next(), term: next() },
             last: LogPoint { index: next(), term: next() },
         };
-        // Whatever begins here has the next index.
+        // The segment's first index is `last.index + 1`, which must not overflow.
         if header.last.index == u64::MAX {
             return Err("segment header: no entry can follow".to_owned());
         }
@@ -132,12 +132,12 @@ impl SegmentHeader {
     }
 }
 
-/// The name of a segment: its sequence and the first index that it can hold when it begins, both in hex.
+/// Returns a segment's file name: its sequence number and the log's next index at creation, both in hex.
 pub(super) fn segment_name(sequence: u64, first_index: u64) -> String {
     format!("{sequence:016x}-{first_index:016x}.log")
 }
 
-/// The sequence in a segment's name; `None` when the name is not a segment's.
+/// Parses the sequence number from a segment's file name. Returns `None` for other files.
 pub(super) fn segment_sequence(name: &str) -> Option<u64> {
     let (sequence, first) = name.strip_suffix(".log")?.split_once('-')?;
     if sequence.len() != 16 || first.len() != 16 {
@@ -164,7 +164,8 @@ pub(super) struct RawRecord<'a> {
     pub(super) end: usize,
 }
 
-/// Checksum of a record: over its header (without the checksum) and payload, begun with what binds it to its place.
+/// Computes a record's checksum over its header (without the checksum field) and payload. The salt and offset come
+/// first, which ties the record to its location.
 fn record_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
     let mut place = [0; 16];
     place[..8].copy_from_slice(&salt.to_le_bytes());
@@ -172,7 +173,7 @@ fn record_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&place), rest)
 }
 
-/// Appends one record to `out`, whose first byte will lie at `base` in the file.
+/// Appends one record to `out`, a buffer that will be written at file offset `base`.
 fn put_record(out: &mut Vec<u8>, salt: u64, base: u64, kind: Kind, payload: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 8]);
@@ -224,7 +225,7 @@ pub(super) fn put_numbers(out: &mut Vec<u8>, salt: u64, base: u64, kind: Kind, n
     });
 }
 
-/// Checks the record at `at` in `bytes`, which begin at offset `base` of the file; the error is the reason.
+/// Verifies the record at `at` in `bytes`, which start at file offset `base`. Returns the reason if it is invalid.
 pub(super) fn check_record(bytes: &[u8], at: usize, base: u64, salt: u64) -> Result<RawRecord<'_>, String> {
     let rest = &bytes[at..];
     let mut reader = Reader(rest);
@@ -246,7 +247,7 @@ pub(super) fn check_record(bytes: &[u8], at: usize, base: u64, salt: u64) -> Res
     Ok(RawRecord { kind, payload, end: at + end })
 }
 
-/// Decodes a checked payload; the error is the reason.
+/// Decodes a verified payload, or returns the reason why it is invalid.
 pub(super) fn decode_record(kind: Kind, payload: &[u8]) -> Result<Record, String> {
     let mut reader = Reader(payload);
     let record = match kind {
@@ -269,7 +270,7 @@ fn decode_batch(reader: &mut Reader<'_>) -> Option<Record> {
     };
     let count = reader.u32()? as usize;
     let first_index = reader.u64()?;
-    // A count that the payload can't hold must not reserve memory.
+    // Don't allocate for more entries than the payload can hold.
     if count > reader.0.len() / ENTRY_HEADER_BYTES {
         return None;
     }
@@ -286,9 +287,9 @@ fn decode_batch(reader: &mut Reader<'_>) -> Option<Record> {
     Some(Record::Batch { hard_state, entries })
 }
 
-/// The first sync mark at or after `from` that vouches for bytes above `above`: its offset.
+/// Returns the offset of the first sync mark at or after `from` that covers bytes beyond `above`.
 pub(super) fn find_mark_above(bytes: &[u8], from: usize, above: usize, salt: u64) -> Option<usize> {
-    // Only the tag is looked for; the rest of a candidate must check as a record at exactly this offset.
+    // Scan for the tag only. A match must then be a valid record at exactly that offset.
     let needle = [TAG[0], TAG[1], TAG[2], Kind::Mark as u8];
     let mut at = from + 8;
     while at + 4 <= bytes.len() {

@@ -1,7 +1,7 @@
-//! Members that this one went on without, by `--force-new-cluster`. Nobody removed them: the group that they belong to may
-//! live on. So they must not be told that they were removed, which would end them for good.
+//! Members that this member left behind with `--force-new-cluster`. They weren't removed, and their cell may still be
+//! running. So they must not be told that they were removed, which would stop them permanently.
 //!
-//! For each of them there is an empty file named `left-behind-` and its ID in 16 hex digits.
+//! Each is recorded as an empty file named `left-behind-` followed by its ID in 16 hex digits.
 
 use super::notes::note;
 use super::{Disk, RaftLog, RaftLogError};
@@ -9,7 +9,7 @@ use super::{Disk, RaftLog, RaftLogError};
 const PREFIX: &str = "left-behind-";
 
 impl RaftLog {
-    /// This member goes on without these. Durable when it returns.
+    /// Records that this member continues without `members`. Durable on return.
     ///
     /// # Errors
     /// `Io`, after which the log takes no more writes; `Failed`.

@@ -1,4 +1,5 @@
-//! The small files beside the segments: `synced`, `cut` and `removed`. Their bytes are described in [`raft_log`](super).
+//! The small files next to the segments: `synced`, `cut` and `removed`. Their format is described in
+//! [`raft_log`](super).
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -7,28 +8,28 @@ use super::RaftLogError;
 use super::disk::{Disk, DiskFile};
 use super::format::{LogPoint, Reader};
 
-/// Says how far the log was synced.
+/// The file that records how far the log was synced.
 const SYNCED: &str = "synced";
 const SYNCED_MAGIC: &[u8; 8] = b"TWRFTSYN";
 const SYNCED_VERSION: u32 = 1;
 const SYNCED_BYTES: usize = 64;
 
-/// Is there while this member can't be sure that it still has all it once promised.
+/// This file exists while the member may have lost data that it had acknowledged.
 const DOUBT: &str = "cut";
 const DOUBT_BYTES: usize = 20;
 
-/// Is there once this member has left its group for good.
+/// This file exists once the member has permanently left its cell.
 pub(super) const REMOVED: &str = "removed";
 
 /// How far the log was synced when the last sync returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Synced {
-    /// Salt and sequence of the segment that was the newest.
+    /// Salt and sequence number of the newest segment at that time.
     pub(super) salt: u64,
     pub(super) sequence: u64,
-    /// Bytes of it that are synced.
+    /// The segment's synced length in bytes.
     pub(super) bytes: u64,
-    /// The last entry in them, or before them.
+    /// The last entry up to that offset. It may be in an earlier segment.
     pub(super) last: LogPoint,
     /// The commit index that was last written.
     pub(super) commit: u64,
@@ -45,7 +46,7 @@ impl Synced {
         seal(out)
     }
 
-    /// `None` for anything else: a write of it may have been torn.
+    /// Returns `None` if the bytes are invalid, for example after a torn write.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(sealed(bytes)?);
         let known = reader.take(SYNCED_MAGIC.len())? == SYNCED_MAGIC && reader.u32()? == SYNCED_VERSION;
@@ -59,28 +60,28 @@ impl Synced {
         Ok(read(disk, SYNCED, SYNCED_BYTES)?.and_then(|bytes| Self::decode(&bytes)))
     }
 
-    /// Replaces what the file says. Not synced: an older note is as true, and vouches for less.
+    /// Overwrites the file without syncing. An older version is still correct; it just covers less of the log.
     pub(super) fn write(&self, file: &dyn DiskFile) -> Result<(), RaftLogError> {
         file.write_at(0, &self.encode()).map_err(RaftLogError::io(SYNCED, "write"))
     }
 
-    /// The file, made if it is missing.
+    /// Opens the file, creating it if it is missing.
     pub(super) fn file(disk: &dyn Disk) -> Result<Arc<dyn DiskFile>, RaftLogError> {
         open_or_create(disk, SYNCED)
     }
 }
 
-/// The end that a log had before it was cut.
+/// Where the log ended before it was cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Promised {
-    /// The last entry that was synced; `u64::MAX`: nothing tells.
+    /// The last synced entry; `u64::MAX` if unknown.
     pub(super) last_index: u64,
     /// An index that was known to be committed.
     pub(super) commit: u64,
 }
 
-/// Notes, durably, that this member may have lost what it promised. Done before anything is cut, so that a crash in between
-/// leaves the note.
+/// Durably records that this member may have lost acknowledged data. Called before the log is cut, so that the record
+/// survives a crash in between.
 pub(super) fn note_doubt(disk: &dyn Disk, promised: Promised) -> Result<(), RaftLogError> {
     let before = read_doubt(disk)?.unwrap_or_default();
     let file = open_or_create(disk, DOUBT)?;
@@ -91,7 +92,7 @@ pub(super) fn note_doubt(disk: &dyn Disk, promised: Promised) -> Result<(), Raft
     file.sync().map_err(RaftLogError::io(DOUBT, "sync"))
 }
 
-/// Whether there is a doubt, and what is known of its reason. Released programs leave the file empty.
+/// Reads the `cut` file; `None` if it doesn't exist. Earlier releases leave the file empty.
 pub(super) fn read_doubt(disk: &dyn Disk) -> Result<Option<Promised>, RaftLogError> {
     let names = disk.list().map_err(RaftLogError::io("", "list"))?;
     if !names.iter().any(|name| name == DOUBT) {
@@ -104,7 +105,7 @@ pub(super) fn read_doubt(disk: &dyn Disk) -> Result<Option<Promised>, RaftLogErr
     Ok(Some(read(disk, DOUBT, DOUBT_BYTES)?.and_then(|bytes| decode(&bytes)).unwrap_or_default()))
 }
 
-/// The doubt has ended.
+/// Durably removes the `cut` file.
 pub(super) fn remove_doubt(disk: &dyn Disk) -> Result<(), RaftLogError> {
     match disk.remove(DOUBT) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(RaftLogError::io(DOUBT, "remove")(error)),
@@ -113,12 +114,12 @@ pub(super) fn remove_doubt(disk: &dyn Disk) -> Result<(), RaftLogError> {
     disk.sync_dir().map_err(RaftLogError::io("", "sync directory"))
 }
 
-/// Leaves a durable note: an empty file.
+/// Durably creates an empty marker file.
 pub(super) fn note(disk: &dyn Disk, name: &str) -> Result<(), RaftLogError> {
     open_or_create(disk, name)?.sync().map_err(RaftLogError::io(name, "sync"))
 }
 
-/// The name is durable when this returns, the content is not.
+/// Opens or creates a file. On return its name is durable, but its contents are not.
 fn open_or_create(disk: &dyn Disk, name: &str) -> Result<Arc<dyn DiskFile>, RaftLogError> {
     let file = match disk.open(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => disk.create(name),
@@ -129,7 +130,7 @@ fn open_or_create(disk: &dyn Disk, name: &str) -> Result<Arc<dyn DiskFile>, Raft
     Ok(file)
 }
 
-/// The first bytes of a file; `None` when it is missing or shorter.
+/// Reads the first `len` bytes of a file. Returns `None` if the file is missing or too short.
 fn read(disk: &dyn Disk, name: &str, len: usize) -> Result<Option<Vec<u8>>, RaftLogError> {
     let file = match disk.open(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -143,14 +144,14 @@ fn read(disk: &dyn Disk, name: &str, len: usize) -> Result<Option<Vec<u8>>, Raft
     Ok(Some(bytes))
 }
 
-/// Ends bytes with their checksum.
+/// Appends a checksum to the bytes.
 fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_le_bytes());
     bytes
 }
 
-/// The bytes before their checksum, if it fits.
+/// Verifies and strips the trailing checksum. Returns `None` on a mismatch.
 fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     (crc32c::crc32c(body) == u32::from_le_bytes(*crc)).then_some(body)

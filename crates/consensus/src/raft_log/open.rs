@@ -1,4 +1,4 @@
-//! Opening a log: first it is only read, so that a caller can look at it before anything changes on the disk.
+//! Opens a log in two steps. The first only reads, so the caller can inspect the log before anything changes on disk.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::recover::{Lost, Newest, Recovered, Replayed, replay};
 use super::view::{RaftLogView, Segment};
 use super::{RaftLog, RaftLogConfig, RaftLogError};
 
-/// Ends the name of a segment that is not yet part of the log.
+/// File name suffix of a segment that isn't part of the log yet.
 const TEMPORARY: &str = ".new";
 
-/// A log that was read, and whose files are as they were found.
+/// A log that has been read, but whose files haven't been modified.
 pub struct FoundLog {
     disk: Arc<dyn Disk>,
     config: RaftLogConfig,
@@ -26,29 +26,29 @@ pub struct FoundLog {
 }
 
 impl FoundLog {
-    /// Reads a log. An empty directory holds an empty one.
+    /// Reads a log. An empty directory yields an empty log.
     ///
     /// # Errors
-    /// `Corrupt` and `Missing` for what was synced once and can't be left out; `Io`.
+    /// `Corrupt` or `Missing` if synced data is damaged or gone and can't be discarded; `Io`.
     pub fn read(disk: Arc<dyn Disk>, config: RaftLogConfig) -> Result<Self, RaftLogError> {
         let Replayed { shared, newest, lost, headless, doubtful } = replay(&*disk, &config)?;
         let view = RaftLogView { shared: Arc::new(Mutex::new(shared)) };
         Ok(Self { disk, config, view, newest, lost, headless, doubtful })
     }
 
-    /// The entries that the end of the log has lost, if anything shows a loss.
+    /// Describes the entries lost from the end of the log, if a loss was detected.
     #[must_use]
     pub fn lost(&self) -> Option<&Lost> {
         self.lost.as_ref()
     }
 
-    /// The entries that are there.
+    /// Returns a view of the entries that were found.
     #[must_use]
     pub fn view(&self) -> RaftLogView {
         self.view.clone()
     }
 
-    /// Goes on with what is there: leaves out what doesn't check, and makes the rest durable.
+    /// Opens the log for writing: discards invalid data and makes the rest durable.
     ///
     /// # Errors
     /// `Io`.
@@ -104,7 +104,7 @@ impl FoundLog {
     }
 }
 
-/// The segment in which the writer goes on, with its sequence.
+/// Returns the segment that the writer will append to, with its sequence number.
 fn durable_segment(
     disk: &dyn Disk,
     config: &RaftLogConfig,
@@ -123,7 +123,7 @@ fn durable_segment(
     Ok((newest.sequence, segment))
 }
 
-/// Removes a segment that was being made when the process died.
+/// Removes any segment that was still being created when the process died.
 fn remove_temporary(disk: &dyn Disk) -> Result<(), RaftLogError> {
     for name in disk.list().map_err(RaftLogError::io("", "list"))? {
         if name.strip_suffix(TEMPORARY).and_then(segment_sequence).is_some() {
@@ -133,7 +133,7 @@ fn remove_temporary(disk: &dyn Disk) -> Result<(), RaftLogError> {
     Ok(())
 }
 
-/// Makes a segment: complete, and durable under its name, when this returns.
+/// Creates a segment. On return, it is complete and durable under its final name.
 pub(super) fn create_segment(disk: &dyn Disk, header: &SegmentHeader) -> Result<Segment, RaftLogError> {
     let (name, bytes) = (header.name(), header.encode());
     let file = write_whole(disk, &name, &bytes)?;
@@ -141,14 +141,14 @@ pub(super) fn create_segment(disk: &dyn Disk, header: &SegmentHeader) -> Result<
     Ok(Segment { name, file, salt: header.salt, bytes, first_index })
 }
 
-/// Writes a file whole and durably; one that has the name is replaced only then.
+/// Durably writes a whole file, and only then replaces any existing file with that name.
 fn write_whole(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<Arc<dyn DiskFile>, RaftLogError> {
     let temporary = format!("{name}{TEMPORARY}");
     let file = disk.create(&temporary).map_err(RaftLogError::io(&temporary, "create"))?;
     let written = file.write_at(0, bytes).map_err(RaftLogError::io(&temporary, "write"));
     let synced = written.and_then(|()| file.sync().map_err(RaftLogError::io(&temporary, "sync")));
     if let Err(error) = synced {
-        // It may be what fills the disk. If it stays, the next start removes it.
+        // The temporary file may be what filled the disk. If removing it fails, the next start tries again.
         drop(disk.remove(&temporary));
         return Err(error);
     }

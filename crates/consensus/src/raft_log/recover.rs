@@ -1,5 +1,5 @@
-//! Reading the segments back: what checks is replayed, a torn tail is left out, anything else is an error. Nothing here
-//! changes the disk.
+//! Reads the segments at startup. Valid records are replayed, a torn tail is discarded, and anything else is an error.
+//! This module never writes to disk.
 
 use raft::eraftpb::HardState;
 
@@ -23,17 +23,17 @@ pub struct Recovered {
     pub last_index: u64,
     /// The part that was cut off the end, if any.
     pub cut: Option<Cut>,
-    /// Whether this or an earlier open has cut anything but a torn mark, and nothing has settled since that the group lost
-    /// nothing by it.
+    /// Whether this or an earlier open discarded more than a torn mark, and the cell hasn't yet confirmed that nothing
+    /// was lost.
     pub doubtful: bool,
 }
 
-/// A tail that did not check and was, as far as can be told, never synced.
+/// Invalid bytes at the end of the log that were, as far as is known, never synced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// The segment.
     pub file: String,
-    /// Where it was cut, in bytes.
+    /// The byte offset at which the segment was cut.
     pub offset: u64,
     /// Bytes that were dropped.
     pub bytes: u64,
@@ -41,15 +41,14 @@ pub struct Cut {
     pub reason: String,
 }
 
-/// Part of the log that was synced, and isn't there any more.
+/// A part of the log that was synced but is now missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// The last entry that was synced; `None`: nothing tells. The log may still end at or above it: then only a vote or a term
-    /// is lost.
+    /// The last synced entry; `None` if unknown. If the log still reaches this index, only a vote or a term was lost.
     pub last_index: Option<u64>,
     /// An index that was known to be committed.
     pub commit: u64,
-    /// How the loss is known.
+    /// How the loss was detected.
     pub reason: String,
 }
 
@@ -59,23 +58,23 @@ pub(super) struct Replayed {
     /// `None` in an empty directory.
     pub(super) newest: Option<Newest>,
     pub(super) lost: Option<Lost>,
-    /// A newest segment of which not even the header is left.
+    /// The name of the newest segment, if it has lost even its header.
     pub(super) headless: Option<String>,
-    /// Whether this member may have promised what it doesn't hold any more.
+    /// Whether this member may have lost data that it had acknowledged.
     pub(super) doubtful: bool,
 }
 
-/// The newest segment, in which the writer goes on.
+/// The newest segment, which the writer will append to.
 pub(super) struct Newest {
     pub(super) sequence: u64,
-    /// The bytes that check, as they were read.
+    /// The valid bytes read from the segment.
     pub(super) bytes: Vec<u8>,
-    /// Whether the last run has synced these bytes and written no others.
+    /// Whether the previous run synced these bytes and wrote nothing after them.
     pub(super) is_synced: bool,
     pub(super) cut: Option<Cut>,
     /// Whether the cut is more than a torn mark.
     pub(super) cuts_promises: bool,
-    /// Why the log doesn't go on, though more of it was synced.
+    /// Why the log ends here even though more was synced.
     pub(super) damage: Option<String>,
 }
 
@@ -118,7 +117,7 @@ pub(super) fn replay(disk: &dyn Disk, config: &RaftLogConfig) -> Result<Replayed
     Ok(Replayed { doubtful: doubt.is_some() || lost.is_some() || cuts_promises, shared, newest, lost, headless })
 }
 
-/// Compares what was read with what was once synced.
+/// Detects lost data by comparing the replayed log with the records of what was synced.
 fn find_loss(
     shared: &Shared,
     newest: Option<&Newest>,
@@ -162,7 +161,7 @@ fn open_segments(disk: &dyn Disk, shared: &mut Shared) -> Result<(Vec<SegmentHea
         let bytes = file.size().map_err(RaftLogError::io(&name, "length"))?;
         let mut head = vec![0; usize::try_from(bytes).unwrap_or(usize::MAX).min(SEGMENT_HEADER_BYTES)];
         file.read_at(0, &mut head).map_err(RaftLogError::io(&name, "read"))?;
-        // Cut, or zeros from somewhere on: the checksum comes last.
+        // The header is truncated or ends in zeros. Its last four bytes should be the checksum.
         let is_cut = head.len() < SEGMENT_HEADER_BYTES || head.ends_with(&[0; 4]);
         if is_cut && newest.as_ref() == Some(&name) {
             return Ok((headers, newest));
@@ -190,7 +189,8 @@ fn read_segment(segment: &Segment) -> Result<Vec<u8>, RaftLogError> {
     Ok(bytes)
 }
 
-/// Replays a segment that another follows: it was synced to the byte before that one was made, so all must check.
+/// Replays a segment other than the newest. It was fully synced before its successor was created, so every record must
+/// be valid.
 fn replay_sealed(
     shared: &mut Shared,
     header: &SegmentHeader,
@@ -202,7 +202,7 @@ fn replay_sealed(
         let reason = format!("ends here, but {len} bytes were synced (the next segment says)");
         return Err(RaftLogError::corrupt(&segment.name, segment.bytes, reason));
     }
-    // Beyond lies at most the seal, which says no more than the next segment's being there does.
+    // Only the seal can follow, and it is redundant because the next segment exists.
     bytes.truncate(usize::try_from(len).expect("no longer than the bytes that were read"));
     let mut at = SEGMENT_HEADER_BYTES;
     while at < bytes.len() {
@@ -212,7 +212,8 @@ fn replay_sealed(
     Ok(())
 }
 
-/// Replays the newest segment, up to where it doesn't check and no mark vouches for it, or damage is accepted.
+/// Replays the newest segment up to the first invalid record. Fails if a sync mark covers that record, unless damage is
+/// accepted.
 fn replay_newest(
     shared: &mut Shared,
     header: &SegmentHeader,
@@ -237,7 +238,7 @@ fn replay_newest(
         };
         let offset = at as u64;
         if bytes[at..].iter().all(|byte| *byte == 0) {
-            // Room that was made ahead.
+            // Preallocated space.
             break;
         }
         if let Some(mark) = find_mark_above(&bytes, at, at, header.salt) {
@@ -249,8 +250,8 @@ fn replay_newest(
             damage = Some(error.to_string());
             break;
         }
-        // Nothing rests on a mark, and its bytes are known: a part of it is no loss. Any other remainder,
-        // however short, may be of a batch that was synced.
+        // Nothing depends on a mark, and its bytes are predictable, so a partial mark is no loss. Any other remainder,
+        // however short, may belong to a synced batch.
         cuts_promises = !mark_at(offset, header.salt).starts_with(without_room(&bytes[at..]));
         cut = Some(Cut { file: segment.name.clone(), offset, bytes: segment.bytes - offset, reason });
         break;
@@ -259,20 +260,21 @@ fn replay_newest(
     Ok(Newest { sequence: header.sequence, bytes, is_synced: false, cut, cuts_promises, damage })
 }
 
-/// Without the zeros at the end, which may be room that was made ahead.
+/// Strips trailing zeros, which may be preallocated space.
 fn without_room(bytes: &[u8]) -> &[u8] {
     let len = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     &bytes[..len]
 }
 
-/// The mark that a sync of everything below `offset` leaves there.
+/// Returns the mark that would be written at `offset` after a sync up to that offset.
 fn mark_at(offset: u64, salt: u64) -> Vec<u8> {
     let mut mark = Vec::with_capacity(MARK_BYTES);
     put_numbers(&mut mark, salt, offset, Kind::Mark, &[offset]);
     mark
 }
 
-/// Replays the record at `at`. The inner error: it does not check. The outer: it checks, but can't be.
+/// Replays the record at `at`. The inner error means that the record fails verification. The outer error means that it
+/// passes, but its contents are inconsistent.
 fn replay_record(
     shared: &mut Shared,
     header: &SegmentHeader,
@@ -289,7 +291,7 @@ fn replay_record(
         Record::Batch { hard_state, entries } => {
             if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
                 let is_next = shared.trim.index < first.index && first.index <= shared.last.index + 1;
-                // After the last number nothing could follow.
+                // No entry could follow index `u64::MAX`.
                 if !is_next || last.index == u64::MAX {
                     let (trim, last) = (shared.trim.index, shared.last.index);
                     return Err(corrupt(format!("entries begin at {}, the log is ({trim}, {last}]", first.index)));
@@ -330,7 +332,7 @@ fn replay_trim(shared: &mut Shared, point: LogPoint) -> Result<(), String> {
         let (trim, last) = (shared.trim.index, shared.last.index);
         return Err(format!("trim to {}, the log is ({trim}, {last}]", point.index));
     }
-    // Only the number: places and terms are dropped once, when all is read.
+    // Only move the trim point. Places and terms are dropped once, after the whole replay.
     shared.trim = point;
     Ok(())
 }
@@ -343,7 +345,8 @@ fn check_complete(shared: &mut Shared, headers: &[SegmentHeader], has_lost: bool
         return Ok(());
     }
     if has_lost && found.is_none_or(|found| found == oldest.last.index + 1) {
-        // The newest trim point is lost too. It was at the beginning of this segment or above, or those before it would be there.
+        // The latest trim point was lost too. It must have been at or after the start of this segment, or earlier
+        // segments would still exist.
         shared.trim = oldest.last;
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! A directory in memory that can lose power: for tests and for simulated clusters.
+//! An in-memory directory that can simulate power loss, for tests and simulated clusters.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,22 +11,22 @@ use rand::{Rng, SeedableRng};
 
 use super::disk::{Disk, DiskFile};
 
-/// A device writes sectors of this many bytes; a cut tears between and within them.
+/// Sector size in bytes. A power cut can tear writes both between and within sectors.
 const SECTOR_BYTES: usize = 512;
 
-/// Room is made ahead for at most this many bytes more.
+/// Maximum bytes added by one preallocation.
 const RESERVED_BYTES_MAX: usize = 997;
 
 /// The effect of a sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncMode {
-    /// The sync keeps its promise.
+    /// The sync makes the data durable.
     Honest,
     /// The sync does nothing and reports success, to prove that a test would notice.
     Ignored,
 }
 
-/// Files in memory with what is visible and what is durable kept apart. Clones share the directory.
+/// In-memory files that track visible and durable contents separately. Clones share the directory.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -39,7 +39,7 @@ struct State {
     /// Name changes since the last sync of the directory, in order.
     pending: Vec<NameChange>,
     writes: u64,
-    /// Writes after which the device is gone.
+    /// Number of writes after which the device fails.
     writes_max: Option<u64>,
     /// Whether the next sync of a file fails.
     sync_fails: bool,
@@ -55,9 +55,10 @@ type Content = Arc<Mutex<Bytes>>;
 struct Bytes {
     visible: Vec<u8>,
     durable: Vec<u8>,
-    /// The two are known to be equal up to here.
+    /// `visible` and `durable` are known to be equal up to this offset.
     same: usize,
-    /// Bytes that a sync has failed to write. The system shows the new bytes, takes them for written, and never writes there again.
+    /// The range that a failed sync didn't write. The OS keeps serving the new bytes, treats them as clean, and never
+    /// writes that range again.
     unwritten: Range<usize>,
 }
 
@@ -66,7 +67,7 @@ impl Bytes {
         Self { visible: bytes.clone(), durable: bytes, ..Self::default() }
     }
 
-    /// The bytes on the device once the system has written everything that it takes for new.
+    /// Returns the device's contents once the OS has written everything that it considers dirty.
     fn writable(&self) -> Vec<u8> {
         let mut bytes = self.visible.clone();
         for at in self.unwritten.start..self.unwritten.end.min(bytes.len()) {
@@ -147,26 +148,27 @@ impl SimDisk {
         self.state.lock().writes
     }
 
-    /// Lets the device fail once it has seen `writes` operations in all; `None`: it goes on.
+    /// Makes the device fail after `writes` operations in total. With `None`, it keeps working.
     pub fn fail_after(&self, writes: Option<u64>) {
         self.state.lock().writes_max = writes;
     }
 
-    /// Lets the next sync of a file fail, as that of a device does that refuses a write and then recovers. What it should have
-    /// written stays visible until the power goes, and no later sync of the file writes it.
+    /// Makes the next file sync fail, like a device that rejects one write and then recovers. The unwritten data stays
+    /// visible until power is lost, but no later sync writes it.
     pub fn fail_sync(&self) {
         self.state.lock().sync_fails = true;
     }
 
-    /// Calls this before each read of a file, in the reader's thread: what else happens while somebody reads. Reads in the
-    /// call itself don't count. `None`: nothing does.
+    /// Sets a callback that runs on the reader's thread before each file read, to simulate concurrent activity. Reads
+    /// inside the callback don't trigger it. `None` removes the callback.
     pub fn on_read(&self, call: Option<Box<dyn FnMut() + Send>>) {
         self.state.lock().on_read = call;
     }
 
-    /// The device after a power cut: it has everything that was synced, and of the rest whatever the
-    /// seed says. Name changes survive as a prefix of their order. Of an unsynced file each sector is the old, the new,
-    /// or for one of them a torn mix or garbage; its length is any between. Open handles go on with the old directory.
+    /// Returns the device after a power cut. All synced data survives, and the seed decides the rest. A prefix of the
+    /// pending name changes survives. In an unsynced file, each sector has its old or new contents, and one may be torn
+    /// or garbage. The file's length is anywhere between the old and the new. Open handles keep using the old
+    /// directory.
     #[must_use]
     pub fn cut(&self, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -191,7 +193,7 @@ impl SimDisk {
         after
     }
 
-    /// The disk that the next process finds after this one was killed: everything visible, as durable as it was.
+    /// Returns the disk after a process kill. All data stays visible, and unsynced data stays unsynced.
     #[must_use]
     pub fn kill(&self) -> Self {
         let state = self.state.lock();
@@ -218,7 +220,7 @@ impl SimDisk {
         after
     }
 
-    /// Flips one bit, durably. False when the file is not there or shorter.
+    /// Durably flips one bit. Returns `false` if the file is missing or too short.
     #[must_use]
     pub fn flip_bit(&self, name: &str, offset: u64, bit: u8) -> bool {
         let state = self.state.lock();
@@ -237,7 +239,7 @@ impl SimDisk {
         state.visible.get(name).map(|content| content.lock().visible.clone())
     }
 
-    /// Replaces or makes a file, durably.
+    /// Durably creates or replaces a file.
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let content = Arc::new(Mutex::new(Bytes::all_durable(bytes.to_vec())));
         let mut state = self.state.lock();
@@ -246,7 +248,7 @@ impl SimDisk {
     }
 }
 
-/// A mix of what was durable and what was visible.
+/// Returns a random mix of the durable and the visible bytes.
 fn tear(durable: &[u8], visible: &[u8], rng: &mut StdRng) -> Vec<u8> {
     if durable == visible {
         return durable.to_vec();
@@ -259,7 +261,7 @@ fn tear(durable: &[u8], visible: &[u8], rng: &mut StdRng) -> Vec<u8> {
     };
     let mut kept = durable.to_vec();
     kept.resize(len, 0);
-    // Sectors either get through in order up to some point, or each by itself.
+    // Sectors reach the device either in order up to some point, or independently.
     let in_order = rng.random_bool(0.5);
     let through = rng.random_range(0..=len);
     for start in (0..len).step_by(SECTOR_BYTES) {
@@ -385,7 +387,8 @@ impl DiskFile for SimFile {
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut content = self.content.lock();
         let now = content.visible.len();
-        // A full room would make tests copy zeros; that of real disks ends at any byte of a record, too.
+        // Preallocating the full amount would make tests copy lots of zeros. On real disks, too, the space can end
+        // anywhere in a record.
         let len = len.min(now + RESERVED_BYTES_MAX).max(now);
         content.same = content.same.min(now);
         content.visible.resize(len, 0);

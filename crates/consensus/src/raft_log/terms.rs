@@ -1,4 +1,4 @@
-//! The terms of entries, also of those that the log has let go of.
+//! Looks up the terms of entries, including trimmed entries.
 
 use tailwater_eventlog::{Position, Term};
 
@@ -7,7 +7,7 @@ use super::view::Shared;
 use crate::term_table::TermTable;
 
 impl Shared {
-    /// Remembers the terms of entries up to `index`, which the log lets go of.
+    /// Remembers the terms of entries up to `index`, which are about to be trimmed.
     pub(super) fn keep_terms(&mut self, index: u64) {
         for run in self.runs.iter().take_while(|run| run.index <= index) {
             let last = self.earlier.last().map_or((0, 0), |(first, term)| (first.0, term.0));
@@ -19,8 +19,8 @@ impl Shared {
 }
 
 impl RaftLogView {
-    /// The term of the entry at `index`, as far back as the log reaches or the state's table of terms does. `None` if the term
-    /// isn't known, or there is no such entry.
+    /// Returns the term of the entry at `index`, from the log or the state's table of terms. Returns `None` if the term
+    /// is unknown or the entry doesn't exist.
     #[must_use]
     pub fn term_at(&self, index: u64) -> Option<Term> {
         let shared = self.shared.lock();
@@ -30,8 +30,8 @@ impl RaftLogView {
         }
     }
 
-    /// Where each term begins, as far back as it is known. If a copied state is ahead of the log, its terms follow those of the
-    /// log.
+    /// Returns the first position of each known term. If a copied state is ahead of the log, its terms come after the
+    /// log's.
     #[must_use]
     pub fn terms(&self) -> Vec<(Position, Term)> {
         let shared = self.shared.lock();
@@ -46,7 +46,7 @@ impl RaftLogView {
         terms
     }
 
-    /// The state knows these terms. They replace what is known of entries below the log's beginning.
+    /// Replaces the known terms of trimmed entries with the state's table of terms.
     pub(crate) fn learn_terms(&self, terms: &TermTable) {
         self.shared.lock().earlier = terms.clone();
     }

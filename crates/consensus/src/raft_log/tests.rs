@@ -1,4 +1,4 @@
-//! Tests of the raft log: what is read is what was written, whatever happens to the disk in between.
+//! Tests that the raft log reads back what was written, whatever happens to the disk in between.
 #![allow(clippy::unwrap_used)]
 
 mod damage;
@@ -11,7 +11,7 @@ use raft::eraftpb::{Entry, HardState};
 use super::disk::DiskFile;
 use super::*;
 
-/// Small segments, so that a few batches need several.
+/// Uses small segments, so that a few batches fill several.
 fn small() -> RaftLogConfig {
     RaftLogConfig {
         segment_bytes: 2000,
@@ -27,7 +27,7 @@ fn open(disk: &SimDisk) -> Result<(RaftLog, Recovered), RaftLogError> {
     RaftLog::open(Arc::new(disk.clone()), small())
 }
 
-/// Only read.
+/// Reads the log without opening it for writing.
 fn find(disk: &SimDisk) -> FoundLog {
     FoundLog::read(Arc::new(disk.clone()), small()).unwrap()
 }
@@ -37,7 +37,7 @@ fn segments(disk: &SimDisk) -> Vec<String> {
     disk.list().unwrap().into_iter().filter(|name| name.ends_with(".log")).collect()
 }
 
-/// With room made ahead.
+/// Opens the log with preallocation enabled.
 fn open_with_room(disk: &SimDisk) -> Result<(RaftLog, Recovered), RaftLogError> {
     RaftLog::open(Arc::new(disk.clone()), RaftLogConfig { reserved_bytes: 900, ..small() })
 }
@@ -169,7 +169,8 @@ fn staged_entries_are_visible_before_they_are_written_and_win_over_what_is_in_th
     view.stage(&second);
     let expected = [entries(1..=20, 1), entries(21..=30, 2), entries(31..=35, 3)].concat();
     assert_eq!(view.entries(1, 36, None).unwrap(), expected);
-    // Only the older of the two is written: what it overwrote is gone, what overwrites it is not yet there.
+    // Write only the first batch. It replaces older entries in the files, while the batch that replaces it is still
+    // unwritten.
     log.append(&first, None).unwrap();
     assert_eq!(view.entries(1, 36, None).unwrap(), expected);
     log.append(&second, None).unwrap();
@@ -271,7 +272,7 @@ fn a_snapshot_drops_all_entries_and_the_log_goes_on_above_it() {
     }
     let view = log.view();
     let (late, point, next) = (entries(101..=110, 1), LogPoint { index: 500, term: 6 }, entries(501..=503, 6));
-    // What raft does at once, the writer follows later and in order.
+    // Raft stages these changes immediately, and the writer repeats them later in the same order.
     view.stage(&late);
     view.stage_snapshot(point);
     view.stage(&next);

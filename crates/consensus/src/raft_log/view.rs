@@ -16,7 +16,7 @@ use crate::term_table::TermTable;
 /// Roughly the memory that malloc adds to an allocation: its header and the rounding.
 const ALLOCATION_BYTES: usize = 16;
 
-/// Part of a segment that holds, among other records, entries from `first_index` up to the next place.
+/// A byte range in a segment that contains the entries from `first_index` up to the next place, among other records.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) first_index: u64,
@@ -32,7 +32,7 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) salt: u64,
     pub(super) bytes: u64,
-    /// One above the last entry when the segment was begun: the segments before it hold nothing from here on.
+    /// The log's next index when this segment was created. Earlier segments have no entries from this index onwards.
     pub(super) first_index: u64,
 }
 
@@ -43,25 +43,25 @@ pub(super) struct Segment {
 pub(super) struct Shared {
     pub(super) trim: LogPoint,
     pub(super) last: LogPoint,
-    /// The last of the staged entries that the files hold as well.
+    /// The last staged entry that has also been written to the files.
     pub(super) written: u64,
-    /// The last index in the files, by the order of writing; may already be overwritten by what is staged.
+    /// The index most recently written to the files. A staged entry may already have replaced that entry.
     pub(super) filed: u64,
     pub(super) hard_state: HardState,
     pub(super) places: Vec<Place>,
     pub(super) segments: BTreeMap<u64, Segment>,
-    /// (first index of a run of entries of one term, the term), sorted.
+    /// The first index and the term of each run of entries with the same term, sorted.
     pub(super) runs: Vec<LogPoint>,
-    /// Terms of entries below `trim`. May know those of later entries, too: of a state that the log has yet to follow.
+    /// Terms of entries below `trim`. May also cover later entries, if the state is ahead of the log.
     pub(super) earlier: TermTable,
     /// The newest entries, up to `last`, contiguous.
     recent: VecDeque<Entry>,
     /// Memory taken by `recent`. Small entries are mostly overhead, so their bytes alone would not bound it.
     pub(super) recent_bytes: usize,
     recent_bytes_max: usize,
-    /// Records closer together than this share one place, found again by walking over them.
+    /// Records within this many bytes share one place, and are found by scanning it.
     place_bytes: u64,
-    /// Entries up to here are asked for no more, or seldom.
+    /// Entries up to this index are rarely or never read again.
     released: u64,
 }
 
@@ -106,7 +106,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Takes up entries' terms and moves `last`; what conflicts is forgotten.
+    /// Records the entries' terms and updates `last`. Drops the terms of conflicting entries.
     pub(super) fn extend_terms(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let kept = self.runs.partition_point(|run| run.index < first.index);
@@ -144,7 +144,7 @@ impl Shared {
         }
     }
 
-    /// The writer has put these entries, the last of a batch, into the files.
+    /// Records that the writer has written these entries, which end a batch, to the files.
     pub(super) fn on_written(&mut self, entries: &[Entry]) {
         // Entries that were overwritten while they waited for the writer are in the files, but not in the log.
         let held = entries.iter().rev().find(|entry| self.term(entry.index).is_ok_and(|term| term == entry.term));
@@ -166,7 +166,7 @@ impl Shared {
         }
     }
 
-    /// A batch with entries up to `last_index` lies at a place of a segment.
+    /// Records the location of a batch whose last entry is `last_index`.
     pub(super) fn add_place(&mut self, place: Place, last_index: u64) {
         let kept = self.places.partition_point(|old| old.first_index < place.first_index);
         let conflicts = self.filed >= place.first_index;
@@ -186,7 +186,7 @@ impl Shared {
         begun.map_or(0, |(sequence, _)| *sequence)
     }
 
-    /// Drops what is known of entries up to `trim`.
+    /// Drops the bookkeeping for entries up to `trim`.
     pub(super) fn trim_to(&mut self, trim: LogPoint) {
         let covering = self.places.partition_point(|place| place.first_index <= trim.index + 1);
         if covering > 1 {
@@ -201,7 +201,7 @@ impl Shared {
         self.evict();
     }
 
-    /// Drops everything; the log goes on above `point`.
+    /// Drops all entries. The log continues after `point`.
     pub(super) fn reset(&mut self, point: LogPoint) {
         self.trim = point;
         self.last = point;
@@ -212,13 +212,13 @@ impl Shared {
         self.recent_bytes = 0;
     }
 
-    /// Forgets what the files hold; they go on above `point`.
+    /// Forgets the locations of all written entries. The files continue after `point`.
     pub(super) fn reset_files(&mut self, point: LogPoint) {
         self.filed = point.index;
         self.places.clear();
     }
 
-    /// Entries from `low` on out of memory, if they are there.
+    /// Returns the cached entries starting at `low`, or `None` if that entry isn't in memory.
     fn recent_from(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {
         let first = self.recent.front()?.index;
         let skipped = usize::try_from(low.checked_sub(first)?).ok()?;
@@ -233,12 +233,12 @@ impl Shared {
     }
 }
 
-/// Memory taken by an entry: itself, its bytes, and the allocator's overhead for each of the two.
+/// Memory used by an entry: the struct, its two buffers, and the allocator's overhead for each buffer.
 fn held_bytes(entry: &Entry) -> usize {
     size_of::<Entry>() + entry.context.len() + entry.data.len() + 2 * ALLOCATION_BYTES
 }
 
-/// Entries gathered up to a number of bytes, but at least one.
+/// Collects entries up to a byte limit. The first entry is always accepted.
 struct Taken {
     entries: Vec<Entry>,
     bytes: u64,
@@ -256,36 +256,36 @@ impl Taken {
     }
 }
 
-/// A view of the log for the thread that drives raft: sees staged entries at once. Clones share the log.
+/// A view of the log for the thread that drives raft. It sees staged entries immediately. Clones share the log.
 ///
-/// A lock guards the bookkeeping and is never held over a read of a file.
+/// A lock guards the bookkeeping and is never held during a file read.
 #[derive(Clone)]
 pub struct RaftLogView {
     pub(super) shared: Arc<Mutex<Shared>>,
 }
 
 impl RaftLogView {
-    /// Makes entries visible to readers of the log; they reach the level *accepted*, nothing is written. Conflicting
-    /// entries, from the first index on, are forgotten. They stay in memory until the writer has
-    /// [appended](super::RaftLog::append) them, however large: the caller bounds what waits for the writer.
+    /// Makes entries visible to readers. They are *accepted*, but not yet written. Existing entries from the first new
+    /// index onwards are dropped. Staged entries stay in memory, whatever their size, until the writer has
+    /// [appended](super::RaftLog::append) them, so the caller must limit the writer's backlog.
     ///
     /// # Panics
-    /// When they do not follow each other, leave a gap above the last index, or begin at or below the trim point.
+    /// If the entries aren't consecutive, leave a gap after the last index, or start at or below the trim point.
     pub fn stage(&self, entries: &[Entry]) {
         self.shared.lock().stage(entries);
     }
 
-    /// Makes the log begin above a snapshot, for readers at once; all entries are forgotten. The writer follows with
-    /// [`reset_to_snapshot`](super::RaftLog::reset_to_snapshot), in its order among the appends.
+    /// Drops all entries and restarts the log after a snapshot. Readers see this immediately. The writer must then call
+    /// [`reset_to_snapshot`](super::RaftLog::reset_to_snapshot), in staging order relative to appends.
     pub fn stage_snapshot(&self, point: LogPoint) {
         self.shared.lock().reset(point);
     }
 
-    /// Lets go of written entries up to `index`, for readers at once. Returns the new trim point, with which the writer
-    /// follows ([`trim_staged`](super::RaftLog::trim_staged)); `None` when there is nothing to let go of.
+    /// Drops written entries up to `index`. Readers see this immediately. Returns the new trim point for the writer
+    /// ([`trim_staged`](super::RaftLog::trim_staged)), or `None` if there is nothing to drop.
     ///
-    /// Only the thread that drives raft does this, between two calls of raft: in one call raft looks at the log several
-    /// times, and must find the same each time.
+    /// Only the thread that drives raft may call this, and only between calls into raft. Raft reads the log several
+    /// times within one call, and needs a consistent view.
     #[must_use]
     pub fn stage_trim(&self, index: u64) -> Option<LogPoint> {
         let mut shared = self.shared.lock();
@@ -297,8 +297,8 @@ impl RaftLogView {
         Some(point)
     }
 
-    /// Entries up to `index`, where they are written, need not stay in memory: anyone who still asks for them gets them from
-    /// the files.
+    /// Allows entries up to `index` to be evicted from memory once they are written. Later reads get them from the
+    /// files.
     pub fn release(&self, index: u64) {
         let mut shared = self.shared.lock();
         shared.released = shared.released.max(index);
@@ -325,7 +325,7 @@ impl RaftLogView {
         self.shared.lock().hard_state.clone()
     }
 
-    /// Bytes of the segments, trimmed parts that still share a segment with live entries included.
+    /// Total bytes of all segments, including trimmed entries that share a segment with live ones.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.shared.lock().segments.values().map(|segment| segment.bytes).sum()
@@ -337,8 +337,8 @@ impl RaftLogView {
         self.shared.lock().places.iter().map(|place| place.end - place.start).sum()
     }
 
-    /// The highest index above which written entries of at least `bytes` lie; one below the first index when there are not
-    /// so many.
+    /// Returns the highest index that is followed by at least `bytes` of written entries. If the log is smaller than
+    /// that, returns the first index minus one.
     #[must_use]
     pub fn index_below(&self, bytes: u64) -> u64 {
         let shared = self.shared.lock();
@@ -350,7 +350,8 @@ impl RaftLogView {
         enough.map_or(shared.trim.index, |place| (place.first_index - 1).max(shared.trim.index))
     }
 
-    /// The term of the entry at `index`, from one below the first index to the last. Always out of memory.
+    /// Returns the term of the entry at `index`, which may range from the first index minus one to the last index.
+    /// Never reads a file.
     ///
     /// # Errors
     /// `Compacted`, `Unavailable`.
@@ -358,11 +359,11 @@ impl RaftLogView {
         self.shared.lock().term(index)
     }
 
-    /// The entries in `low..high`, as many of the first ones as fit into `bytes_max`, but at least one when the range
-    /// is not empty. Entries no longer in memory are read from the files, and checked.
+    /// Returns the longest prefix of `low..high` that fits in `bytes_max`, but at least one entry unless the range is
+    /// empty. Entries that are no longer in memory are read from the files and verified.
     ///
     /// # Errors
-    /// `Compacted`, `Unavailable`; `Io` and `Corrupt` by the files.
+    /// `Compacted`, `Unavailable`; `Io` or `Corrupt` when reading the files.
     pub fn entries(&self, low: u64, high: u64, bytes_max: Option<u64>) -> Result<Vec<Entry>, RaftLogError> {
         let bytes_max = bytes_max.unwrap_or(u64::MAX);
         if low >= high {
@@ -397,12 +398,12 @@ impl RaftLogView {
 }
 
 impl Shared {
-    /// The place that holds `index`, the index at which its rule ends, and its segment.
+    /// Returns the place that contains `index`, the first index that the place no longer covers, and its segment.
     fn place_of(&self, index: u64) -> (Place, u64, Segment) {
         let after = self.places.partition_point(|place| place.first_index <= index);
         assert!(after > 0 && index <= self.written, "entry {index} is neither in memory nor in a file");
         let place = self.places[after - 1];
-        // A place ends where the next begins: entries that it holds beyond were overwritten.
+        // A place ends where the next one starts. Any later entries in it have been overwritten.
         let limit = self.places.get(after).map_or(self.written + 1, |next| next.first_index.min(self.written + 1));
         let segment = self.segments.get(&place.sequence).expect("a place's segment is held").clone();
         (place, limit, segment)

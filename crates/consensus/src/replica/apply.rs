@@ -1,4 +1,5 @@
-//! The apply thread: runs the machine over committed entries, writes the event log, publishes to the tail, answers.
+//! The apply thread: runs the machine over committed entries, writes the event log, publishes to the tail, and sends
+//! responses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,28 +24,28 @@ use crate::machine::{Group, LeaseChange, Machine, MachineError, Output, quota};
 use crate::raft_log::RaftLogView;
 use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
 
-/// Bytes of events gathered from several entries into one write.
+/// Maximum bytes of events batched from several entries into one write.
 const WRITE_BYTES_MAX: usize = 4 << 20;
-/// Commands gathered into one write.
+/// Maximum number of commands batched into one write.
 const ANSWERS_MAX: usize = 4096;
-/// A round that takes longer counts as slow. etcd's bound for one request.
+/// A round that takes longer than this counts as slow. etcd uses the same threshold for one request.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
-/// Index keys looked at between two batches while a compaction is under way.
+/// Number of index keys to process between two batches during a compaction.
 const INDEX_KEYS: usize = 1000;
 
-/// Work of the apply thread.
+/// A job for the apply thread.
 pub(crate) enum ApplyJob {
     /// Committed entries, in order.
     Entries(Vec<Entry>),
-    /// The leader that this member knows, in the tail's order.
+    /// The leader or term changed. Sent as a job so that it reaches the tail in order.
     Leader(Option<MemberId>, Term),
-    /// Somebody asks something; what is asked lies in [`Shared::questions`].
+    /// Questions are waiting in [`Shared::questions`].
     Questions,
     /// Folding has caught up with the compacted revision.
     Folded,
-    /// Go on at a copied state; answered when that is durable.
+    /// Switch to a copied state, and reply once the switch is durable.
     Install(Box<Staged>, oneshot::Sender<Result<(), InstallError>>),
-    /// The raft log stands behind the copied state.
+    /// The raft log has durably caught up with the copied state.
     Installed,
 }
 
@@ -55,24 +56,24 @@ pub(crate) struct Applier {
     pub(crate) shared: Arc<Shared>,
     pub(crate) machine: Machine,
     pub(crate) events: EventLog,
-    /// Made once the history is known.
+    /// Created once the history is known.
     pub(crate) tail: Option<Tail>,
-    /// Receives the tail when it is made.
+    /// Passes the tail to the startup code once it is created.
     pub(crate) tail_made: channel::Sender<Tail>,
     /// Notified when membership changes.
     pub(crate) peers: Arc<dyn PeerTransport>,
-    /// Entries up to here are in a state that was taken over, should they still come.
+    /// The position of the installed copy. Entries up to here are skipped if they still arrive.
     installed: Position,
-    /// The last fact about the leader that the tail was given.
+    /// The latest leader fact passed to the tail.
     leader: Option<Fact>,
-    /// Changes of the group in entries not yet written.
+    /// Membership changes from entries that haven't been written yet.
     groups: Vec<(u64, Group)>,
-    /// Facts that wait for the end of the round.
+    /// Facts to publish at the end of the round.
     facts: Vec<Fact>,
     answers: Vec<Answered>,
-    /// Physical compactions by the fold point that answers them, which grows.
+    /// Pending physical compactions, each with the fold point that completes it, in ascending order.
     physical: VecDeque<(Revision, Answered)>,
-    /// Knows the terms of entries.
+    /// Used to look up the terms of entries.
     log: RaftLogView,
     /// Entries applied and not yet written, and their bytes.
     entries: usize,
@@ -80,7 +81,7 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// At what was loaded. The tail of a founded history is made at once.
+    /// Starts from the loaded state. If the history is already founded, the tail is created immediately.
     pub(crate) fn new(
         shared: Arc<Shared>,
         machine: Machine,
@@ -120,7 +121,7 @@ impl Applier {
         self.shared.note_auth(&facts);
         facts.append(&mut self.facts);
         let tail = Tail::new(config, cursor(state), facts).knowing(self.log.terms());
-        // Nobody waits for it any more only when the start was given up.
+        // Sending fails only if startup was abandoned.
         let _ = self.tail_made.send(tail.clone());
         self.tail = Some(tail);
     }
@@ -131,7 +132,7 @@ impl Applier {
             let first = match jobs.try_recv() {
                 Ok(job) => job,
                 Err(TryRecvError::Disconnected) => break Ok(()),
-                // A compaction's work in the index fills the pauses, a bounded step at a time.
+                // Use idle time to compact the index, one bounded step at a time.
                 Err(TryRecvError::Empty) if !self.machine.index_step(INDEX_KEYS) => continue,
                 Err(TryRecvError::Empty) => match jobs.recv() {
                     Ok(job) => job,
@@ -148,7 +149,7 @@ impl Applier {
         end
     }
 
-    /// One turn; `false` when there was nothing to do.
+    /// Runs one step. Returns `false` if there was nothing to do.
     pub(crate) fn step(&mut self, jobs: &Receiver<ApplyJob>) -> Result<bool, String> {
         match jobs.try_recv() {
             Ok(first) => self.round(first, jobs).map_err(|error| error.to_string()).map(|()| true),
@@ -156,7 +157,7 @@ impl Applier {
         }
     }
 
-    /// Applies what waits, bounded, and finishes it with one write.
+    /// Applies a bounded number of queued jobs, and stores the result in one write.
     fn round(&mut self, first: ApplyJob, jobs: &Receiver<ApplyJob>) -> Result<(), MachineError> {
         let began = Instant::now();
         self.job(first)?;
@@ -188,12 +189,12 @@ impl Applier {
                 self.leader = Some(Fact::Leader(leader, term));
                 self.facts.push(Fact::Leader(leader, term));
             }
-            // They are answered at the end of each round.
+            // Questions are answered at the end of every round.
             ApplyJob::Questions => {}
             ApplyJob::Folded => self.answer_physical(),
             ApplyJob::Install(staged, reply) => {
                 let installed = self.install(*staged)?;
-                // The switch is made even if nobody waits for it.
+                // The switch happens even if the caller has stopped waiting.
                 let _ = reply.send(installed);
             }
             ApplyJob::Installed => self.events.installed_settled()?,
@@ -238,7 +239,8 @@ impl Applier {
             Err(error) => return Err(error),
         };
         let Some(waiter) = waiter else { return Ok(()) };
-        // Members differ in how full they are, so the one command that overran is applied, and only its answer says so.
+        // Disk usage differs between members, so the command that exceeds the quota is still applied. Only its response
+        // reports the error.
         if cost > 0 && answer.is_ok() && crate::handle::over_quota(&self.events, self.shared.config.quota_bytes, cost) {
             crate::handle::raise_no_space(&self.shared);
             answer = Err(ApplyError::NoSpace);
@@ -251,7 +253,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Write, publish, answer: in this order, so that anyone who has an answer finds what it tells.
+    /// Writes, publishes and responds, in that order, so that a client with a response can always read its effects.
     fn finish(&mut self) -> Result<(), StorageError> {
         let output = self.machine.take_output();
         let entry_bytes = std::mem::take(&mut self.entry_bytes);
@@ -294,14 +296,15 @@ impl Applier {
             self.shared.note_level(self.machine.level());
             let has_groups = !self.groups.is_empty();
             if has_groups {
-                // Before the position, which tells raft that it has heard of them.
+                // Queue the changes before raising the position, because raft must know every change up to that
+                // position.
                 self.shared.inbox.lock().groups.append(&mut self.groups);
             }
             if self.shared.applied.raise(state.applied.0) || has_groups {
                 self.shared.wake();
             }
         } else if let Some(tail) = self.tail.as_ref().filter(|_| !self.facts.is_empty()) {
-            // A leader that is gone shows no entry to travel with, and who follows must know now.
+            // Losing the leader produces no entry that could carry the fact, but tail readers must know immediately.
             let (state, facts) = (self.machine.state(), std::mem::take(&mut self.facts));
             let Cursor { position, term, revision, .. } = cursor(state);
             tail.publish(vec![Arc::new(Frame { position, term, revision, facts, ..Frame::default() })]);
@@ -310,14 +313,14 @@ impl Applier {
         for (waiter, position, answer) in self.answers.drain(..) {
             answer_waiter(waiter, position, answer);
         }
-        // One that had nothing to fold.
+        // A physical compaction may have had nothing to fold.
         self.answer_physical();
         Ok(())
     }
 
-    /// Switches to a copied state that is ahead of this one, with everything that rests on it.
+    /// Switches to a copied state that is ahead of the current state, and updates everything derived from it.
     fn install(&mut self, staged: Staged) -> Result<Result<(), InstallError>, MachineError> {
-        // What was applied so far belongs to the old state.
+        // Changes applied so far belong to the old state.
         self.finish()?;
         let (own, copied) = (self.machine.state(), staged.state());
         if copied.applied <= own.applied {
@@ -356,7 +359,7 @@ impl Applier {
         Ok(Ok(()))
     }
 
-    /// Answers the physical compactions whose history is folded: a later one may have been accepted since.
+    /// Responds to the physical compactions that have been folded. Later compactions may still be pending.
     fn answer_physical(&mut self) {
         let fold_point = self.events.state().fold_point;
         while let Some((_, (waiter, position, answer))) =
@@ -371,7 +374,7 @@ impl Applier {
 fn count(output: &Output) {
     let events = &output.write.events;
     let puts = events.iter().filter(|event| event.kind() == EventKind::Put).count();
-    // The second event of a revision tells that it has several.
+    // Sub-revision 1 occurs exactly once in each revision with several events.
     let txns = events.iter().filter(|event| event.sub() == 1).count();
     let granted = output.leases.iter().filter(|change| matches!(change, LeaseChange::Granted(..))).count();
     let gone = output.leases.iter().filter(|change| matches!(change, LeaseChange::Gone(_))).count();
@@ -388,16 +391,16 @@ fn count(output: &Output) {
 
 fn answer_waiter(waiter: Waiter, position: Position, answer: Result<Answer, ApplyError>) {
     let answer = answer.map(|answer| Applied { position, answer }).map_err(ProposeError::Refused);
-    // Anyone who no longer waits needs no answer.
+    // The caller may have stopped waiting.
     let _ = waiter.answer.send(answer);
 }
 
-/// Bytes of the entries' data, and a little for each.
+/// Returns the size of the entries' data plus a small overhead per entry.
 pub(crate) fn entry_bytes(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| entry.data.len() + size_of::<Entry>()).sum()
 }
 
-/// Where a reader of everything stands.
+/// Returns the cursor of a reader that has read everything in `state`.
 pub(crate) fn cursor(state: LogState) -> Cursor {
     let LogState { history, revision, applied: position, applied_term: term, .. } = state;
     Cursor { history, revision, position, term }

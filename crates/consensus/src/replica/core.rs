@@ -1,8 +1,8 @@
-//! The sans-IO core: inputs are proposals, messages, ticks and progress reports; outputs are what to append, send and
-//! apply, and answered barriers.
+//! The sans-IO core. Its inputs are proposals, messages, ticks and progress reports. Its outputs are entries to append
+//! and apply, messages to send, and barrier responses.
 //!
-//! Invariants: at most one appended batch of proposals waits for its sync; a barrier joins only a confirmation that
-//! starts after it arrived.
+//! Invariants: at most one appended batch of proposals is waiting for a sync; a barrier only joins a leadership
+//! confirmation that starts after the barrier arrived.
 
 mod commits;
 mod doubt;
@@ -39,41 +39,41 @@ pub(crate) use rivals::Known;
 use slow_disk::{Pace, promises_nothing};
 use store::RaftStore;
 
-/// Bytes of one append message.
+/// Maximum bytes per append message.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Append messages on their way to one peer: as many full ones as it may be behind in bytes. One entry may be larger than
-/// a message, by as much as a batch of commands is.
+/// Maximum append messages in flight to one peer. Together with the message size, this limits the bytes in flight. A
+/// single entry can exceed the message size, up to the size of a command batch.
 const INFLIGHT_MESSAGES_MAX: usize = 32;
-/// Bytes of committed entries handed to apply at once.
+/// Maximum bytes of committed entries passed to the apply thread at once.
 const COMMITTED_BYTES_MAX: u64 = 16 << 20;
 
 /// Receives the answer to a barrier.
 pub(crate) type BarrierWaiter = oneshot::Sender<Result<Position, ProposeError>>;
 
-/// How the core is set up.
+/// The core's settings and initial state.
 pub(crate) struct CoreConfig {
     pub(crate) member_id: MemberId,
     pub(crate) election_ticks: usize,
     pub(crate) batch_bytes_max: usize,
-    /// After this many ticks an unanswered read index is asked again.
+    /// An unanswered read index request is retried after this many ticks.
     pub(crate) barrier_retry_ticks: u64,
     pub(crate) applied: Position,
     pub(crate) bootstrapped: bool,
-    /// Seed of election timeouts and terms. Each run of a member has another one.
+    /// Seed for election timeouts and terms. Different for each run of a member.
     pub(crate) seed: u64,
     /// See [`ReplicaCore::set_now`].
     pub(crate) now: u64,
-    /// Tells this run of the member from others.
+    /// Identifies this run of the member.
     pub(crate) run_id: u64,
-    /// Whether its log was cut, and nothing shows yet that the group lost nothing by it.
+    /// Whether the log was cut, and the cell hasn't yet confirmed that nothing was lost.
     pub(crate) doubtful: bool,
     /// An index that this member knew to be committed before its log was cut; 0 if it knew none.
     pub(crate) lost_commit: u64,
-    /// Whether changes of membership are refused that could cost the quorum.
+    /// Whether to reject membership changes that could cost the quorum.
     pub(crate) strict_reconfig_check: bool,
 }
 
-/// Where raft stands, as others see it.
+/// Raft's externally visible state: leader, term and role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) leader: MemberId,
@@ -86,13 +86,13 @@ pub(crate) struct Standing {
 pub(crate) struct Append {
     /// Reported back through [`ReplicaCore::on_persisted`].
     pub(crate) number: u64,
-    /// Where the log begins anew, before the entries.
+    /// If set, the log is reset to this point before the entries are appended.
     pub(crate) reset: Option<LogPoint>,
     pub(crate) entries: Vec<Entry>,
     pub(crate) hard_state: Option<HardState>,
-    /// Whether it needs a sync.
+    /// Whether this append must be synced.
     pub(crate) sync: bool,
-    /// To be sent only once it is durable.
+    /// Messages to send only after this append is durable.
     pub(crate) messages: Vec<Message>,
 }
 
@@ -101,17 +101,18 @@ pub(crate) struct Append {
 pub(crate) struct Outputs {
     /// Messages to send now.
     pub(crate) messages: Vec<Message>,
-    /// To the log thread.
+    /// Changes for the log thread to persist.
     pub(crate) append: Option<Append>,
-    /// To the apply thread.
+    /// Committed entries for the apply thread.
     pub(crate) committed: Vec<Entry>,
-    /// Proposals that were not proposed, and why.
+    /// Rejected proposals, each with the reason.
     pub(crate) refused: Vec<(u64, ProposeError)>,
-    /// An entry that is committed and that this member has lost. A restart must still doubt the log: to the log thread.
+    /// The index of a committed entry that this member has lost. The log thread records it, so that the doubt survives
+    /// a restart.
     pub(crate) doubts: Option<u64>,
-    /// Whether the doubt about the log has ended: to the log thread, after `doubts`.
+    /// Whether the doubt about the log has ended. Sent to the log thread after `doubts`.
     pub(crate) settled: bool,
-    /// Whether the log now stands behind a state that was taken over: to the apply thread.
+    /// Whether the log has just caught up with an installed copy. Sent to the apply thread.
     pub(crate) installed: bool,
 }
 
@@ -120,56 +121,56 @@ pub(crate) struct ReplicaCore {
     node: RawNode<RaftStore>,
     config: CoreConfig,
     queue: VecDeque<Pending>,
-    /// Changes of membership; one at a time is proposed.
+    /// Queued membership changes, which are proposed one at a time.
     changes: VecDeque<Pending>,
     refused: Vec<(u64, ProposeError)>,
-    /// The group as it is applied here, and the index of the entry that made it so.
+    /// The applied membership, and the index of the entry that last changed it.
     members: Vec<Member>,
     group_index: u64,
-    /// Tick at which a member was last heard.
+    /// The tick of the last message from each member.
     heard: BTreeMap<u64, u64>,
-    /// Tick at which a member that needs a snapshot was last told so.
+    /// The tick at which each lagging member was last asked to copy the state.
     snapshots: BTreeMap<u64, u64>,
-    /// Peers with another past than this leader's.
+    /// Peers whose past differs from this leader's.
     strays: BTreeMap<u64, Stray>,
-    /// A leader with another past than this member's, and its term.
+    /// The ID and term of a leader whose past differs from this member's.
     refused_leader: Option<(u64, u64)>,
-    /// Whether it was heard again.
+    /// Whether that leader has sent a message since the last `take_refused`.
     refused_heard: bool,
-    /// The newest entry that another member has said is committed.
+    /// The newest entry that another member has reported as committed.
     known: Option<Known>,
     /// See [`ReplicaCore::stand_aside`].
     stands_aside: bool,
-    /// While this member can't be sure of its log.
+    /// Set while this member's log may be missing acknowledged entries.
     doubt: Option<Doubt>,
-    /// The commit index that a member in doubt must note, if it has changed since the last outputs.
+    /// The commit index that a member in doubt must persist, if it has changed since the last outputs.
     doubt_note: Option<u64>,
-    /// Questions of members in doubt that wait for a confirmation of leadership.
+    /// Requests from members in doubt, waiting for a leadership confirmation.
     doubters: Vec<Message>,
     doubters_in_flight: Vec<Message>,
-    /// Messages that are not raft's, to be sent now.
+    /// Outgoing messages created by the core rather than by raft-rs.
     own_messages: Vec<Message>,
-    /// A copied state that raft has not yet taken over, and the index of one whose log is being reset.
+    /// A copied state that hasn't been passed to raft yet. `installing` then holds its index while the log is reset.
     install: Option<Install>,
     installing: Option<u64>,
-    /// Committed entries, from a change of the group on, that wait until it is durable that they are committed; each
-    /// with the append that makes it so.
+    /// Committed entries, from a membership change onwards, that are held back until their commit index is durable.
+    /// Each batch has the number of the append that persists the index.
     committed: VecDeque<(u64, Vec<Entry>)>,
-    /// Whether the group, as it is applied here, has removed this member.
+    /// Whether the applied membership lists this member as removed.
     removed: bool,
-    /// The message of a leader that told this member to campaign when it could not yet.
+    /// A leader's request to campaign, deferred until this member is able to.
     campaign_due: Option<Message>,
     /// Why this member must stop.
     failure: Option<String>,
-    /// The copy that the leader wants this member to make before it can go on.
+    /// The state copy that the leader has asked this member to fetch.
     catch_up: Option<CatchUp>,
-    /// Number of the last append that needs a sync, and of the last that has it.
+    /// The number of the last append issued, and of the last append that is durable.
     appended: u64,
     persisted: u64,
     /// Number of the last append with entries.
     batch: u64,
     pace: Pace,
-    /// The commit index that the log was given last, and whether a tick has passed since it was looked at.
+    /// The commit index last sent to the log, and whether a tick has passed since it was checked.
     noted: u64,
     note_due: bool,
     applied: Position,
@@ -177,7 +178,7 @@ pub(crate) struct ReplicaCore {
     held_back: bool,
     gathering: bool,
     ticks: u64,
-    /// Seconds since 1970, as this member was told last.
+    /// The time last passed to `set_now`, in seconds since 1970.
     now: u64,
     barriers: Vec<BarrierWaiter>,
     in_flight: Option<(u64, u64, Vec<BarrierWaiter>)>,
@@ -186,8 +187,8 @@ pub(crate) struct ReplicaCore {
 }
 
 impl ReplicaCore {
-    /// A replica at what was recovered, the group being what it was at the applied position. A member that is alone in its
-    /// group campaigns at once; one without a configuration waits for what a leader sends.
+    /// Creates a core from the recovered state. `group` is the membership at the applied position. A sole voter
+    /// campaigns immediately. A member without a configuration waits for messages from a leader.
     pub(crate) fn new(
         config: CoreConfig,
         view: RaftLogView,
@@ -282,14 +283,14 @@ impl ReplicaCore {
         self.bootstrapped && self.caught_up()
     }
 
-    /// Whether it serves and is the whole group. What is applied here is then all that anybody has seen: another leader needs
-    /// a group with other voters first, which this member would have applied, and a learner may apply what is committed, and
-    /// show it, before this member does.
+    /// Whether this member is serving as leader and is the cell's only member. If so, no client has seen anything
+    /// beyond its applied state: there can be no other leader until this member has applied a change that adds voters.
+    /// Learners count as members here, because a learner may apply and expose a committed entry before the leader does.
     pub(crate) fn serves_alone(&self) -> bool {
         self.serves() && self.node.raft.prs().is_singleton() && self.node.raft.prs().iter().count() == 1
     }
 
-    /// Whether it leads, has applied an entry of its term, and found no history.
+    /// Whether this member is the leader and has applied an entry of its term, but no history has been founded.
     pub(crate) fn needs_bootstrap(&self) -> bool {
         !self.bootstrapped && self.caught_up()
     }
@@ -299,7 +300,7 @@ impl ReplicaCore {
         raft.state == StateRole::Leader && raft.raft_log.term(self.applied.0).is_ok_and(|term| term == raft.term)
     }
 
-    /// One tick of the clock.
+    /// Advances the clock by one tick.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
         self.note_due = true;
@@ -313,7 +314,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Everything up to this append is durable.
+    /// Records that all appends up to `number` are durable.
     pub(crate) fn on_persisted(&mut self, number: u64) {
         if number > self.persisted {
             self.persisted = number;
@@ -323,7 +324,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Everything up to this position is applied.
+    /// Records that all entries up to `applied` have been applied.
     pub(crate) fn on_applied(&mut self, applied: Position, bootstrapped: bool) {
         self.bootstrapped |= bootstrapped;
         if applied > self.applied {
@@ -335,19 +336,20 @@ impl ReplicaCore {
         self.answer_confirmed();
     }
 
-    /// Lets go of entries up to `index`, as far as raft knows that they are applied: it reads the others when it campaigns.
-    /// Returns the trim point for the log thread; `None` when there is nothing to let go of.
+    /// Trims entries up to `index`, but not beyond raft's applied index, because raft reads later entries when it
+    /// campaigns. Returns the trim point for the log thread, or `None` if there is nothing to trim.
     pub(crate) fn trim(&mut self, index: u64) -> Option<LogPoint> {
         let applied = self.node.raft.raft_log.applied;
         self.node.store().view.stage_trim(index.min(applied))
     }
 
-    /// Number of the newest append that is durable, as far as it was told.
+    /// The number of the newest append reported as durable.
     pub(crate) fn persisted(&self) -> u64 {
         self.persisted
     }
 
-    /// Whether something goes on only once more is durable. A follower's acknowledgements leave without this thread.
+    /// Whether the core is waiting for more appends to become durable. A follower's acknowledgements don't count,
+    /// because the log thread sends them.
     pub(crate) fn awaits_persisted(&self) -> bool {
         let raft = &self.node.raft;
         let waits = self.install.is_some() || self.installing.is_some() || self.campaign_due.is_some();
@@ -360,7 +362,7 @@ impl ReplicaCore {
         self.applied
     }
 
-    /// Whether something goes on only once more is applied.
+    /// Whether the core is waiting for more entries to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         let leads = self.node.raft.state == StateRole::Leader;
         leads && !self.serves() || !self.confirmed.is_empty() || !self.changes.is_empty() || self.doubt.is_some()
@@ -398,7 +400,7 @@ impl ReplicaCore {
         let has_change = committed.iter().any(changes_group);
         sync |= has_change;
         if has_change || !entries.is_empty() {
-            // The commit may have been seen earlier, and not been written.
+            // The commit index may have advanced earlier without being written.
             hard_state = Some(self.node.raft.hard_state());
         }
         let snapshot = ready.snapshot().get_metadata();
@@ -407,7 +409,7 @@ impl ReplicaCore {
         if let Some(point) = reset {
             self.node.store().view.stage_snapshot(point);
         }
-        // Raft must be able to read the entries before it is told that they are on their way.
+        // Raft must be able to read the entries before it is told that they are being written.
         self.node.store().view.stage(&entries);
         self.node.advance_append_async(ready);
         let idle = self.persisted >= self.appended;
@@ -415,7 +417,7 @@ impl ReplicaCore {
             self.note_promise(number, state);
         }
         if !sync && idle {
-            // Nothing that a promise rests on, and nothing before it to wait for.
+            // Nothing here needs a sync, and no earlier append is pending.
             outputs.messages.extend(messages);
             self.persisted = number;
             self.appended = number;
@@ -424,7 +426,7 @@ impl ReplicaCore {
             let (free, messages): (Vec<_>, Vec<_>) = messages.into_iter().partition(promises_nothing);
             outputs.messages.extend(free);
             let is_written = !entries.is_empty() || hard_state.is_some() || reset.is_some() || !committed.is_empty();
-            // The next append reports for this number, too.
+            // If this append is skipped, the next append's report covers its number too.
             if is_written || !messages.is_empty() && !self.is_jammed() {
                 self.pace.waiting.push_back(number);
                 self.appended = number;
@@ -440,8 +442,8 @@ impl ReplicaCore {
         Some(outputs)
     }
 
-    /// While apply is behind, nothing is proposed or taken from a leader, and committed entries come out singly. What
-    /// keeps terms and leadership alive goes on.
+    /// Turns backpressure on or off. While the apply thread lags, the core makes no proposals, accepts no entries from
+    /// a leader, and releases committed entries one at a time. Heartbeats and elections continue.
     pub(crate) fn hold_back(&mut self, held_back: bool) {
         if std::mem::replace(&mut self.held_back, held_back) != held_back {
             let bytes = if held_back { 0 } else { COMMITTED_BYTES_MAX };
@@ -449,15 +451,15 @@ impl ReplicaCore {
         }
     }
 
-    /// Leadership is lost or has changed: what is queued is not proposed, and reads whose confirmation is open fail.
-    /// Confirmed reads stay: they were confirmed before, and are answered once applied. Returns the queued proposals,
-    /// which never had an effect.
+    /// Handles a loss or change of leadership: drops queued proposals and fails unconfirmed reads. Confirmed reads
+    /// remain valid, and are answered once their position is applied. Returns the IDs of the dropped proposals, which
+    /// had no effect.
     pub(crate) fn abandon(&mut self) -> Vec<u64> {
         self.doubters.clear();
         self.doubters_in_flight.clear();
         let in_flight = self.in_flight.take().map(|(_, _, waiters)| waiters).unwrap_or_default();
         for waiter in in_flight {
-            // Anyone who no longer waits needs no answer.
+            // The caller may have stopped waiting.
             let _ = waiter.send(Err(ProposeError::LeaderChanged));
         }
         for waiter in self.barriers.drain(..) {

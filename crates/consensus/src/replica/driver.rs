@@ -1,4 +1,31 @@
-//! The replica thread: waits for one input, steps the core, performs what it asks.
+//! The replica thread: the loop that connects the raft core to the clock, the network and the other threads.
+//!
+//! ```text
+//!     clients, peers              clock          log and apply threads
+//!           | inbox                 | tick                | progress counters
+//!           v                       v                     v
+//!   +---------------------------- Driver --------------------------------+
+//!   |                                                                    |
+//!   |   sleep --> feed all inputs to ReplicaCore --> carry out outputs   |
+//!   |     ^                                            |    |            |
+//!   |     +--------------------------------------------+    |            |
+//!   +-------------------------------------------------------|------------+
+//!           +----------------+-----------------+------------+----+
+//!           v                v                 v                 v
+//!      1. messages      2. appends      3. committed      4. rejected
+//!         to peers         to the log      entries to the    proposals to
+//!                          thread          apply thread      their callers
+//! ```
+//!
+//! `Driver` owns `ReplicaCore`, which makes all raft decisions but does no IO. The driver sleeps until another thread
+//! wakes it or a tick is due. It then feeds the tick, the whole inbox and the other threads' progress to the core, and
+//! carries out the core's outputs in the order shown. Messages go first, so that a leader replicates entries while it
+//! syncs them. Votes and acknowledgements must wait for the sync, so the log thread sends those.
+//!
+//! This design was chosen for three reasons. First, the core has one owner, so it needs no lock. Second, syncing and
+//! applying run on other threads. Heartbeats continue during a slow sync, and the proposals that arrive meanwhile are
+//! batched into one entry with one sync. Third, only `Driver::run` sleeps or reads the clock. A simulation calls
+//! `Driver::step` instead, and runs the production code of a whole cell on one thread, reproducibly from a seed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,46 +51,47 @@ use crate::peers::send_all;
 use crate::turned_away::Misfits;
 use crate::{Difference, Past, PeerTransport, ProposeError, Rank, Stranger};
 
-/// A disk whose syncs take at least this long is slow: what was just answered is worth waiting for.
+/// A sync that takes at least this long is slow enough to justify waiting for the next requests of the clients just
+/// served.
 const SLOW_SYNC: Duration = Duration::from_millis(4);
-/// After a slow sync the next batch gathers for this part of the sync's duration. Else clients fall into two groups that
-/// take turns, and no batch ever holds more than half of them.
+/// After a slow sync, the next batch collects commands for the sync's duration divided by this number. Otherwise
+/// clients split into two alternating sets, and no batch ever includes more than half of them.
 const GATHERING_PART: u32 = 4;
-/// Bytes of committed entries that wait to be applied; beyond it nothing is proposed.
+/// Proposals pause while more than this many bytes of committed entries are waiting to be applied.
 const APPLYING_BYTES_MAX: usize = 64 << 20;
 
-/// Election timeouts for which a member that was removed waits to hear that the others know it.
+/// How many election timeouts a removed member waits for confirmation that the others know of its removal.
 const REMOVED_TIMEOUTS_MAX: usize = 300;
 
-/// Why a member stops that has left the group.
+/// The stop reason of a member that was removed from the cell.
 pub(crate) const REMOVED: &str = "this member was removed from the cluster";
 
-/// The thread's state.
+/// Owns the core and runs the replica thread's loop, which the module docs describe.
 pub(crate) struct Driver {
     pub(crate) shared: Arc<Shared>,
     pub(crate) core: ReplicaCore,
     pub(crate) wake: Parker,
     pub(crate) log: Sender<LogJob>,
     pub(crate) apply: Sender<ApplyJob>,
-    /// Jobs for which the apply thread's queue had no room, oldest first.
+    /// Jobs that didn't fit in the apply thread's queue, oldest first.
     pub(crate) backlog: VecDeque<ApplyJob>,
     pub(crate) peers: Arc<dyn PeerTransport>,
-    /// Encoded command that founds the history, should that be needed.
+    /// The encoded bootstrap command, in case this member has to found the history.
     pub(crate) bootstrap: Bytes,
     pub(crate) standing: Standing,
     /// Term in which bootstrap was proposed, and in which the lessor was promoted.
     pub(crate) bootstrap_term: u64,
     pub(crate) promoted_term: u64,
-    /// Ticks for which this member has led a group that supports the next format level.
+    /// Consecutive ticks for which this member has led a cell that supports the next format level.
     pub(crate) steady_ticks: u64,
     /// Ticks since this member learned from its log that it was removed.
     pub(crate) removed_ticks: Option<usize>,
-    /// Whether it was noted, for the next start, that the others know it.
+    /// Whether the confirmed removal has been sent to the log thread, to be recorded for the next start.
     pub(crate) removal_noted: bool,
 }
 
 impl Driver {
-    /// Runs until it is asked to stop.
+    /// Runs the loop until a stop is requested.
     pub(crate) fn run(mut self) -> Result<(), String> {
         let interval = self.shared.config.heartbeat_interval;
         let mut next_tick = Instant::now() + interval;
@@ -71,7 +99,7 @@ impl Driver {
         self.perform()?;
         loop {
             let gathering = Instant::now() < gather_until;
-            // A timeout is a tick.
+            // Sleep until woken, or until the next tick or the end of gathering.
             self.wake.park_deadline(if gathering { gather_until.min(next_tick) } else { next_tick });
             if self.shared.stopping() {
                 break;
@@ -83,7 +111,7 @@ impl Driver {
                     metrics::counter!(crate::metrics::LATE_HEARTBEATS).increment(1);
                 }
                 self.core.set_now(wall_clock::seconds());
-                // After a pause the ticks that were missed are not made up for: nothing may expire by them.
+                // Don't catch up on ticks missed during a pause, so that the pause can't expire anything.
                 next_tick = (next_tick + interval).max(now);
             }
             let newest = self.shared.persisted.get();
@@ -98,7 +126,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Tells the log and apply threads whether they have to wake this one.
+    /// Tells the log and apply threads whether to wake this thread when they make progress.
     fn await_progress(&self) {
         let awaits_applied = self.core.awaits_applied() || self.apply_is_behind();
         let applied = self.shared.applied.set_awaited(awaits_applied, self.core.applied().0);
@@ -108,7 +136,7 @@ impl Driver {
         }
     }
 
-    /// One turn: the tick if it is time for one, what came, and what follows from it.
+    /// Runs one iteration: ticks if `is_tick` is set, feeds pending inputs to the core, and carries out its outputs.
     pub(crate) fn step(&mut self, is_tick: bool) -> Result<(), String> {
         if is_tick {
             self.tick();
@@ -124,13 +152,13 @@ impl Driver {
         }
     }
 
-    /// Whether this member was removed and may stop: for an election timeout it tells the others what is committed and
-    /// answers its clients; and it does not go before another one knows that the group can do without it.
+    /// Whether this member was removed and may stop. It keeps running for an election timeout to spread the commit
+    /// index and respond to its clients. It also waits until another member knows of the removal.
     fn has_left(&mut self) -> bool {
         let timeout = self.shared.config.election_ticks;
         let told = self.shared.told_removed.load(Ordering::Acquire);
         if told && !std::mem::replace(&mut self.removal_noted, true) {
-            // Where the log thread is gone, everything stops anyway.
+            // If the log thread has exited, the replica is stopping anyway.
             let _ = self.log.send(LogJob::NoteRemoved);
         }
         match self.removed_ticks {
@@ -157,7 +185,7 @@ impl Driver {
             |waiter| waiter.deadline <= ticks,
             || if no_leader { ProposeError::NoLeader } else { ProposeError::Timeout },
         );
-        // What was told that it failed is not proposed after that.
+        // A command that has been reported as failed must not be proposed afterwards.
         self.core.withdraw(failed);
         let retry_ticks = self.shared.config.election_ticks as u64;
         let (expired, checkpoints) = {
@@ -174,19 +202,21 @@ impl Driver {
         metrics::gauge!(crate::metrics::PROPOSALS_PENDING).set(self.shared.waiters.lock().len() as f64);
     }
 
-    /// Proposes what nobody waits for. If it is lost, the clock names the lease again, or does without its checkpoint.
+    /// Proposes an internal command without waiting for the result. A lost lease expiry is retried, and a lost
+    /// checkpoint is skipped.
     pub(super) fn propose_own(&mut self, command: Command) {
         let command = write::Command { command: Some(command), ..Default::default() };
         self.core.propose(Pending { proposal_id: 0, command: command.encode_to_vec().into(), change: None });
     }
 
     fn take_inputs(&mut self) {
-        // Read before the inbox: raft must know of each change of the group up to there.
+        // Read the position before the inbox, so that raft sees every membership change up to that position.
         let applied = Position(self.shared.applied.get());
         let mut inbox = std::mem::take(&mut *self.shared.inbox.lock());
-        // Held back while no leader is known; another leader's are the gateway's to route.
+        // Requests are held while no leader is known. If another member leads, they are rejected so that the gateway
+        // reroutes them.
         let elsewhere = self.standing.leader != MemberId(0) && !self.standing.is_leader;
-        // First, so that the next batch tells what the messages below commit.
+        // Queue proposals first, so that the next batch can announce whatever the messages below commit.
         self.take_proposals(inbox.proposals, elsewhere);
         self.core.on_persisted(self.shared.persisted.get());
         let install = inbox.install.take();
@@ -199,10 +229,10 @@ impl Driver {
             self.core.install(install);
         }
         self.reconfigure(after);
-        // Read after the position: a founded history must not be seen later than what founded it.
+        // Read the flag after the position, so that it is set whenever the position includes the bootstrap entry.
         self.core.on_applied(applied, self.shared.bootstrapped.load(Ordering::Acquire));
         if let Some(point) = self.core.trim(inbox.trim) {
-            // Where the log thread is gone, everything stops anyway.
+            // If the log thread has exited, the replica is stopping anyway.
             let _ = self.log.send(LogJob::Trim(point));
         }
         inbox.known.into_values().for_each(|known| self.core.learn_committed(known));
@@ -249,14 +279,14 @@ impl Driver {
         self.shared.group.lock().clone_from(group);
     }
 
-    /// Does what the core asks until nothing is left.
+    /// Carries out the core's outputs until there are none left.
     fn perform(&mut self) -> Result<(), String> {
-        // Before anything leaves that may help another member to lead.
+        // Clear the flag before sending any message that could help another member become leader.
         if !self.core.serves_alone() {
             self.shared.serves_alone.store(false, Ordering::SeqCst);
         }
         loop {
-            // First, so that what a lost leadership ends is not what a new one has begun.
+            // Do this first, so that cleaning up after the old leadership can't cancel work of the new one.
             self.standing_changed()?;
             self.send_backlog()?;
             let term = self.standing.term.0;
@@ -266,7 +296,8 @@ impl Driver {
             }
             if self.core.serves() && self.promoted_term != term {
                 self.promoted_term = term;
-                // Before any barrier of this term is confirmed, so a keepalive finds a clock that counts.
+                // Promote before any barrier of this term is confirmed, so that keepalives find the lease timers
+                // running.
                 self.shared.lessor.lock().promote(self.shared.config.election_ticks as u64);
                 self.raise_level();
             }
@@ -275,7 +306,8 @@ impl Driver {
             let Some(outputs) = self.core.take_ready() else { break };
             self.carry_out(outputs)?;
             if behind {
-                // One entry per input is still taken, since raft gives it out with what keeps the leadership alive.
+                // Each step still takes one committed entry, because raft returns it together with the messages that
+                // maintain leadership.
                 break;
             }
         }
@@ -284,13 +316,13 @@ impl Driver {
     }
 
     fn carry_out(&mut self, outputs: Outputs) -> Result<(), String> {
-        // 1. What rests on nothing unsynced: the leader replicates while it syncs.
+        // 1. Send messages that depend on no unsynced data, so the leader replicates while it syncs.
         send_all(&*self.peers, outputs.messages);
-        // 2. What must be durable.
+        // 2. Pass changes that must be durable to the log thread.
         if let Some(append) = outputs.append {
             self.log.send(LogJob::Append(append)).map_err(|_| "the log thread is gone".to_owned())?;
         }
-        // 3. What is committed.
+        // 3. Pass committed entries to the apply thread.
         if !outputs.committed.is_empty() {
             let bytes = entry_bytes(&outputs.committed);
             self.shared.applying_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -305,14 +337,14 @@ impl Driver {
         if outputs.installed {
             self.send_apply(ApplyJob::Installed)?;
         }
-        // 4. What was not proposed.
+        // 4. Fail the rejected proposals.
         for (proposal, error) in outputs.refused {
             self.shared.fail_waiter(proposal, error);
         }
         Ok(())
     }
 
-    /// Hands a job to the apply thread, behind those that wait already; never blocks.
+    /// Queues a job for the apply thread, after any backlog. Never blocks.
     fn send_apply(&mut self, job: ApplyJob) -> Result<(), String> {
         self.backlog.push_back(job);
         self.send_backlog()
@@ -332,7 +364,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Whether the apply thread has so much to do that nothing is to be added.
+    /// Whether the apply thread is too far behind to take on more work.
     fn apply_is_behind(&self) -> bool {
         !self.backlog.is_empty() || self.shared.applying_bytes.load(Ordering::Relaxed) > APPLYING_BYTES_MAX
     }
@@ -355,7 +387,7 @@ impl Driver {
         }
         if before.leader != standing.leader {
             tracing::info!(leader = standing.leader.0, term = standing.term.0, "leader changed");
-            // As etcd counts: an election is one change, though there is no leader in between.
+            // As in etcd, an election counts as one change, even though there is briefly no leader.
             if standing.leader != MemberId(0) {
                 metrics::counter!(crate::metrics::LEADER_CHANGES).increment(1);
             }
@@ -381,10 +413,10 @@ impl Driver {
     }
 }
 
-/// However the thread ends, an error and a panic included, nobody waits for it any more.
+/// Fails all waiting callers however the thread exits, including by error or panic.
 impl Drop for Driver {
     fn drop(&mut self) {
-        // Before the inbox is emptied: what comes later is refused.
+        // Stop before emptying the inbox, so that later requests are rejected.
         self.shared.stop();
         drop(std::mem::take(&mut *self.shared.inbox.lock()));
         self.shared.lessor.lock().demote();

@@ -1,4 +1,4 @@
-//! The commands in an entry of the raft log, and the check that every member can read what a leader is about to write.
+//! Decodes the commands in a raft entry, and checks that every member can decode a command before it is proposed.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -10,10 +10,10 @@ use super::core::ENTRY_FORMAT;
 use crate::limits::nested_txns;
 use crate::machine::MachineError;
 
-/// Whether every member, released ones included, can read this command back from its log.
+/// Whether every member, including those of earlier releases, can decode this command from its log.
 ///
-/// The type of a command leaves only one way to fail: text is valid, lengths are right, and everything but a txn has a
-/// fixed depth. So only a txn that contains others is decoded again, and plain writes cost nothing here.
+/// Decoding can only fail on nesting depth: the types guarantee valid text and lengths, and only txns have a variable
+/// depth. So only nested txns get a trial decode, and plain writes cost nothing here.
 pub(crate) fn is_readable(command: &write::Command) -> bool {
     match &command.command {
         Some(Command::Txn(txn)) if nested_txns(txn).next().is_some() => {
@@ -32,7 +32,7 @@ pub(crate) fn commands(entry: &Entry) -> Result<Vec<write::Command>, MachineErro
     each_command(entry)?.into_iter().map(|command| command.map_err(|reason| unreadable(entry, &reason))).collect()
 }
 
-/// The commands of an entry that can be read, and why others can't.
+/// Returns an entry's readable commands, and the errors for the rest.
 pub(crate) fn readable_commands(entry: &Entry) -> (Vec<write::Command>, Vec<MachineError>) {
     let mut readable = Vec::new();
     let mut errors = Vec::new();
@@ -74,9 +74,9 @@ fn each_command(entry: &Entry) -> Result<Vec<ReadCommand>, MachineError> {
     }
 }
 
-/// Reads a txn as deep as a gateway does. Released versions wrote txns of 50 and 51 levels that pass a gateway's decoder,
-/// but not the one above, where the command and the batch around them count too. Members of those versions stop at such
-/// an entry and never skip it, so applying the txn here can't make members differ.
+/// Decodes a command, allowing txns to nest as deeply as a gateway does. Earlier releases wrote txns of 50 and 51
+/// levels. These pass a gateway's decoder but not the batch decoder, where the enclosing command and batch add to the
+/// depth. Those releases stop at such an entry and never skip it, so applying the txn here can't make members diverge.
 fn deep_command(command: Bytes) -> ReadCommand {
     write::Command::decode(command.clone()).or_else(|error| {
         let EncodedTxn { proposal_id, proposer_id, caller, txn } = EncodedTxn::decode(command)?;

@@ -1,8 +1,8 @@
-//! The leader's clock over leases, counted in processed ticks: a paused process expires nothing.
+//! The leader's lease timers. Time is counted in processed ticks, so pausing the process expires no leases.
 //!
-//! Invariants: `by_expiry` holds exactly the leases of `leases`, at their expiry; `by_checkpoint` those that have a
-//! checkpoint due, and none unless this member leads; a lease whose keepalive may still renew it is not proposed for
-//! expiry.
+//! Invariants: `by_expiry` contains exactly the leases in `leases`, keyed by expiry; `by_checkpoint` contains the
+//! leases with a scheduled checkpoint, and is empty unless this member is the leader; a lease isn't proposed for expiry
+//! while a pending keepalive can still renew it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +11,24 @@ use tokio::sync::oneshot;
 
 use crate::machine::LeaseChange;
 
-/// Expired leases proposed at once.
+/// Maximum number of expired leases per proposal.
 const EXPIRE_MAX: usize = 500;
-/// Checkpoints proposed at once; etcd's number.
+/// Maximum number of checkpoints per proposal, as in etcd.
 const CHECKPOINT_MAX: usize = 1000;
-/// Seconds between two checkpoints of a lease; one with less time left gets none. etcd's number.
+/// Seconds between checkpoints of a lease, as in etcd. A lease with less time left isn't checkpointed.
 const CHECKPOINT_SECONDS: i64 = 300;
 
 #[derive(Debug, Default)]
 struct Lease {
     ttl: i64,
-    /// Seconds left as last checkpointed, 0: the whole TTL. What a new leader starts from.
+    /// Seconds left at the last checkpoint; 0 means the full TTL. A new leader starts from this value.
     checkpointed: i64,
     expiry: u64,
-    /// Orders the leases that expire in the same tick: one that was granted or renewed later comes later.
+    /// Orders leases that expire in the same tick by when they were granted or renewed.
     turn: u64,
     /// Tick of the next checkpoint.
     checkpoint: Option<u64>,
-    /// Tick at which its expiry was proposed.
+    /// The tick at which the lease's expiry was proposed.
     expiring: Option<u64>,
     /// Notified when the lease is gone.
     waiting: Vec<oneshot::Sender<()>>,
@@ -38,7 +38,7 @@ struct Lease {
 #[derive(Debug)]
 struct Announced {
     count: u32,
-    /// Tick by which the last of them has renewed the lease or failed.
+    /// The tick by which the last of these keepalives will have succeeded or failed.
     until: u64,
 }
 
@@ -49,38 +49,39 @@ pub(crate) enum Renewal {
     Renewed {
         /// The granted TTL in seconds.
         ttl: i64,
-        /// A checkpoint says less: it must be taken back before the keepalive is answered, or a new leader would expire
-        /// the lease too early.
+        /// Whether a checkpoint records a shorter time. It must be cleared before the keepalive is answered, or a new
+        /// leader would expire the lease too early.
         checkpointed: bool,
     },
-    /// It has expired and is being revoked: gone when this resolves, undecided when the sender is dropped.
+    /// The lease has expired and is being revoked. The receiver resolves once it is gone. If the sender is dropped, the
+    /// outcome is unknown.
     Expiring(oneshot::Receiver<()>),
-    /// There is none.
+    /// The lease doesn't exist.
     Unknown,
-    /// This member does not lead any more.
+    /// This member is no longer the leader.
     NotLeader,
 }
 
-/// All leases with their time. Guarded by a lock that is held for one call.
+/// All leases and their timers. Guarded by a lock that is held for one call.
 #[derive(Debug)]
 pub(crate) struct Lessor {
     leases: BTreeMap<LeaseId, Lease>,
-    /// By tick, turn and id.
+    /// Ordered by expiry tick, turn and ID.
     by_expiry: BTreeSet<(u64, u64, LeaseId)>,
     by_checkpoint: BTreeSet<(u64, LeaseId)>,
-    /// Keepalives that wait for their barrier: they go before expiry. Apart from the leases, so that the count stays
-    /// right when a lease comes or goes between an announcement and its end.
+    /// Keepalives waiting for their barrier, which take priority over expiry. Stored separately from the leases, so
+    /// that the count stays correct if a lease is granted or revoked while a keepalive is pending.
     announced: BTreeMap<LeaseId, Announced>,
-    /// The last turn that was given out.
+    /// The last `turn` value assigned.
     turns: u64,
     now: u64,
     tick_ms: u64,
-    /// Whether this member leads and its clock counts.
+    /// Whether this member is the leader, and so decides when leases expire.
     primary: bool,
 }
 
 impl Lessor {
-    /// Nothing granted yet; a tick lasts `tick_ms` milliseconds.
+    /// Creates a lessor without leases. A tick lasts `tick_ms` milliseconds.
     pub(crate) fn new(tick_ms: u64) -> Self {
         Self {
             leases: BTreeMap::new(),
@@ -94,7 +95,7 @@ impl Lessor {
         }
     }
 
-    /// Takes over a change that the machine has applied.
+    /// Updates the timers for a change that the machine has applied.
     pub(crate) fn apply(&mut self, change: LeaseChange) {
         match change {
             LeaseChange::Granted(id, ttl) => {
@@ -111,15 +112,15 @@ impl Lessor {
                 self.by_expiry.remove(&(lease.expiry, lease.turn, id));
                 unschedule(&mut self.by_checkpoint, lease.checkpoint, id);
                 for waiting in lease.waiting {
-                    // Anyone who no longer waits needs no answer.
+                    // The caller may have stopped waiting.
                     let _ = waiting.send(());
                 }
             }
         }
     }
 
-    /// The leases are these from now on, with their TTL and what was checkpointed, after a state was taken over. Keepalives
-    /// that are announced stay so.
+    /// Replaces all leases after a state is loaded or installed. Each item is an ID, a TTL and the checkpointed
+    /// seconds. Announced keepalives are kept.
     pub(crate) fn replace(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
         self.demote();
         self.leases.clear();
@@ -131,8 +132,9 @@ impl Lessor {
         }
     }
 
-    /// This member leads now: each lease gets what its checkpoint left or its whole TTL, and an election timeout, since
-    /// the old leader may have renewed it without telling. Leases with equal times keep their order.
+    /// Called when this member becomes the leader. Each lease gets its checkpointed time or its full TTL, plus an
+    /// election timeout, because the old leader may have renewed it without a log entry. Leases with equal times keep
+    /// their order.
     pub(crate) fn promote(&mut self, election_ticks: u64) {
         self.demote();
         self.primary = true;
@@ -143,7 +145,8 @@ impl Lessor {
         }
     }
 
-    /// It leads no longer: who waits for a revoke must ask the next leader.
+    /// Called when this member stops being the leader. Callers waiting for a revocation must retry with the next
+    /// leader.
     pub(crate) fn demote(&mut self) {
         self.primary = false;
         self.by_checkpoint.clear();
@@ -154,20 +157,20 @@ impl Lessor {
         }
     }
 
-    /// One processed tick.
+    /// Advances the timers by one tick.
     pub(crate) fn tick(&mut self) {
         self.now += 1;
     }
 
-    /// Leases whose time is up and that are not being revoked, a bounded number; marks them. One whose revoke was not
-    /// heard of for `retry_ticks` is named again.
+    /// Returns a bounded number of expired leases that aren't being revoked yet, and marks them as expiring. A lease is
+    /// returned again if it still exists after `retry_ticks`.
     pub(crate) fn take_expired(&mut self, retry_ticks: u64) -> Vec<i64> {
         let mut expired = Vec::new();
         if !self.primary {
             return expired;
         }
         for (expiry, _, id) in &self.by_expiry {
-            // Part of the tick in which it was granted or renewed had passed, so the tick that is named must be over too.
+            // The lease was granted or renewed partway through a tick, so its expiry tick must have fully passed.
             if *expiry >= self.now || expired.len() == EXPIRE_MAX {
                 break;
             }
@@ -182,14 +185,15 @@ impl Lessor {
         expired
     }
 
-    /// Leases whose remaining seconds are to be proposed now, a bounded number; the next ones of each are scheduled.
+    /// Returns a bounded number of due checkpoints, as lease and seconds left, and schedules each lease's next
+    /// checkpoint.
     pub(crate) fn take_checkpoints(&mut self) -> Vec<(LeaseId, i64)> {
         let mut due = Vec::new();
         while due.len() < CHECKPOINT_MAX {
             let Some((_, id)) = self.by_checkpoint.first().copied().filter(|(at, _)| *at <= self.now) else { break };
             let left = self.left(self.leases[&id].expiry, u64::div_ceil);
             let lease = self.leases.get_mut(&id).expect("each scheduled lease is known");
-            // At once, not when it is applied: a renewal that comes between must take it back.
+            // Set this now rather than on apply, because a renewal in between must clear the checkpoint.
             lease.checkpointed = left;
             due.push((id, left));
             self.schedule_checkpoint(id);
@@ -197,15 +201,16 @@ impl Lessor {
         due
     }
 
-    /// A keepalive arrived and goes to confirm the leadership, for at most `ticks_max`; [`Lessor::give_up`] must follow, but
-    /// may come much later: a keepalive goes on only while its client reads answers.
+    /// Protects a lease for at most `ticks_max` while a keepalive waits for its leadership confirmation.
+    /// [`Lessor::give_up`] must follow, but may come much later, because a keepalive only makes progress while its
+    /// client reads responses.
     pub(crate) fn announce(&mut self, id: LeaseId, ticks_max: u64) {
         let announced = self.announced.entry(id).or_insert(Announced { count: 0, until: 0 });
         announced.count += 1;
         announced.until = self.now.saturating_add(ticks_max);
     }
 
-    /// An announced keepalive has renewed the lease, or does not any more.
+    /// Ends an announced keepalive, whether or not it renewed the lease.
     pub(crate) fn give_up(&mut self, id: LeaseId) {
         let announced = self.announced.get_mut(&id).expect("given up as often as announced");
         announced.count -= 1;
@@ -214,7 +219,7 @@ impl Lessor {
         }
     }
 
-    /// Renews, with the leadership confirmed.
+    /// Renews a lease. The caller must have confirmed leadership.
     pub(crate) fn renew(&mut self, id: LeaseId) -> Renewal {
         if !self.primary {
             return Renewal::NotLeader;
@@ -229,21 +234,21 @@ impl Lessor {
         let (ttl, checkpointed, scheduled) = (lease.ttl, lease.checkpointed > 0, lease.expiry);
         let expiry = self.now.saturating_add(self.ticks(ttl));
         match expiry == scheduled {
-            // Renewed before within this tick, so the next checkpoint is right already.
+            // The lease was already renewed in this tick, so its next checkpoint is still correct.
             true => self.place(id, expiry),
             false => self.schedule(id, expiry),
         }
         Renewal::Renewed { ttl, checkpointed }
     }
 
-    /// Granted TTL and whole seconds left; `None` when there is no such lease. Some of the running tick is over, so a
-    /// lease of 100 s has 99 left at once, as in etcd.
+    /// Returns the granted TTL and the whole seconds left, or `None` if the lease doesn't exist. Part of the current
+    /// tick has passed, so a 100 s lease immediately has 99 s left, as in etcd.
     pub(crate) fn time_to_live(&self, id: LeaseId) -> Option<(i64, i64)> {
         let lease = self.leases.get(&id)?;
         Some((lease.ttl, self.left(lease.expiry, |ms, second| ms.saturating_sub(1) / second)))
     }
 
-    /// All leases, the first to expire first.
+    /// Returns all lease IDs in order of expiry.
     pub(crate) fn ids(&self) -> Vec<LeaseId> {
         self.by_expiry.iter().map(|(_, _, id)| *id).collect()
     }
@@ -252,7 +257,7 @@ impl Lessor {
         u64::try_from(seconds).unwrap_or(0).saturating_mul(1000).div_ceil(self.tick_ms)
     }
 
-    /// Seconds until a tick.
+    /// Returns the seconds until tick `expiry`.
     fn left(&self, expiry: u64, seconds_of: impl Fn(u64, u64) -> u64) -> i64 {
         let ms = expiry.saturating_sub(self.now).saturating_mul(self.tick_ms);
         i64::try_from(seconds_of(ms, 1000)).unwrap_or(i64::MAX)
@@ -263,7 +268,7 @@ impl Lessor {
         self.schedule_checkpoint(id);
     }
 
-    /// Puts a lease behind all others that expire in the same tick.
+    /// Schedules a lease after all others that expire in the same tick.
     fn place(&mut self, id: LeaseId, expiry: u64) {
         self.turns += 1;
         let lease = self.leases.get_mut(&id).expect("only known leases are scheduled");

@@ -1,8 +1,8 @@
-//! When the leader raises the format level: once every member has been there for a while with a program that supports the next
-//! one.
+//! Decides when the leader raises the format level: once every member has supported the next level, and been reachable,
+//! for a while.
 //!
-//! There is no way back from that. A member may be about to return to an older program, and it is away for a moment when it
-//! does. So the leader counts from the last moment at which a member was away, or supported less.
+//! Raising the level can't be undone. A member may be about to roll back to an older release, which takes it offline
+//! briefly. So the wait restarts whenever a member is unreachable or doesn't support the next level.
 
 use std::sync::atomic::Ordering;
 
@@ -11,11 +11,11 @@ use tailwater_api::write::{RaiseLevel, command::Command};
 use super::driver::Driver;
 use crate::FORMAT_LEVEL;
 
-/// Election timeouts for which the leader waits.
+/// How many election timeouts the leader waits before it raises the level.
 const STEADY_TIMEOUTS: u64 = 5;
 
 impl Driver {
-    /// Proposes the next level if it is time for that. Called once per tick, and when this member begins to serve as a leader.
+    /// Proposes the next level if it is due. Called once per tick, and when this member starts serving as leader.
     pub(super) fn raise_level(&mut self) {
         let next = self.shared.level.load(Ordering::Relaxed) + 1;
         if next > FORMAT_LEVEL {
@@ -27,9 +27,9 @@ impl Driver {
         }
         self.steady_ticks += 1;
         let patience = STEADY_TIMEOUTS * self.shared.config.election_ticks as u64;
-        // A member that is alone has nobody to wait for.
+        // A lone member doesn't need to wait.
         let due = if self.core.serves_alone() { 1 } else { patience };
-        // Should the proposal be lost, another one follows.
+        // Repeat the proposal periodically in case it is lost.
         if self.steady_ticks >= due && (self.steady_ticks - due).is_multiple_of(patience) {
             self.propose_own(Command::RaiseLevel(RaiseLevel { level: next }));
         }

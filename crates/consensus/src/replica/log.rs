@@ -1,4 +1,4 @@
-//! The log thread: appends what came, then one sync for all of it, while the next batch gathers.
+//! The log thread: writes all queued appends, then syncs them together while the next batch accumulates.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,20 +11,20 @@ use crate::PeerTransport;
 use crate::peers::send_all;
 use crate::raft_log::{LogPoint, RaftLog};
 
-/// Appends taken together before a sync.
+/// Maximum number of further jobs that share a sync with the first.
 const APPENDS_MAX: usize = 64;
 
-/// Work of the log thread.
+/// A job for the log thread.
 pub(crate) enum LogJob {
-    /// Make durable, then report.
+    /// Persist these changes, then report progress.
     Append(Append),
-    /// Let go of entries up to this one, in the files.
+    /// Drop entries up to this point from the files.
     Trim(LogPoint),
-    /// Entries were lost that this member had acknowledged. This one is committed.
+    /// Record that acknowledged entries were lost, and that this index is committed.
     Doubt(u64),
-    /// The member has again all that it had acknowledged.
+    /// Record that the member has recovered everything it had acknowledged.
     Settle,
-    /// The group goes on without this member, and knows it.
+    /// Record that this member was removed, and that the remaining members know it.
     NoteRemoved,
 }
 
@@ -45,7 +45,7 @@ impl LogWriter {
         self.log.close().map_err(|error| error.to_string())
     }
 
-    /// Does what waits; `false` when nothing did.
+    /// Processes the queued jobs. Returns `false` if there were none.
     pub(crate) fn step(&mut self) -> Result<bool, String> {
         let Ok(first) = self.jobs.try_recv() else { return Ok(false) };
         self.round(first)?;
@@ -83,7 +83,7 @@ impl LogWriter {
         if number > 0 && self.shared.persisted.raise(number) {
             self.shared.wake();
         }
-        // Votes and acknowledgements: promises that rest on what was just synced.
+        // Votes and acknowledgements can be sent now that the data they depend on is synced.
         send_all(&*self.peers, messages);
         Ok(())
     }

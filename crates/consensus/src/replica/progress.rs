@@ -1,16 +1,17 @@
-//! How far another thread has come, for the replica thread.
+//! Reports another thread's progress to the replica thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A number that one thread raises. The replica thread sees it whenever something wakes it, and is woken for it alone only
-/// where it waits for that: most of the time nothing depends on it, and a wake-up costs more than what it would then do.
+/// A counter that one thread raises. The replica thread reads it whenever it wakes, but is woken for it only if it is
+/// waiting for progress. Most of the time nothing depends on the counter, and a wake-up would cost more than the
+/// resulting work.
 pub(crate) struct Progress {
     reached: AtomicU64,
     awaited: AtomicBool,
 }
 
 impl Progress {
-    /// Awaited until the replica thread says otherwise.
+    /// Creates a counter that is awaited until the replica thread calls `set_awaited`.
     pub(crate) fn new(reached: u64) -> Self {
         Self { reached: AtomicU64::new(reached), awaited: AtomicBool::new(true) }
     }
@@ -19,16 +20,16 @@ impl Progress {
         self.reached.load(Ordering::SeqCst)
     }
 
-    /// Raises it; `true` when the replica thread is to be woken.
+    /// Raises the counter. Returns `true` if the caller must wake the replica thread.
     #[must_use]
     pub(crate) fn raise(&self, reached: u64) -> bool {
-        // Each side writes its own half before it reads the other's, so at least one of them sees that there is
-        // something to do.
+        // Each side writes its own field before it reads the other's, so at least one of them notices the pending work.
         self.reached.store(reached, Ordering::SeqCst);
         self.awaited.load(Ordering::SeqCst)
     }
 
-    /// The replica thread, which has seen `seen`, says whether it waits for more; `true` when there is more already.
+    /// Sets whether the replica thread is waiting for a value above `seen`. Returns `true` if it is, and the counter is
+    /// already higher.
     pub(crate) fn set_awaited(&self, awaited: bool, seen: u64) -> bool {
         self.awaited.store(awaited, Ordering::SeqCst);
         awaited && self.get() > seen

@@ -8,16 +8,16 @@ use tokio::sync::oneshot;
 use crate::machine::Machine;
 use crate::{ApplyError, Right};
 
-/// A question, and who waits for its answer.
+/// A question, with the channel for its answer.
 pub(crate) enum Question {
     /// Which keys are attached to a lease.
     LeaseKeys(LeaseId, oneshot::Sender<Option<Vec<Bytes>>>),
-    /// Whether a client has a right to the keys of a lease, or of all.
+    /// Whether a client may access the keys of one lease, or of all leases (`None`).
     CheckLease(Caller, Right, Option<LeaseId>, oneshot::Sender<Result<(), ApplyError>>),
 }
 
 impl Question {
-    /// Answers it. Anyone who no longer waits needs no answer.
+    /// Sends the answer. It is discarded if the caller has stopped waiting.
     pub(super) fn answer(self, machine: &Machine) {
         match self {
             Self::LeaseKeys(id, reply) => drop(reply.send(machine.lease_keys(id))),

@@ -1,9 +1,8 @@
-//! Bounded queues between the threads, whose receiver sleeps as soon as nothing is there.
+//! Bounded queues between threads. The receiver sleeps as soon as its queue is empty.
 //!
-//! A crossbeam channel's own receiver first spins, then gives its core away several times, before it sleeps. Where the
-//! threads have fewer cores than there are threads awake, each of those turns is a switch of context that takes the core
-//! from the sender: a put of one client, on one core, cost 26 switches; without them, and with fewer wake-ups,
-//! 13.
+//! A plain crossbeam receiver spins and then yields several times before it sleeps. With more runnable threads than
+//! CPUs, each yield is a context switch that takes the CPU from the sender. With one client on one CPU, a put cost 26
+//! context switches. Without the yields, and with fewer wake-ups, it cost 13.
 
 use crossbeam::channel::{self, TryRecvError, TrySendError};
 use crossbeam::sync::{Parker, Unparker};
@@ -15,20 +14,20 @@ pub(crate) fn queue<T>(bound: usize) -> (Sender<T>, Receiver<T>) {
     (Sender { sender, wake: Wake(parker.unparker().clone()) }, Receiver { receiver, parker })
 }
 
-/// Puts items in; clones share the queue.
+/// The sending half. Clones share the queue.
 pub(crate) struct Sender<T> {
-    // Dropped in this order: the receiver is woken when it can see that this one is gone.
+    // Fields drop in this order, so the receiver is woken only after it can see that this sender is gone.
     sender: channel::Sender<T>,
     wake: Wake,
 }
 
-/// Takes items out. One thread's.
+/// The receiving half, owned by one thread.
 pub(crate) struct Receiver<T> {
     receiver: channel::Receiver<T>,
     parker: Parker,
 }
 
-/// All senders are gone, and everything they sent was taken.
+/// The other side is gone. A receiver gets this only after it has taken all items.
 #[derive(Debug)]
 pub(crate) struct Ended;
 
@@ -48,14 +47,14 @@ impl<T> Clone for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Waits while the queue is full; `Err` when the receiver is gone.
+    /// Sends an item, blocking while the queue is full. Fails if the receiver is gone.
     pub(crate) fn send(&self, item: T) -> Result<(), Ended> {
         self.sender.send(item).map_err(|_| Ended)?;
         self.wake.0.unpark();
         Ok(())
     }
 
-    /// Never waits.
+    /// Sends an item without blocking.
     pub(crate) fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         self.sender.try_send(item)?;
         self.wake.0.unpark();
@@ -64,13 +63,13 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The oldest item; sleeps until there is one.
+    /// Takes the oldest item, blocking until there is one.
     pub(crate) fn recv(&self) -> Result<T, Ended> {
         loop {
             match self.receiver.try_recv() {
                 Ok(item) => return Ok(item),
                 Err(TryRecvError::Disconnected) => return Err(Ended),
-                // What was sent since then has left a token.
+                // Any send since the check has left a wake token, so `park` returns immediately.
                 Err(TryRecvError::Empty) => self.parker.park(),
             }
         }
@@ -81,12 +80,12 @@ impl<T> Receiver<T> {
         self.receiver.try_recv()
     }
 
-    /// How many items are there.
+    /// The number of queued items.
     pub(crate) fn len(&self) -> usize {
         self.receiver.len()
     }
 
-    /// The items that are there.
+    /// Takes the queued items without blocking.
     pub(crate) fn try_iter(&self) -> impl Iterator<Item = T> {
         self.receiver.try_iter()
     }

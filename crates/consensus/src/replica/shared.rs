@@ -1,4 +1,4 @@
-//! State that the threads and the handle share: the inbox, waiting callers, progress, and the end.
+//! State shared by the threads and the handle: the inbox, waiting callers, progress, and shutdown status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,72 +21,72 @@ use crate::past::Heard;
 use crate::turned_away::Misfits;
 use crate::{Applied, ConsensusConfig, ConsensusStatus, ProposeError};
 
-/// Barriers and peer messages that may wait in the inbox.
+/// Maximum number of barriers, and of peer messages, in the inbox.
 pub(crate) const INBOX_ITEMS_MAX: usize = 1 << 17;
-/// Bytes of peer messages that may wait in the inbox.
+/// Maximum bytes of peer messages in the inbox.
 pub(crate) const INBOX_MESSAGE_BYTES_MAX: usize = 128 << 20;
 
-/// Input that waits for the replica thread.
+/// Pending input for the replica thread.
 #[derive(Default)]
 pub(crate) struct Inbox {
     pub(crate) proposals: Vec<Pending>,
     pub(crate) barriers: Vec<BarrierWaiter>,
     pub(crate) messages: Vec<Message>,
-    /// Their bytes, encoded.
+    /// The encoded size of `messages` in bytes.
     pub(crate) message_bytes: usize,
-    /// The group after each applied entry that changed it, with that entry's index, in order.
+    /// The membership after each applied entry that changed it, with that entry's index, in order.
     pub(crate) groups: Vec<(u64, Group)>,
-    /// Entries up to here may go from the raft log; 0 when upkeep has not asked.
+    /// The raft log may be trimmed up to this index; 0 if upkeep hasn't requested a trim.
     pub(crate) trim: u64,
     /// A copied state that the apply thread has switched to, after all of `groups`.
     pub(crate) install: Option<Install>,
     /// Peers to which a message was lost.
     pub(crate) unreachable: Vec<MemberId>,
-    /// The last statement of each other member about what is committed.
+    /// The latest committed entry reported by each other member.
     pub(crate) known: BTreeMap<MemberId, Known>,
-    /// The member that shall become the leader.
+    /// The target of a requested leadership transfer.
     pub(crate) move_leader: Option<MemberId>,
 }
 
 /// A caller that waits for a command's answer.
 pub(crate) struct Waiter {
     pub(crate) answer: oneshot::Sender<Result<Applied, ProposeError>>,
-    /// Tick after which it fails.
+    /// The tick at which the proposal times out.
     pub(crate) deadline: u64,
-    /// Counted against the queue's bound until it is answered.
+    /// The command's size, which counts against the queue limit until it is answered.
     pub(crate) bytes: usize,
 }
 
 /// Shared by the handle and all threads. Each lock guards a leaf and is held for a few instructions.
 pub(crate) struct Shared {
     pub(crate) config: ConsensusConfig,
-    /// Identifies this run of the process: answers go only to its own proposals.
+    /// Identifies this run of the process, so that it only responds to its own proposals.
     pub(crate) proposer_id: u64,
     pub(crate) inbox: Mutex<Inbox>,
     pub(crate) wake: Unparker,
-    /// By proposal id, and so by deadline.
+    /// Waiting callers, ordered by proposal ID and therefore by deadline.
     pub(crate) waiters: Mutex<BTreeMap<u64, Waiter>>,
     pub(crate) waiting_bytes: AtomicUsize,
-    /// Bytes of committed entries that the apply thread was handed and has not finished.
+    /// Bytes of committed entries that were passed to the apply thread and aren't applied yet.
     pub(crate) applying_bytes: AtomicUsize,
-    /// Bytes of users and roles, as they are applied here.
+    /// Bytes of users and roles in the applied state.
     pub(crate) auth_bytes: AtomicUsize,
     pub(crate) next_proposal: AtomicU64,
     pub(crate) lessor: Mutex<Lessor>,
-    /// Questions that wait for the apply thread; none once the threads are asked to end.
+    /// Pending questions for the apply thread. Cleared when a stop is requested.
     pub(crate) questions: Mutex<Vec<Question>>,
     /// Number of the newest durable append.
     pub(crate) persisted: Progress,
     pub(crate) applied: Progress,
-    /// The position that followers of the tail may see already. It is never below what they do see, and ahead of `applied` for a moment.
+    /// An upper bound on the position that tail readers have seen. May briefly be ahead of `applied`.
     pub(crate) shown: AtomicU64,
-    /// Whether what is applied here is all that was acknowledged: this member leads and nobody else votes.
+    /// Whether this member is the leader and the only member, so that its applied state has every acknowledged write.
     pub(crate) serves_alone: AtomicBool,
     pub(crate) committed: AtomicU64,
-    /// Index up to which all members hold the log.
+    /// The index up to which all recently active members have the log.
     pub(crate) replicated: AtomicU64,
     pub(crate) bootstrapped: AtomicBool,
-    /// The group's format level, as it is applied here.
+    /// The cell's format level in the applied state.
     pub(crate) level: AtomicU32,
     pub(crate) ticks: AtomicU64,
     pub(crate) syncs: AtomicU64,
@@ -95,37 +95,37 @@ pub(crate) struct Shared {
     /// Whether a compaction waits to be folded.
     pub(crate) fold_wanted: AtomicBool,
     pub(crate) status: Mutex<ConsensusStatus>,
-    /// The group as it is applied here; for the handle.
+    /// The applied membership, for use by the handle.
     pub(crate) group: Mutex<Group>,
-    /// Members that this one was forced to go on without.
+    /// Members that were left behind by `--force-new-cluster`.
     pub(crate) left_behind: Vec<u64>,
-    /// Members with another past.
+    /// Members with a different past.
     pub(crate) strangers: Mutex<BTreeMap<MemberId, Heard>>,
-    /// Misfits that the core has noticed by itself, as of the last tick.
+    /// Data mismatches that the core has detected, as of the last tick.
     pub(crate) misfits: Mutex<Misfits>,
-    /// The copy that this member needs before it can go on.
+    /// The state copy that this member needs before it can continue.
     pub(crate) catch_up: watch::Sender<Option<CatchUp>>,
-    /// Whether another member has said that this one was removed.
+    /// Whether a peer has reported that this member was removed.
     pub(crate) told_removed: AtomicBool,
     pub(crate) stopping: AtomicBool,
-    /// `Some` once it has stopped, with the reason if it stopped by itself.
+    /// `Some` once the replica has stopped, with the reason unless the stop was requested.
     pub(crate) end: watch::Sender<Option<Option<String>>>,
 }
 
 impl Shared {
-    /// Wakes the replica thread; a token that is there already serves.
+    /// Wakes the replica thread. Wake-ups that are still pending merge into one.
     pub(crate) fn wake(&self) {
         self.wake.unpark();
     }
 
-    /// Notes how much space users and roles take, if these facts say so.
+    /// Updates the size of users and roles if `facts` includes the auth state.
     pub(crate) fn note_auth(&self, facts: &[Fact]) {
         if let Some(auth) = facts.iter().rfind(|fact| matches!(fact, Fact::Auth(_))) {
             self.auth_bytes.store(auth.memory_bytes(), Ordering::Relaxed);
         }
     }
 
-    /// Notes the format level that is applied here.
+    /// Records the applied format level.
     pub(crate) fn note_level(&self, level: u32) {
         let before = self.level.load(Ordering::Relaxed);
         if before == level {
@@ -138,7 +138,7 @@ impl Shared {
         }
     }
 
-    /// Takes the waiter of a proposal out.
+    /// Removes and returns a proposal's waiter.
     pub(crate) fn take_waiter(&self, proposal_id: u64) -> Option<Waiter> {
         let waiter = self.waiters.lock().remove(&proposal_id)?;
         self.waiting_bytes.fetch_sub(waiter.bytes, Ordering::Relaxed);
@@ -148,13 +148,13 @@ impl Shared {
     /// Fails one proposal.
     pub(crate) fn fail_waiter(&self, proposal_id: u64, error: ProposeError) {
         if let Some(waiter) = self.take_waiter(proposal_id) {
-            // Anyone who no longer waits needs no answer.
+            // The caller may have stopped waiting.
             let _ = waiter.answer.send(Err(error));
         }
     }
 
-    /// Fails the proposals for which `due` holds, from the oldest on, until one for which it does not. Returns the
-    /// newest that it failed, 0 if none.
+    /// Fails proposals, oldest first, as long as `due` returns `true`. Returns the ID of the last failed proposal, or 0
+    /// if none failed.
     pub(crate) fn fail_waiters(&self, due: impl Fn(&Waiter) -> bool, error: impl Fn() -> ProposeError) -> u64 {
         let mut failed = 0;
         loop {
@@ -168,7 +168,7 @@ impl Shared {
         }
     }
 
-    /// Stops everything for a reason; the first one counts.
+    /// Stops the replica with a reason. Only the first reason is kept.
     pub(crate) fn fail(&self, reason: String) {
         match reason == REMOVED {
             true => tracing::info!(%reason, "replica stops"),
@@ -184,15 +184,15 @@ impl Shared {
         self.stop();
     }
 
-    /// Asks the threads to end.
+    /// Asks the threads to stop.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        // Anyone who asks from now on sees that it stops.
+        // Later callers see the flag and add no more questions.
         self.questions.lock().clear();
         self.wake();
     }
 
-    /// Whether the threads have been asked to end.
+    /// Whether the threads have been asked to stop.
     pub(crate) fn stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }

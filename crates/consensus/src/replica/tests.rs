@@ -46,7 +46,7 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
-/// Stops, and lets go of everything that holds the files open.
+/// Stops the replica, and drops everything that keeps its files open.
 fn stop(consensus: Consensus, source: LocalSource) {
     consensus.stop();
     drop((consensus, source));
@@ -230,7 +230,7 @@ fn each_physical_compaction_waits_for_its_own_fold() {
             waiting.push(tokio::spawn(async move {
                 match clone.propose(compact(revision)).await {
                     Ok(_) => assert!(clone.events.state().fold_point >= Revision(revision - 1)),
-                    // A later one was faster.
+                    // A later compaction was applied first.
                     Err(error) => assert!(matches!(error, ProposeError::Refused(crate::ApplyError::Compacted))),
                 }
             }));
@@ -259,7 +259,7 @@ fn a_queued_proposal_that_timed_out_is_not_proposed() {
             async move { consensus.propose(put("first", 0)).await }
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
-        // It waits while the first is synced, and fails before that ends.
+        // This proposal is queued while the first is synced, and times out before the sync ends.
         assert!(matches!(consensus.propose(put("queued", 0)).await, Err(ProposeError::Timeout)));
         assert!(matches!(first.await.unwrap(), Err(ProposeError::Timeout)));
         tokio::time::sleep(Duration::from_millis(2000)).await;
@@ -350,7 +350,7 @@ fn nothing_is_added_to_users_and_roles_above_their_limit() {
         auth_bytes.store(AUTH_BYTES_MAX, Ordering::Relaxed);
         let refused = consensus.propose(add("two")).await;
         assert!(matches!(refused, Err(ProposeError::TooLarge)), "{refused:?}");
-        // What makes room is accepted, and then there is some.
+        // A command that frees space is accepted, and afterwards additions work again.
         let delete = pb::AuthRoleDeleteRequest { role: "one".to_owned() };
         consensus.propose(Command::AuthRoleDelete(delete)).await.unwrap();
         consensus.propose(add("two")).await.unwrap();

@@ -1,5 +1,5 @@
-//! The upkeep thread: flushes the state, lets entries go from memory and trims the raft log below it, folds compacted
-//! history.
+//! The upkeep thread: flushes the state, evicts raft entries from memory, trims the raft log up to the flushed state,
+//! and folds compacted history.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,13 +13,13 @@ use super::queue::Sender;
 use super::shared::Shared;
 use crate::raft_log::RaftLogView;
 
-/// How often it looks.
+/// The interval between upkeep rounds.
 const PERIOD: Duration = Duration::from_millis(20);
 /// Events folded in one step.
 const FOLD_EVENTS: usize = 1000;
-/// So many times the bytes that the raft log may hold are held for a peer that is slow.
+/// For a slow peer, the raft log may grow to this multiple of its size limit.
 const SLOW_PEER_FACTOR: u64 = 4;
-/// Looks between two measurements of the disk.
+/// Number of rounds between disk usage measurements.
 const DISK_PERIODS: u32 = 25;
 
 /// The thread's state.
@@ -28,15 +28,15 @@ pub(crate) struct Upkeep {
     pub(crate) events: EventLog,
     pub(crate) view: RaftLogView,
     pub(crate) apply: Sender<ApplyJob>,
-    /// Whether the state's files don't yet know of a history.
+    /// Whether the state hasn't been flushed with a history yet.
     pub(crate) is_new: bool,
-    /// Disconnected when it is to end.
+    /// Disconnects when the thread should stop.
     pub(crate) end: channel::Receiver<()>,
     pub(crate) rounds: u32,
 }
 
 impl Upkeep {
-    /// Runs until it is to end.
+    /// Runs until `end` disconnects.
     pub(crate) fn run(mut self) -> Result<(), String> {
         let mut wait = PERIOD;
         loop {
@@ -47,10 +47,10 @@ impl Upkeep {
         }
     }
 
-    /// One look; returns how long to wait for the next.
+    /// Runs one round, and returns the delay before the next.
     pub(crate) fn step(&mut self) -> Result<Duration, String> {
         let Self { shared, events, view, is_new, .. } = self;
-        // Clients would get errors from this member, and another one has the same data.
+        // Stop rather than return errors to clients, since other members have the same data.
         if let Some(reason) = events.unreadable() {
             return Err(format!("this member can't read its data: {reason}"));
         }
@@ -58,10 +58,11 @@ impl Upkeep {
             events.measure_disk();
         }
         self.rounds = self.rounds.wrapping_add(1);
-        // What is applied here and held by all peers that are heard from is read again only by one that comes back.
+        // Entries that are applied here and replicated to all active peers are only read again for a returning peer.
         view.release(shared.applied.get().min(shared.replicated.load(Ordering::Relaxed)));
         let log_is_long = view.held_bytes() > shared.config.raft_log_bytes;
-        // Should the raft log be missing later, with its directory or its disk, the state shows that there was one.
+        // Flush right after bootstrap. If the raft log's directory or disk is lost later, the state proves that a log
+        // existed.
         let is_founded = *is_new && shared.bootstrapped.load(Ordering::Acquire);
         let is_full = events.unflushed_bytes() >= shared.config.memtable_bytes;
         if is_founded || is_full || log_is_long && trimmable(shared, view) {
@@ -69,7 +70,7 @@ impl Upkeep {
             *is_new &= !is_founded;
             if log_is_long {
                 shared.inbox.lock().trim = durable.0.min(trim_to(shared, view));
-                // An idle one would let the log stay long, and the next look would flush again for it.
+                // An idle replica thread wouldn't trim the log, and the next round would flush again.
                 shared.wake();
             }
         }
@@ -82,7 +83,7 @@ impl Upkeep {
                 shared.fold_wanted.store(true, Ordering::Release);
                 Ok(Duration::from_millis(1))
             }
-            // A member copies the state from here, or RocksDB is behind.
+            // A peer is copying this member's state, or RocksDB's compactions are lagging.
             FoldProgress::Held => {
                 shared.fold_wanted.store(true, Ordering::Release);
                 Ok(PERIOD)
@@ -95,9 +96,9 @@ impl Upkeep {
     }
 }
 
-/// The index up to which the log may go once it is long: the newer half of what it may hold stays, for a peer that was
-/// briefly away, and what a peer that is heard from lacks stays as well, up to a bound: a slow one is no reason to fill the
-/// disk.
+/// Returns the index to trim to once the log exceeds its size limit. The newest entries, up to half the limit, are kept
+/// for peers that were briefly offline. Entries that an active peer lacks are kept too, but only up to a bound, so that
+/// a slow peer can't fill the disk.
 fn trim_to(shared: &Shared, view: &RaftLogView) -> u64 {
     let bytes_max = shared.config.raft_log_bytes;
     let kept = view.index_below(bytes_max / 2);
@@ -107,7 +108,7 @@ fn trim_to(shared: &Shared, view: &RaftLogView) -> u64 {
     }
 }
 
-/// Whether a flush would let at least a quarter of the log go.
+/// Whether a flush would allow at least a quarter of the log to be trimmed.
 fn trimmable(shared: &Shared, view: &RaftLogView) -> bool {
     let held = (view.last_index() + 1).saturating_sub(view.first_index());
     let index = shared.applied.get().min(trim_to(shared, view));

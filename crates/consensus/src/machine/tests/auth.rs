@@ -66,7 +66,7 @@ impl World {
         self.run_as(Some(Caller { user: user.into(), auth_revision }), command)
     }
 
-    /// Auth is on; root is root, `u` may read and write what begins with `a`.
+    /// Auth is enabled, root has the root role, and `u` may read and write keys that start with `a`.
     fn with_auth() -> Self {
         let mut world = Self::new();
         for command in [
@@ -115,7 +115,7 @@ fn users_and_roles_change_by_etcds_rules() {
         pb::AuthUserChangePasswordRequest { name: "root".into(), hashed_password: "?".into(), ..Default::default() };
     assert_eq!(world.auth_error(Command::AuthUserChangePassword(garbled)), AuthError::NoPasswordUser);
     world.run(revoke("r", "a", "\0")).unwrap();
-    // Refusals count nothing; enabling doesn't either, disabling does.
+    // Rejected commands and enabling auth don't advance the auth revision, but disabling auth does.
     assert_eq!(world.machine.auth.revision(), 6);
     world.run(enable()).unwrap();
     assert_eq!(world.machine.auth.revision(), 6);
@@ -127,7 +127,7 @@ fn users_and_roles_change_by_etcds_rules() {
     assert_eq!(world.machine.auth.revision(), 7);
     world.run(revoke_role("root", "root")).unwrap();
     assert_eq!(world.auth_error(enable()), AuthError::NoRootRole);
-    // No revision of the store is spent on auth.
+    // Auth commands don't advance the store's revision.
     assert_eq!(world.revision(), 1);
 }
 
@@ -138,7 +138,7 @@ fn a_deleted_role_leaves_its_users() {
     world.run(delete_role("r")).unwrap();
     assert!(world.machine.auth.user("u").unwrap().roles.is_empty());
     assert_eq!(world.by("u", Command::Put(put("a1", "2"))), DENIED);
-    // A new role of that name is another one.
+    // A new role with the same name doesn't inherit the old role's users.
     world.run(add_role("r")).unwrap();
     world.run(grant("r", Type::Write, "a1", "")).unwrap();
     assert_eq!(world.by("u", Command::Put(put("a1", "2"))), DENIED);
@@ -169,7 +169,7 @@ fn writes_are_checked_where_they_are_applied() {
     assert_eq!(world.by("u", Command::DeleteRange(wide.clone())), DENIED);
     wide.range_end = "b".into();
     world.by("u", Command::DeleteRange(wide)).unwrap();
-    // With prev_kv a write shows what was there.
+    // With prev_kv, a write reveals the old value, so it also needs read permission.
     world.run(grant("r", Type::Write, "c", "")).unwrap();
     world.by("u", Command::Put(put("c", "1"))).unwrap();
     assert_eq!(world.by("u", Command::Put(pb::PutRequest { prev_kv: true, ..put("c", "1") })), DENIED);
@@ -180,7 +180,7 @@ fn writes_are_checked_where_they_are_applied() {
     assert!(world.last.write.events.is_empty());
 }
 
-/// CVE-2026-33343: what a nested txn does needs the same rights.
+/// CVE-2026-33343: operations in nested txns need the same permissions.
 #[test]
 fn every_branch_of_a_txn_counts() {
     let mut world = World::with_auth();
@@ -267,7 +267,7 @@ fn readers_are_told_once_per_batch() {
     let [Fact::Auth(facts)] = world.last.facts.as_slice() else { panic!("{:?}", world.last.facts) };
     assert_eq!(Auth::from_facts(facts), world.machine.auth);
     assert_eq!((facts.users.len(), facts.token_secret.as_ref()), (3, &b"secret"[..]));
-    // A secret that is there stays.
+    // An existing secret isn't replaced.
     let another = || Command::AuthTokenSecret(write::AuthTokenSecret { token_secret: "other".into() });
     world.run(another()).unwrap();
     assert!(world.last.facts.is_empty());
@@ -277,7 +277,8 @@ fn readers_are_told_once_per_batch() {
     assert!(world.machine.auth.token_secret().is_empty());
 }
 
-/// Also one that sets the same hash, and a user that comes back with it. Programs without format level 2 don't write the revision.
+/// This includes setting the same hash again, and recreating a user with it. The revision isn't written below format
+/// level 2.
 #[test]
 fn each_password_has_the_revision_that_it_was_set_at() {
     let mut world = World::with_auth();

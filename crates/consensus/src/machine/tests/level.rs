@@ -8,7 +8,7 @@ fn raise(level: u32) -> Command {
     Command::RaiseLevel(write::RaiseLevel { level })
 }
 
-/// The entry of a new leader: it has no command.
+/// Applies a new leader's first entry, which has no command.
 fn elect(world: &mut World, position: u64, term: u64) {
     world.machine.advance(Position(position), Term(term));
     for (key, value) in world.machine.take_output().write.state {
@@ -56,7 +56,7 @@ fn each_election_from_level_two_on_has_a_row() {
     elect(&mut world, 10, 7);
     elect(&mut world, 20, 9);
     elect(&mut world, 21, 9);
-    // Commands of this world are of term 1. Terms of a real log never fall.
+    // `World` applies all commands in term 1. In a real log, terms never decrease.
     let loaded = load(&world.memory.state).unwrap();
     assert_eq!(loaded.terms(), world.machine.terms());
     assert_eq!(loaded.level(), 2);
@@ -77,8 +77,8 @@ fn the_newest_elections_are_kept() {
     assert_eq!((at(first + 9), at(first + 10), at(last)), (None, Some(first + 10), Some(last)));
 }
 
-/// They know neither the level nor its row. What they read are all rows below the prefixes of their own rows, and one that
-/// they can't read stops them.
+/// Those releases know nothing about the level's row. But they read every row under their own prefixes, and stop at a
+/// row that they can't decode.
 #[test]
 fn releases_without_levels_find_the_level_and_cannot_read_it() {
     let key = encode::LEVEL;
@@ -93,7 +93,7 @@ fn the_state_of_a_newer_release_is_refused_with_the_way_out() {
     let mut world = World::new();
     world.run(raise(2)).unwrap();
     world.memory.state.insert(encode::LEVEL.to_vec(), encode::level(FORMAT_LEVEL + 1));
-    // This program can't read it either, but the level tells why.
+    // This row is unreadable too, but the error must report the level as the cause.
     world.memory.state.insert(b"alarm/of a later kind".to_vec(), vec![9]);
     let error = load(&world.memory.state).err().unwrap().to_string();
     assert!(

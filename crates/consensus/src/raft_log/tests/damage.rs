@@ -1,8 +1,8 @@
-//! Damage to what was synced: an error that names file and offset, never a silent loss.
+//! Damage to synced data must cause an error with the file and offset, never a silent loss.
 
 use super::*;
 
-/// A whole seal.
+/// The size of a seal record.
 const SEAL_BYTES: usize = format::RECORD_HEADER_BYTES + 16;
 
 /// A log of several segments, with a conflict and a trim, every batch synced; its process was killed.
@@ -38,7 +38,8 @@ fn a_flipped_bit_at_any_byte_is_named_or_touches_nothing_that_was_synced() {
             match open(&copy) {
                 Err(RaftLogError::Corrupt { file, offset: at, reason }) => {
                     assert!(&file == name && at <= offset && !reason.is_empty(), "{file} {at} {reason}");
-                    // The named record is the damaged one: the flip is not past the largest record here.
+                    // The error points to the damaged record: the flip is within one record's length of the reported
+                    // offset.
                     assert!(offset - at < 1000, "{name}: flip at {offset}, reported at {at}");
                     errors += 1;
                 }
@@ -46,7 +47,7 @@ fn a_flipped_bit_at_any_byte_is_named_or_touches_nothing_that_was_synced() {
                 Ok((log, recovered)) => {
                     assert_eq!(all(&log), held, "{name} at {offset}: entries are lost");
                     assert_eq!(recovered.hard_state, hard(2, 77));
-                    // Only the seal and the very last mark, which vouch for nothing that is not known otherwise.
+                    // Only flips in the seal and the final mark may go unnoticed, because both are redundant.
                     let from_end = bytes.len() as u64 - offset;
                     let slack = if nth + 1 == files.len() { MARK_BYTES } else { MARK_BYTES + SEAL_BYTES };
                     assert!(from_end <= slack as u64, "{name} at {offset} of {}: not noticed", bytes.len());
@@ -100,7 +101,8 @@ fn a_missing_segment_is_an_error_unless_it_is_the_newest() {
         let error = open(&copy).err().unwrap_or_else(|| panic!("{name} is not missed"));
         assert!(matches!(error, RaftLogError::Missing { .. }), "{error}");
     }
-    // Without the newest one the log ends earlier and says so. The seal tells of it even without the file `synced`.
+    // Without the newest segment, the log ends early and reports the loss. The seal reveals it even without the file
+    // `synced`.
     for (also, last_index) in [(None, Some(84)), (Some("synced"), None)] {
         let copy = disk.kill();
         for name in [Some(newest.as_str()), also].into_iter().flatten() {
@@ -120,11 +122,11 @@ fn a_log_that_lost_synced_bytes_says_which_entries_are_missing_and_changes_nothi
     let (name, bytes) = files(&disk).pop().unwrap();
     let synced = bytes.len() - MARK_BYTES;
     let header = SegmentHeader::default().encode().len();
-    // A checksum of which a part is zero is damage, not an end.
+    // Skip cuts inside the header's checksum. A partly zeroed checksum counts as damage, not truncation.
     for end in (0..=header - 4).chain(header..bytes.len()) {
         let mut cut = bytes[..end].to_vec();
         if end % 2 == 0 {
-            // Zeros instead, as after a repair of the file system.
+            // Fill with zeros instead of truncating, as a file system repair might.
             cut.resize(bytes.len(), 0);
         }
         let copy = disk.kill();
@@ -136,7 +138,7 @@ fn a_log_that_lost_synced_bytes_says_which_entries_are_missing_and_changes_nothi
         assert_eq!(lost.is_some(), is_lost, "{end} of {synced} bytes: {lost:?}");
         assert!(lost.is_none_or(|lost| lost.last_index == Some(84) && lost.reason.contains(&name)));
         assert_eq!(copy.read(&name).unwrap(), cut, "it was only read");
-        // Until somebody has settled it, later starts know it too.
+        // Later starts report the loss too, until it is settled.
         let last = found.view().last_index();
         drop(found.open().unwrap());
         let again = find(&copy);

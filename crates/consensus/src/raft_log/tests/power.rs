@@ -1,11 +1,11 @@
-//! Loss of power: what was synced is there, what was not is whole or cut, and no start fails.
+//! After a power loss, synced data survives, unsynced batches are either intact or discarded, and the log always opens.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// The writer's requests, and how many of them were confirmed.
+/// The log's expected contents after a series of writes.
 #[derive(Clone, Default)]
 struct Model {
     entries: Vec<Entry>,
@@ -29,17 +29,17 @@ impl Model {
     }
 }
 
-/// Every state that the log has been in since the last sync, that one first.
+/// Every state of the log since the last sync, starting with the synced state.
 struct Run {
     since_sync: Vec<Model>,
 }
 
-/// Every other seed makes room ahead.
+/// Opens the log, with preallocation for even seeds.
 fn open_as(disk: &SimDisk, seed: u64) -> Result<(RaftLog, Recovered), RaftLogError> {
     if seed.is_multiple_of(2) { open_with_room(disk) } else { open(disk) }
 }
 
-/// Works on the disk until it fails or `steps` are done.
+/// Runs random log operations until the disk fails or `steps` are done.
 fn work(disk: &SimDisk, seed: u64, steps: usize) -> Run {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut run = Run { since_sync: vec![Model::default()] };
@@ -49,7 +49,7 @@ fn work(disk: &SimDisk, seed: u64, steps: usize) -> Run {
         let mut model = run.since_sync.last().unwrap().clone();
         let done = match rng.random_range(0..10) {
             0..6 => {
-                // Sometimes a new leader replaces what is not committed.
+                // Sometimes a new leader replaces uncommitted entries.
                 let conflict = rng.random_bool(0.2) && model.last() > model.state.commit;
                 let first = if conflict {
                     term += 1;
@@ -80,7 +80,7 @@ fn work(disk: &SimDisk, seed: u64, steps: usize) -> Run {
     run
 }
 
-/// Opens what is left; an error says what is lost.
+/// Opens the surviving log. An error describes what was lost.
 fn check(disk: &SimDisk, run: &Run) -> Result<(), String> {
     let (log, recovered) = open(disk).map_err(|error| error.to_string())?;
     let found = all(&log);
@@ -91,7 +91,7 @@ fn check(disk: &SimDisk, run: &Run) -> Result<(), String> {
             && recovered.hard_state == model.state
             && held.eq(found.iter())
     };
-    // A trim does not change what is held, so more than one state may fit.
+    // A trim doesn't change the model's entries, so more than one state may match.
     if !run.since_sync.iter().any(matches) {
         let synced = run.since_sync[0].last();
         return Err(format!("found {recovered:?}; synced up to {synced}, {} states later", run.since_sync.len() - 1));
@@ -102,11 +102,11 @@ fn check(disk: &SimDisk, run: &Run) -> Result<(), String> {
     Ok(())
 }
 
-/// Cuts that lose something (or let no log be opened), of `cuts` seeded ones.
+/// Runs `cuts` seeded power cuts, and describes those that lost data or left a log that can't be opened.
 fn failures(mode: SyncMode, cuts: u64) -> Vec<String> {
     let attempt = |seed| {
         let disk = SimDisk::new(mode);
-        // Which operation is the last is up to the seed, so creations, renames and removals are met as well.
+        // The seed picks the last operation, so cuts also hit creations, renames and removals.
         disk.fail_after(Some(StdRng::seed_from_u64(seed).random_range(0..250)));
         let run = work(&disk, seed, 200);
         check(&disk.cut(seed), &run).map_err(|reason| format!("seed {seed}: {reason}"))
@@ -187,7 +187,7 @@ fn the_unsynced_tail_may_end_at_every_byte() {
     }
 }
 
-/// Linux takes the pages of a failed sync for written. Only the next loss of power shows that they are not.
+/// Linux marks the pages of a failed sync as clean. Only the next power loss reveals that they were never written.
 #[test]
 fn what_a_failed_sync_has_not_written_is_durable_after_the_next_start() {
     for seed in 0..20 {
@@ -236,7 +236,7 @@ fn room_made_ahead_is_no_tail() {
     let written = log.current.bytes;
     let room = disk.read(&name).unwrap()[usize::try_from(written).unwrap()..].to_vec();
     assert!(!room.is_empty() && room.iter().all(|byte| *byte == 0));
-    // A sync whose writes lie in it finds the length durable.
+    // Writes within the preallocated space don't change the file's length.
     let length = len(&disk.open(&name).unwrap());
     put(&mut log, &entries(4..=4, 1), None);
     log.sync().unwrap();
@@ -244,12 +244,12 @@ fn room_made_ahead_is_no_tail() {
     let (log, recovered) = open_with_room(&disk.kill()).unwrap();
     assert_eq!((recovered.last_index, recovered.cut, recovered.doubtful), (4, None, false));
     assert_eq!(all(&log), entries(1..=4, 1));
-    // A part of a record in front of it is a tail.
+    // A partial record followed by zeros is still a torn tail.
     let torn = disk.kill();
     torn.open(&name).unwrap().write_at(length - 100, b"torn").unwrap();
     let (_, recovered) = open_with_room(&torn).unwrap();
     assert!(recovered.cut.is_some() && recovered.doubtful && recovered.last_index == 4);
-    // Of the mark of the last sync, it is none that anybody doubts.
+    // A torn mark from the last sync causes no doubt.
     let end = usize::try_from(log.current.bytes).unwrap() - MARK_BYTES;
     for left in 1..MARK_BYTES {
         let torn = disk.kill();
@@ -259,7 +259,7 @@ fn room_made_ahead_is_no_tail() {
         let (_, recovered) = open_with_room(&torn).unwrap();
         assert!(recovered.last_index == 4 && !recovered.doubtful, "{left} bytes of it are left");
     }
-    // Sealed and closed files have none.
+    // Sealed and closed segments have no preallocated space.
     let (mut log, _) = open_with_room(&disk).unwrap();
     put(&mut log, &entries(5..=90, 1), None);
     put(&mut log, &entries(91..=92, 1), None);

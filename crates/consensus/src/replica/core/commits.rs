@@ -1,15 +1,16 @@
-//! Makes the commit index durable. A member must still know it after a restart, or it would take other entries from a leader
-//! that lacks the committed ones.
+//! Persists the commit index. A member must remember it across restarts, or it could accept conflicting entries from a
+//! leader that lacks the committed ones.
 //!
-//! The commit index is written with every batch of entries, in the same record, and so in the same sync. In an idle log the
-//! next tick adds it, without a sync of its own.
+//! The commit index is written with every batch of entries, in the same record and therefore the same sync. If the log
+//! is idle, the next tick writes the index without an extra sync.
 
 use raft::eraftpb::{Entry, EntryType};
 
 use super::{Append, ReplicaCore};
 
 impl ReplicaCore {
-    /// The commit index for an idle log that doesn't have it yet, at most once with each tick.
+    /// Returns an append that records the commit index, if the log is idle and its index is stale. At most once per
+    /// tick.
     pub(super) fn commit_note(&mut self) -> Option<Append> {
         let is_idle = self.persisted >= self.appended && !self.node.has_ready();
         if !is_idle || !std::mem::take(&mut self.note_due) || self.committed() <= self.noted {
@@ -17,7 +18,7 @@ impl ReplicaCore {
         }
         self.noted = self.committed();
         Some(Append {
-            // Nothing is reported that was not reported before.
+            // Reuse the last number, so that this append reports no new progress.
             number: self.appended,
             reset: None,
             entries: Vec::new(),
@@ -27,9 +28,9 @@ impl ReplicaCore {
         })
     }
 
-    /// Committed entries go on to be applied, up to the first that changes the group: that one, and what comes after it,
-    /// waits until it is durable that it is committed. A group that has changed must not be forgotten by all who stay,
-    /// since who has left can't be asked any more.
+    /// Releases committed entries for applying, up to the first membership change. That entry and all later ones wait
+    /// until their commit index is durable. Otherwise all remaining members could forget that the change was committed,
+    /// and a member that has left can no longer be asked.
     pub(super) fn hold_changes(&mut self, number: u64, mut committed: Vec<Entry>, free: &mut Vec<Entry>) {
         if self.committed.is_empty() {
             let held = committed.iter().position(changes_group).unwrap_or(committed.len());
@@ -40,7 +41,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Takes the committed entries that are durable now.
+    /// Takes the held entries whose commit index is now durable.
     pub(super) fn durably_committed(&mut self) -> Vec<Entry> {
         let mut committed = Vec::new();
         while let Some((_, entries)) = self.committed.pop_front_if(|(number, _)| *number <= self.persisted) {
@@ -50,7 +51,7 @@ impl ReplicaCore {
     }
 }
 
-/// Whether an entry changes the group's configuration.
+/// Whether an entry changes the cell's configuration.
 pub(super) fn changes_group(entry: &Entry) -> bool {
     entry.entry_type() != EntryType::EntryNormal
 }

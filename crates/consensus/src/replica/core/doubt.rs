@@ -1,15 +1,17 @@
-//! A member whose log was cut when it was opened, or whose leader knows that it has lost entries. What is cut was almost
-//! never acknowledged. But the member can't tell, and if it did lose what it had promised, its vote could elect a leader
-//! without it. So it neither votes nor campaigns until one of two things has shown that nothing can be missing:
+//! Members *in doubt*: members whose log was cut at startup, or whose leader knows that they have lost entries. The
+//! discarded data was almost certainly never acknowledged, but the member can't be sure. If it did lose acknowledged
+//! entries, its vote could elect a leader that lacks them. So it neither votes nor campaigns until one of two
+//! conditions shows that nothing is missing:
 //!
-//! * *A leader has it back where it must be.* The leader, having confirmed that it leads after the question arrived, answers
-//!   with its last index. Whatever this member ever acknowledged to it, or to those before it, lies at or below; once the
-//!   member has all of that, and it is committed, it is as good as before.
-//! * *All voters have shown where their logs end.* That is for a group in which a majority lost power together, which
-//!   could elect nobody else. What was committed is in some voter's log unless all that held it lost it, so a log that is at
-//!   least as new as every voter's has it. Members tell when they are asked, and by asking for votes (raft's pre-vote);
-//!   neither promises anything. If this member knew of a committed entry above all their ends, then all that held it have lost it,
-//!   and nobody is elected until one of them has it back or a person decides.
+//! * *A leader has brought it up to date.* The member asks the leader, which confirms its leadership after the request
+//!   arrives and responds with its last index. Everything that the member ever acknowledged, to this or an earlier
+//!   leader, is at or below that index. The doubt ends once the member has all those entries and they are committed.
+//! * *All voters have reported where their logs end.* This covers a cell whose majority lost power at the same time,
+//!   and which otherwise couldn't elect a leader. A committed entry is in some voter's log unless every copy was lost,
+//!   so a log that is at least as new as every voter's contains it. Members report their log ends on request, and when
+//!   they ask for votes (raft's pre-vote). Neither is a promise. If this member knew of a committed entry beyond all
+//!   those ends, every copy was lost. No leader is then elected until a member recovers the entry or an operator
+//!   intervenes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,27 +22,27 @@ use tailwater_eventlog::{MemberId, Position};
 
 use super::ReplicaCore;
 
-/// Where a log ends; the later is the newer.
+/// The end of a log. A newer log compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LogEnd {
     term: u64,
     index: u64,
 }
 
-/// The knowledge of a member in doubt so far.
+/// What a member in doubt has learned so far.
 pub(super) struct Doubt {
-    /// Ends of the voters' logs, as they told them since this member started.
+    /// The log ends that voters have reported since this member started.
     ends: BTreeMap<u64, LogEnd>,
     /// The last commit index that this member knew. The next leader must have that entry.
     lost_commit: u64,
-    /// The entry that this member must have, as the leader of this term said.
+    /// The leader's term, and the index that this member must reach according to that leader.
     wanted: Option<(u64, u64)>,
     asked: Option<u64>,
-    /// The newest configuration that another member has applied, and its index. It is committed, and who committed it holds
-    /// all before it: a voter that has left since is not waited for.
+    /// The index and voters of the newest configuration that another member has applied. It is committed, and the
+    /// members that committed it have all earlier entries. So there is no need to wait for voters that have since left.
     group: (u64, Vec<u64>),
-    /// Members that asked this one for its vote, or where its log ends. All voters that it knows of may have left for good, and only
-    /// those who came since can tell it who the voters are now.
+    /// Members that asked for this member's vote or log end. All the voters that this member knows may have left, and
+    /// then only newer members can report the current voters.
     callers: BTreeSet<u64>,
 }
 
@@ -52,7 +54,7 @@ impl Doubt {
 }
 
 impl ReplicaCore {
-    /// This member has lost entries that it had acknowledged. The one at `lost_commit` was among them, and is committed.
+    /// Records that this member has lost acknowledged entries, including the committed entry at `lost_commit`.
     pub(super) fn begin_doubt(&mut self, lost_commit: u64) {
         let doubt = self.doubt.get_or_insert_with(|| Doubt::new(0));
         if doubt.lost_commit < lost_commit {
@@ -61,13 +63,13 @@ impl ReplicaCore {
         }
     }
 
-    /// While this member is in doubt: the position up to which it must have everything, as far as that is known.
+    /// If this member is in doubt, returns the position that it must reach, as far as that is known.
     pub(crate) fn missing(&self) -> Option<Position> {
         let doubt = self.doubt.as_ref()?;
         Some(Position(doubt.wanted.map_or(doubt.lost_commit, |(_, index)| index)))
     }
 
-    /// Returns a message as far as a member in doubt may take it.
+    /// Filters an incoming message. While this member is in doubt, unsafe messages are dropped or adjusted.
     pub(super) fn doubted(&mut self, mut message: Message) -> Option<Message> {
         if self.doubt.is_none() {
             return Some(message);
@@ -89,7 +91,8 @@ impl ReplicaCore {
             }
             MessageType::MsgTimeoutNow => None,
             MessageType::MsgHeartbeat => {
-                // The leader remembers acknowledgements that may be lost: only entries that match say what is committed.
+                // The leader's commit index relies on acknowledged entries that may be lost. Only a matching append may
+                // advance ours.
                 message.commit = message.commit.min(self.committed());
                 Some(message)
             }
@@ -102,7 +105,8 @@ impl ReplicaCore {
         LogEnd { term: log.last_term(), index: log.last_index() }
     }
 
-    /// Whether all voters have told where their logs end, and none ends later; and nothing committed lies above.
+    /// Whether all voters have reported their log ends, none is later than `end`, and no known committed entry is
+    /// beyond it.
     fn is_newest(&self, end: LogEnd) -> bool {
         let (own, own_end) = (self.config.member_id.0, self.log_end());
         let Some(doubt) = &self.doubt else { return true };
@@ -124,7 +128,8 @@ impl ReplicaCore {
         }
     }
 
-    /// Asks the leader, once in a while, what this member must have; without one, all voters where their logs end.
+    /// Periodically asks the leader which index this member must reach. Without a leader, asks all voters where their
+    /// logs end.
     pub(super) fn ask_leader(&mut self) {
         let (leader, term) = (self.node.raft.leader_id, self.node.raft.term);
         let (own, ticks) = (self.config.member_id.0, self.ticks);
@@ -146,9 +151,10 @@ impl ReplicaCore {
         }
     }
 
-    /// Asks the voters whether this member was removed: who knows it refuses the question and says why. One that knows it
-    /// asks with each tick, since until another one knows it too, durably, the group may still need it. One that has
-    /// not heard a leader for an election timeout asks once in a while: a learner would never say anything else.
+    /// Asks the voters whether this member was removed. A voter that knows of the removal rejects the request with that
+    /// reason. A member that knows of its own removal asks on every tick, because the cell may need it until another
+    /// member durably knows too. A member without leader contact for an election timeout asks periodically, because a
+    /// learner would otherwise send nothing.
     pub(super) fn ask_whether_removed(&mut self) {
         let raft = &self.node.raft;
         let is_time = self.ticks.is_multiple_of(self.config.election_ticks as u64);
@@ -165,11 +171,12 @@ impl ReplicaCore {
         }
     }
 
-    /// A member in doubt asks. The leader answers with the next confirmation of leadership that starts; any other member
-    /// says where its log ends, since it may never ask for votes itself: one that does not know yet that it is a voter.
+    /// Handles a request from a member in doubt. The leader responds after its next leadership confirmation. Any other
+    /// member responds with its log end, because it might never send a vote request: it may not know yet that it is a
+    /// voter.
     pub(super) fn on_doubter(&mut self, question: Message) {
         if question.entries.is_empty() {
-            // The transport tells a member that asks whether it was removed.
+            // An empty request asks about removal, which the transport answers.
             return;
         }
         if self.node.raft.state == StateRole::Leader {
@@ -200,7 +207,7 @@ impl ReplicaCore {
         self.own_messages.push(with_type(answer, MessageType::MsgReadIndexResp));
     }
 
-    /// The leadership is confirmed for these.
+    /// Responds to requests from members in doubt, now that leadership is confirmed.
     pub(super) fn answer_doubters(&mut self, confirmed: Vec<Message>) {
         let (term, index) = (self.node.raft.term, self.node.raft.raft_log.last_index());
         for question in confirmed {
@@ -216,7 +223,7 @@ impl ReplicaCore {
         }
     }
 
-    /// The leader's answer, if it is to this run's question.
+    /// Handles a response from the leader or another member. Ignores responses to an earlier run's requests.
     pub(super) fn on_doubt_answer(&mut self, answer: &Message) {
         let run_id = self.config.run_id.to_be_bytes();
         let to_this_run = answer.entries.first().is_some_and(|entry| entry.data.as_slice() == run_id.as_slice());
@@ -239,13 +246,13 @@ impl ReplicaCore {
         }
     }
 
-    /// `true` once, when the doubt has ended.
+    /// Ends the doubt if it is resolved. Returns `true` only from the call that ends it.
     pub(super) fn settle(&mut self) -> bool {
         let Some(doubt) = &self.doubt else { return false };
         let raft = &self.node.raft;
         let held = raft.raft_log.committed.min(raft.raft_log.persisted);
         let has_all = doubt.wanted.is_some_and(|(term, index)| term == raft.term && index <= held);
-        // One that leads was elected for having the newest log of all.
+        // If this member is the leader, it was elected for having the newest log of all.
         let settled = has_all || raft.state == StateRole::Leader;
         if settled {
             tracing::info!("this member has everything that it had acknowledged, and votes again");

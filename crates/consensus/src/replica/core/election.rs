@@ -1,8 +1,8 @@
-//! When this member may stand for election, and in which term. Raft decides when it wants to; in some moments it would panic.
+//! Decides when this member may campaign, and in which term. Raft-rs picks the moment, but would panic in some states.
 //!
-//! No term is used twice. Raft takes two logs for equal up to a position if both have the same term there, and that is true
-//! only while each term has one leader. A member whose disk was put back to an earlier state forgets terms and votes. If it
-//! counted on from there, it would give old numbers to new entries. So a candidate takes [`next_term`].
+//! Terms are never reused. Raft treats two logs as equal up to a position if they have the same term there, which holds
+//! only if each term has one leader. A member whose disk was rolled back forgets terms and votes. If it simply
+//! incremented its term, it would give old term numbers to new entries. So candidates use [`next_term`].
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
@@ -11,26 +11,26 @@ use tailwater_eventlog::Term;
 use super::ReplicaCore;
 use super::store::RaftStore;
 
-/// The last second that terms are numbered by, in the year 2242: floating point holds terms exactly up to there. A clock
-/// beyond it is wrong, and isn't used.
+/// The latest time, in the year 2242, from which a term is derived. Up to then, terms are exact in floating point. A
+/// later time is assumed to be wrong and is ignored.
 const SECONDS_MAX: u64 = (1 << 33) - 1;
 
-/// The term of an election after `term`, as [`Term`] describes it. `now` is in seconds since 1970. The clock may be wrong or
-/// stand still: then the random part, which follows from `seed` and `term`, makes it unlikely that a number comes twice.
+/// Returns the term for an election after `term`, as described at [`Term`]. `now` is in seconds since 1970. Even if the
+/// clock is wrong or stuck, the random part, derived from `seed` and `term`, makes a repeated number unlikely.
 pub(crate) fn next_term(term: u64, now: u64, seed: u64) -> u64 {
     let random = random(seed, term) >> (u64::BITS - Term::RANDOM_BITS);
     let now = if now <= SECONDS_MAX { now } else { 0 };
     term.max(now << Term::RANDOM_BITS).saturating_add(1 + random)
 }
 
-/// A number that looks random for each run of a member and each term. A simulation gets the same one again.
+/// Returns a pseudo-random number for this run and term. It is deterministic, so simulations are reproducible.
 fn random(seed: u64, term: u64) -> u64 {
     let number = seed ^ term.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (number ^ number >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
 impl ReplicaCore {
-    /// Tells the time, in seconds since 1970. Terms are numbered by it, and nothing depends on its being right.
+    /// Sets the time, in seconds since 1970. Term numbers are derived from it, but it doesn't have to be accurate.
     pub(crate) fn set_now(&mut self, now: u64) {
         self.now = now;
     }
@@ -48,13 +48,14 @@ impl ReplicaCore {
             }
             self.call_raft(RawNode::tick);
         } else {
-            // Raft would count the tick, too, and might then campaign. It does so with the first tick after this has passed.
+            // Count the tick without letting raft campaign. If the timeout expires, raft campaigns on the first tick
+            // that it gets.
             self.node.raft.election_elapsed += 1;
         }
     }
 
-    /// A member waits between one and two election timeouts, and a candidate up to one more if disks are slow. Raft's own choice
-    /// comes from a global generator, which a simulation couldn't repeat.
+    /// Picks a wait of one to two election timeouts, plus up to one more for a candidate if disks are slow. Raft-rs
+    /// would use a global random generator, which a simulation couldn't reproduce.
     fn choose_election_timeout(&mut self) {
         let patience = self.patience();
         let raft = &mut self.node.raft;
@@ -63,8 +64,8 @@ impl ReplicaCore {
         raft.set_randomized_election_timeout(ticks + spread % ticks + patience);
     }
 
-    /// Lets raft do something after which this member may be a candidate, and gives a new candidate a term of its own. Nothing
-    /// has left yet, so nobody hears of the number that raft chose.
+    /// Makes a raft call that may turn this member into a candidate, and gives a new candidate a unique term. No
+    /// message has been sent yet, so no peer sees the term that raft chose.
     pub(super) fn call_raft<T>(&mut self, call: impl FnOnce(&mut RawNode<RaftStore>) -> T) -> T {
         let before = self.node.raft.term;
         let result = call(&mut self.node);
@@ -79,8 +80,8 @@ impl ReplicaCore {
         result
     }
 
-    /// The only voter wins as soon as it stands, and leads in the term after the one that it has. So that one is raised before.
-    /// `true` if this member is the only voter, and doesn't lead yet.
+    /// Raises the term in advance for a sole voter, which wins as soon as it campaigns and then leads in its current
+    /// term plus one. Returns `true` if this member is the sole voter and isn't the leader yet.
     fn prepare_to_win(&mut self) -> bool {
         let next = next_term(self.node.raft.term, self.now, self.config.seed);
         let raft = &mut self.node.raft;
@@ -97,13 +98,13 @@ impl ReplicaCore {
         self.call_raft(RawNode::campaign)
     }
 
-    /// Whether this member may campaign: it neither stands aside nor lacks what is known to be committed, and raft can do it in
-    /// the state that its log is in:
+    /// Whether this member may campaign. It must not be standing aside or lack an entry known to be committed, and its
+    /// log must be in a state that raft can handle:
     ///
-    /// * It reads all entries above what it knows to be applied. While a copied state is taken over, the log already begins
-    ///   above that state, and raft does not know yet that the state is applied.
-    /// * The only voter wins at once, and raft relies on it that the log of a leader is synced up to its end. Where others
-    ///   vote, the log is synced before they are asked.
+    /// * Raft reads all entries above its applied index. While a copied state is being installed, the log already
+    ///   starts after that state, but raft's applied index hasn't caught up.
+    /// * A sole voter wins immediately, and raft assumes that a new leader's log is fully synced. With other voters,
+    ///   the log is synced before the vote requests are sent.
     fn can_campaign(&self) -> bool {
         if self.stands_aside || self.lacks_known() {
             return false;
@@ -113,8 +114,8 @@ impl ReplicaCore {
         log.first_index() <= log.applied + 1 && (!raft.prs().is_singleton() || log.persisted == log.last_index())
     }
 
-    /// A leader that gives way tells this member to campaign at once. The member does so as soon as it can. Returns any other
-    /// message.
+    /// Handles `MsgTimeoutNow`, by which an outgoing leader asks this member to campaign. The member does so as soon as
+    /// it can. Returns any other message unchanged.
     pub(super) fn told_to_campaign(&mut self, message: Message) -> Option<Message> {
         if message.msg_type() != MessageType::MsgTimeoutNow {
             return Some(message);
@@ -131,7 +132,7 @@ impl ReplicaCore {
         }
         let Some(mut message) = self.campaign_due.take() else { return };
         if self.prepare_to_win() {
-            // Raft passes over what a leader of an earlier term says.
+            // Raft ignores messages from an earlier term.
             message.term = self.node.raft.term;
         }
         if let Err(error) = self.call_raft(|node| node.step(message)) {

@@ -1,5 +1,5 @@
-//! Taking over a copied state: the state is in place already, and raft follows. The log is reset to the position that the
-//! state has reached, and only when that is durable do the others hear of it.
+//! Updates raft after a copied state has been installed. The log is reset to the state's position, and peers are
+//! informed only once the reset is durable.
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
@@ -17,13 +17,13 @@ pub(crate) struct Install {
 }
 
 impl ReplicaCore {
-    /// The apply thread goes on at this state from now on.
+    /// Records that the apply thread has switched to this state.
     pub(crate) fn install(&mut self, install: Install) {
         self.install = Some(install);
     }
 
-    /// Takes over a state that waits for it. Its index is committed, as any state's is; raft believes that from the leader
-    /// only, so it waits until it knows one that is not older than the state.
+    /// Passes a pending installed state to raft. Any state's index is committed, but raft accepts that only from a
+    /// leader. So this waits for a leader whose term is at least the state's.
     pub(super) fn take_over(&mut self) {
         let raft = &self.node.raft;
         let Some(Install { index, term, .. }) = self.install else { return };
@@ -44,20 +44,21 @@ impl ReplicaCore {
             }
         }
         self.installing = Some(index);
-        // A leader that named a later position meanwhile may still have the entries from here on. If not, it says so again.
+        // The leader may have asked for a later position in the meantime, yet still have the entries from here on. If
+        // not, it asks again.
         self.catch_up = None;
         self.reconfigure(index, group);
         self.advance_raft();
     }
 
-    /// `true` once, when the log holds, durably, what the state that was taken over stands on.
+    /// Returns `true` once per install, when the log has durably reached the installed state's index.
     pub(super) fn is_installed(&mut self) -> bool {
         let log = &self.node.raft.raft_log;
         let reached = log.committed.min(log.persisted);
         self.installing.take_if(|index| *index <= reached).is_some()
     }
 
-    /// Raft learns what is applied as far as its log goes: a state that was taken over is ahead of it for a moment.
+    /// Advances raft's applied index, but not beyond its log. An installed state is briefly ahead of the log.
     pub(super) fn advance_raft(&mut self) {
         let log = &self.node.raft.raft_log;
         let reached = self.applied.0.min(log.committed).min(log.persisted);

@@ -1,4 +1,4 @@
-//! Changes of the group: what the leader checks before it proposes one, and what raft is told once one is applied.
+//! Membership changes: the leader's checks before a change is proposed, and the update of raft after it is applied.
 
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
@@ -10,17 +10,17 @@ use crate::ProposeError;
 use crate::machine::Group;
 use crate::reach::{self, quorum};
 
-/// A learner may become a voter once it holds this much of the leader's log, in percent; etcd's number.
+/// The percentage of the leader's log that a learner must have before it can be promoted, as in etcd.
 const READY_PERCENT: u64 = 90;
 
-/// A command's change to the group's configuration.
+/// A command's change to the cell's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// A member is added.
     Add {
-        /// Its id.
+        /// The new member's ID.
         id: MemberId,
-        /// Whether it has no vote.
+        /// Whether the member joins as a non-voting learner.
         is_learner: bool,
     },
     /// A member leaves.
@@ -61,9 +61,9 @@ fn conf_change(change_type: ConfChangeType, node_id: u64) -> ConfChange {
 }
 
 impl ReplicaCore {
-    /// Proposes the next change of membership, unless one is still on its way: raft takes one at a time. One that a
-    /// check of the leader refuses is answered at once; the others are checked again, by the same rules on every member,
-    /// when they are applied.
+    /// Proposes the next membership change unless one is still pending, since raft allows only one at a time. A change
+    /// that fails the leader's checks is rejected immediately. Other changes are checked again when they are applied,
+    /// by the same rules on every member.
     pub(super) fn propose_change(&mut self) {
         while !self.node.raft.has_pending_conf() {
             let Some(Pending { proposal_id, command, change: Some(change) }) = self.changes.pop_front() else { return };
@@ -77,7 +77,7 @@ impl ReplicaCore {
         }
     }
 
-    /// The checks that rest on what the leader sees of its peers; the rules are etcd's.
+    /// Runs the checks that depend on the leader's view of its peers, following etcd's rules.
     fn check(&self, change: Change) -> Result<(), ProposeError> {
         match change {
             Change::Promote(id) => self.check_promote(id),
@@ -109,23 +109,23 @@ impl ReplicaCore {
         }
     }
 
-    /// Whether a member was heard within an election timeout.
+    /// Whether a message from the member arrived within the last election timeout.
     pub(super) fn is_active(&self, id: MemberId) -> bool {
         id == self.config.member_id
             || self.heard.get(&id.0).is_some_and(|at| self.ticks - at <= self.config.election_ticks as u64)
     }
 
-    /// Whether this member leads, hears every other member, learners too, and all of them are `fit`.
+    /// Whether this member is the leader, and all other members, including learners, are active and satisfy `fit`.
     pub(crate) fn is_whole(&self, fit: impl Fn(MemberId) -> bool) -> bool {
         let is_there = |id| id == self.config.member_id || self.is_active(id) && fit(id);
         self.serves() && !self.node.raft.has_pending_conf() && self.members.iter().all(|member| is_there(member.id))
     }
 
-    /// The group has changed with the entry at `index`, which is applied here. Told in order, and before
-    /// [`on_applied`](Self::on_applied) of that index or a later one.
+    /// Updates raft for the applied membership change at `index`. Must be called in log order, and before
+    /// [`on_applied`](Self::on_applied) for that index or a later one.
     pub(crate) fn reconfigure(&mut self, index: u64, group: Group) {
         if index < self.group_index {
-            // A state that was taken over when the log had gone on already.
+            // This is an installed copy that the log had already passed.
             return;
         }
         self.group_index = index;
@@ -152,7 +152,7 @@ impl ReplicaCore {
         self.members = group.members;
     }
 
-    /// A leader that leaves the group hands over to the voter that is most likely to win at once.
+    /// Steps down when the leader leaves the cell, handing over to the voter that is most likely to win immediately.
     fn step_down(&mut self, after: &ConfState) {
         let progress = self.node.raft.prs();
         let matched = |id: &u64| progress.get(*id).map_or(0, |peer| peer.matched);
@@ -165,7 +165,8 @@ impl ReplicaCore {
     }
 }
 
-/// Single changes that lead from one configuration to another: who comes first, so that voters are never missing.
+/// Returns the single-member changes that turn one configuration into another. Additions come first, so there is always
+/// a voter.
 fn steps(before: &ConfState, after: &ConfState) -> Vec<ConfChange> {
     let mut steps = Vec::new();
     for id in after.voters.iter().filter(|id| !before.voters.contains(id)) {

@@ -1,13 +1,14 @@
-//! Members whose pasts differ: one knows entries to be committed that the other lacks, or has other entries in their place.
-//! While disks keep their promises, this never happens. It does after disks were put back to an earlier state, and the group
-//! went on from there.
+//! Handles members whose pasts differ: one has committed entries that the other lacks or has replaced. This never
+//! happens while disks keep their synced data. It does happen if disks are rolled back and the cell continues from
+//! there.
 //!
-//! A member never replaces an entry that it knows to be committed. If a leader has another one in its place, the member
-//! refuses that leader, and keeps its data. It doesn't vote for a candidate that lacks such an entry either.
+//! A member never replaces an entry that it knows to be committed. If a leader has a different entry at that index, the
+//! member rejects the leader and keeps its data. Nor does it vote for a candidate that lacks such an entry.
 //!
-//! A leader holds every entry that is committed anywhere. So a peer that has committed more, or acknowledges entries that the
-//! leader doesn't have, speaks of another past. Raft would count that as an acknowledgement of the leader's own entries at
-//! these positions. Until the peer comes back with less, the leader sends it heartbeats only, and counts none of its answers.
+//! A leader has every committed entry. So a peer that has committed more, or acknowledges entries that the leader
+//! doesn't have, has a different past. Raft would count its responses as acknowledging the leader's own entries at
+//! those positions. Until the peer returns with a lower commit index, the leader sends it only heartbeats and ignores
+//! its responses.
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
@@ -15,22 +16,23 @@ use tailwater_eventlog::{MemberId, Position, Term};
 
 use super::ReplicaCore;
 
-/// A peer with another past than its leader's.
+/// A peer whose past differs from its leader's.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stray {
-    /// The term in which the leader noticed it.
+    /// The term in which the leader detected the difference.
     term: u64,
-    /// The last index that the peer has committed, as far as it has told.
+    /// The commit index that the peer last reported.
     committed: u64,
 }
 
 impl ReplicaCore {
-    /// Whether this is a message of a leader, or candidate, that lacks what this member knows to be committed.
+    /// Whether to reject a message because it is from a leader or candidate that lacks entries known to be committed.
     pub(super) fn is_refused(&mut self, message: &Message) -> bool {
         let (own_term, committed) = (self.node.raft.term, self.committed());
         match message.msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                // Raft goes by the last term alone, and refuses a shorter log of the same term itself.
+                // Raft would accept any log with a higher last term. It already rejects a shorter log with the same
+                // term.
                 let replaces = message.index < committed && message.log_term > self.node.raft.raft_log.last_term();
                 return replaces || self.stands_aside || self.is_outdated(message);
             }
@@ -42,7 +44,7 @@ impl ReplicaCore {
         }
         let leader = (message.from, message.term);
         if message.term < own_term {
-            // Raft answers a leader of an earlier term.
+            // Raft itself handles a leader from an earlier term.
             return false;
         }
         if self.refused_leader == Some(leader) {
@@ -66,15 +68,16 @@ impl ReplicaCore {
         true
     }
 
-    /// A leader that this member refuses, with its term, if it was heard since the last call.
+    /// Returns the rejected leader and its term, if it has sent a message since the last call.
     pub(crate) fn take_refused(&mut self) -> Option<(MemberId, Term)> {
         let is_heard = std::mem::take(&mut self.refused_heard);
         self.refused_leader.filter(|_| is_heard).map(|(leader, term)| (MemberId(leader), Term(term)))
     }
 
-    /// The first position where a leader's message has another term than an entry that is committed here, with both terms.
+    /// Finds the first position where a leader's message conflicts with a locally committed entry. Returns the position
+    /// and both terms.
     fn replaced_by(&self, message: &Message) -> Option<(u64, u64, u64)> {
-        // Not what the store says: it may still have entries that are being replaced.
+        // Use raft's log rather than the store, which may still have entries that are being replaced.
         let (committed, log) = (self.committed(), &self.node.raft.raft_log);
         let SnapshotMetadata { index, term, .. } = *message.get_snapshot().get_metadata();
         let before = match message.msg_type() {
@@ -86,11 +89,11 @@ impl ReplicaCore {
         let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
         let known = std::iter::once(before).chain(entries).take_while(|(index, _)| *index <= committed);
         let mut compared = known.filter_map(|(index, term)| Some((index, log.term(index).ok()?, term)));
-        // What was trimmed has no term, and can't be compared.
+        // Trimmed entries have no term, so they can't be compared.
         compared.find(|(_, own, others)| *own > 0 && own != others)
     }
 
-    /// Whether this is an answer to the leader that doesn't count, because the peer has another past.
+    /// Whether the leader must ignore this response because the peer has a different past.
     pub(super) fn is_of_stray(&mut self, answer: &Message) -> bool {
         let raft = &self.node.raft;
         let kind = answer.msg_type();
@@ -116,17 +119,18 @@ impl ReplicaCore {
             return true;
         }
         let Some(stray) = self.strays.get(&answer.from).filter(|stray| stray.term == term) else { return false };
-        // A member never forgets what is committed while it runs, so this one has another disk now.
+        // A running member's commit index never decreases, so a lower index means that the peer has a different disk
+        // now.
         let is_new = kind == MessageType::MsgHeartbeatResponse && answer.commit < stray.committed;
         if is_new {
             self.strays.remove(&answer.from);
-            // Messages to it were dropped: raft has to find out anew where its log ends.
+            // Messages to the peer were dropped, so raft must probe for the end of its log again.
             self.report_unreachable(MemberId(answer.from));
         }
         !is_new
     }
 
-    /// Peers with another past, each with the last position that it has committed. Only a leader knows any.
+    /// Returns the peers with a different past, each with its commit index. Empty unless this member is the leader.
     pub(crate) fn strays(&self) -> Vec<(MemberId, Position)> {
         let raft = &self.node.raft;
         let is_known = |stray: &Stray| stray.term == raft.term && raft.state == StateRole::Leader;
@@ -134,8 +138,8 @@ impl ReplicaCore {
         strays.map(|(member, stray)| (MemberId(*member), Position(stray.committed))).collect()
     }
 
-    /// The last index that any member can know to be committed while this one leads. Before the first entry of its term is
-    /// committed, nothing follows that entry.
+    /// The highest commit index that any member can have while this member is the leader. The first entry of its term
+    /// stays the last in the log until it is committed.
     fn committed_anywhere(&self) -> u64 {
         let raft = &self.node.raft;
         match raft.commit_to_current_term() {
@@ -144,15 +148,17 @@ impl ReplicaCore {
         }
     }
 
-    /// Heartbeats say what their receivers have acknowledged of what is committed. The term of that entry tells it from another
-    /// one at the same index. Members of the first release name no term.
+    /// Adds a term to each heartbeat. A heartbeat carries the highest committed index that its receiver has
+    /// acknowledged, and the term distinguishes that entry from others at the same index. Members of the first release
+    /// send no term.
     pub(super) fn name_terms(&self, messages: &mut [Message]) {
         for message in messages.iter_mut().filter(|message| message.msg_type() == MessageType::MsgHeartbeat) {
             message.log_term = self.node.store().view.term_at(message.commit).map_or(0, |term| term.0);
         }
     }
 
-    /// Keeps the leader's entries from peers with another past: they might take them for a continuation of their own.
+    /// Drops all messages except heartbeats to peers with a different past. They might mistake the leader's entries for
+    /// a continuation of their own logs.
     pub(super) fn spare_strays(&mut self, messages: &mut Vec<Message>) {
         let raft = &self.node.raft;
         let term = raft.term;

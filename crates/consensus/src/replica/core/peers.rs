@@ -1,4 +1,4 @@
-//! Messages from other members, and the leader's knowledge of how far they are.
+//! Handles messages from other members, and tracks their progress on the leader.
 
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 use raft::{ProgressState, SnapshotStatus, StateRole};
@@ -6,13 +6,13 @@ use tailwater_eventlog::{MemberId, Position, Term};
 
 use super::ReplicaCore;
 
-/// Election timeouts after which a peer that was told to copy the state, and has not come back with it, is told again.
+/// A peer that hasn't finished copying the state is asked again after this many election timeouts.
 const SNAPSHOT_TIMEOUTS: u64 = 2;
 
-/// The leader no longer has what this member's log needs: the member must copy the state of another.
+/// A request to copy another member's state, because the leader no longer has the entries that this member needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUp {
-    /// The copied state must have reached this position at least.
+    /// The minimum position that the copy must have.
     pub position: Position,
     /// The leader's term.
     pub term: Term,
@@ -21,19 +21,20 @@ pub struct CatchUp {
 }
 
 impl ReplicaCore {
-    /// A message of another member. Errors mean that it does not concern this member now.
+    /// Handles a message from another member. Raft errors are only logged: they mean that the message doesn't apply to
+    /// this member now.
     pub(crate) fn step(&mut self, mut message: Message) {
         if self.held_back && message.msg_type() == MessageType::MsgAppend {
-            // As if it were lost: the leader sends it again.
+            // Treat the message as lost. The leader will resend it.
             return;
         }
         if message.msg_type() == MessageType::MsgAppend && message.index > 0 && message.log_term == 0 {
-            // A leader of an earlier release sends this when its log is trimmed while it reads from it. Raft would take term 0
-            // for that of any entry that it does not have, and the message for one that fits.
+            // Leaders of earlier releases send this if their log is trimmed during a read. Raft uses term 0 for any
+            // entry that it doesn't have, so it would wrongly see a match.
             return;
         }
         match message.msg_type() {
-            // Raft's own ways to reach the leader; here the write plane's streams do that.
+            // Raft's forwarding to the leader is unused. The write plane's streams do that instead.
             MessageType::MsgPropose | MessageType::MsgTransferLeader => return,
             MessageType::MsgReadIndex => return self.on_doubter(message),
             MessageType::MsgReadIndexResp => return self.on_doubt_answer(&message),
@@ -60,8 +61,8 @@ impl ReplicaCore {
             return;
         };
         if message.msg_type() == MessageType::MsgRequestPreVoteResponse && message.reject {
-            // A refusal also says what is committed, and raft passes over one of an earlier term. But a leader that was removed
-            // stays in its term, and may be the only one that knows that the group can do without it.
+            // A rejection also carries the commit index, but raft ignores it if it is from an earlier term. A removed
+            // leader stays in its old term, and may be the only member that knows that its removal is committed.
             message.term = message.term.max(self.node.raft.term);
         }
         let from = message.from;
@@ -71,9 +72,10 @@ impl ReplicaCore {
         self.resume(from);
     }
 
-    /// A leader's heartbeat names what this member has acknowledged of what is committed, with its term. A log that ends below
-    /// that, or has another entry there, has lost it. If the disk was put back to an earlier state, the member gets the rest
-    /// from its leader, and keeps its vote until then. An emptied disk has nothing to go on from, and the member stops.
+    /// Detects lost entries. A heartbeat carries the index and term of the highest committed entry that this member has
+    /// acknowledged. If the log ends before that entry or has a different one, the entry was lost. After a disk
+    /// rollback, the member gets the missing entries from the leader, and doesn't vote until then. A wiped disk has
+    /// nothing to build on, so the member stops.
     fn notice_loss(&mut self, heartbeat: &mut Message) {
         let log = &self.node.raft.raft_log;
         let (last, committed, named) = (log.last_index(), log.committed, heartbeat.commit);
@@ -82,7 +84,7 @@ impl ReplicaCore {
         if heartbeat.term < self.node.raft.term || named <= last && !is_replaced {
             return;
         }
-        // Of what isn't known to be committed, any part may be other entries than those that were acknowledged.
+        // Any entry above the commit index may differ from the one that was acknowledged.
         let hint = if is_replaced { committed } else { last };
         let hint_term = log.term(hint).unwrap_or(0);
         if self.doubt.is_none() {
@@ -123,8 +125,8 @@ impl ReplicaCore {
         self.failure.take()
     }
 
-    /// A peer that was told to copy the state, and says that the log it has committed reaches into this one, is sent entries
-    /// again: it may have come by it otherwise. Raft would wait for the very position that it named.
+    /// Resumes replication to a peer that was asked to copy the state, once its commit index reaches this log. The peer
+    /// may have caught up some other way, but raft would keep waiting for the exact snapshot position.
     fn resume(&mut self, id: u64) {
         let (committed, first) = (self.committed(), self.node.store().view.first_index());
         let raft = &mut self.node.raft;
@@ -132,14 +134,14 @@ impl ReplicaCore {
         let Some(peer) = raft.mut_prs().get_mut(id).filter(|_| is_leader) else { return };
         let reached = peer.committed_index.min(committed);
         if peer.state == ProgressState::Snapshot && reached + 1 >= first {
-            // What is committed is the same everywhere.
+            // Committed entries are identical on all members.
             peer.maybe_update(reached);
             self.node.report_snapshot(id, SnapshotStatus::Failure);
         }
     }
 
-    /// A peer that refuses what it had acknowledged has lost it: it counts for what it says that it has. One that only
-    /// refuses late is asked once more than needed.
+    /// Lowers a peer's matched index if it rejects entries that it had acknowledged, which means that it has lost them.
+    /// If the rejection was merely delayed, this costs one extra request.
     fn recount(&mut self, message: &Message) {
         if message.msg_type() != MessageType::MsgAppendResponse
             || !message.reject
@@ -155,7 +157,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Keeps a snapshot that raft would take over: the state comes first.
+    /// Intercepts a snapshot message that raft would accept, because the state must be copied first.
     fn needs_copy(&mut self, message: &Message) -> bool {
         let raft = &self.node.raft;
         let SnapshotMetadata { index, term, conf_state } = message.get_snapshot().get_metadata().clone();
@@ -170,15 +172,15 @@ impl ReplicaCore {
         true
     }
 
-    /// The copy that this member needs; `None` while its log goes on.
+    /// Returns the state copy that this member needs; `None` while log replication is enough.
     pub(crate) fn catch_up(&mut self) -> Option<CatchUp> {
-        // It was copied, or a leader that still has the entries has come since.
+        // Drop the request if the copy is done, or a new leader has supplied the entries.
         let reached = self.committed().max(self.applied.0);
         self.catch_up.take_if(|wanted| wanted.position.0 <= reached);
         self.catch_up
     }
 
-    /// A peer that was told to copy the state may have lost the message, or itself.
+    /// Repeats overdue requests to copy the state. The peer may have missed the message or restarted.
     pub(super) fn retry_snapshots(&mut self) {
         if self.node.raft.state != StateRole::Leader {
             self.snapshots.clear();
@@ -197,20 +199,20 @@ impl ReplicaCore {
         }
     }
 
-    /// A message to this member was lost.
+    /// Reports that a message to `member` was lost.
     pub(crate) fn report_unreachable(&mut self, member: MemberId) {
         self.node.report_unreachable(member.0);
     }
 
-    /// Lets another voter take over, if this member leads.
+    /// Transfers leadership to another voter, if this member is the leader.
     pub(crate) fn move_leader(&mut self, to: MemberId) {
         if self.node.raft.state == StateRole::Leader {
             self.node.transfer_leader(to.0);
         }
     }
 
-    /// The highest index that every peer is known to hold that was heard lately; this member's own last one if it does
-    /// not lead, or leads alone. A peer that copies the state needs what comes after that.
+    /// Returns the highest index that all recently active peers are known to have. On a non-leader or a lone leader,
+    /// returns the local last index. A peer that is copying the state counts at the copy's position.
     pub(crate) fn replicated(&self) -> u64 {
         let raft = &self.node.raft;
         let last = raft.raft_log.last_index();

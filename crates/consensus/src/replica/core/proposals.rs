@@ -1,4 +1,4 @@
-//! Commands on their way into the raft log: what waits while the last batch is synced becomes the next entry.
+//! Batches commands into raft entries. Commands that arrive while one batch is being synced form the next entry.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -9,17 +9,17 @@ use crate::ProposeError;
 
 /// First byte of a normal entry's data: an encoded `CommandBatch` follows.
 pub(crate) const ENTRY_FORMAT: u8 = 1;
-/// Fewer queued commands than these are never kept waiting for more.
+/// A batch with fewer commands than this is never delayed to wait for more.
 const GATHERED_MIN: usize = 64;
 
 /// An encoded command that waits to be proposed.
 #[derive(Clone, Debug)]
 pub(crate) struct Pending {
-    /// 0: nobody waits.
+    /// Identifies the waiting caller; 0 if there is none.
     pub(crate) proposal_id: u64,
     /// Encoded `Command`.
     pub(crate) command: Bytes,
-    /// Its change to the group, if any. Such a command is an entry of its own.
+    /// The command's membership change, if any. Such a command gets its own entry.
     pub(crate) change: Option<Change>,
 }
 
@@ -32,8 +32,8 @@ impl ReplicaCore {
         }
     }
 
-    /// Where commands wait to be proposed, the append that is to come tells the others what is committed: an empty one of
-    /// its own, and an answer to it, would be half of all messages under load. Heartbeats tell it in any case.
+    /// Skips the commit broadcast while commands are queued, because the next append will carry the commit index. Under
+    /// load, empty appends and their responses would be half of all messages. Heartbeats carry the index in any case.
     pub(crate) fn spare_commit_messages(&mut self) {
         let about_to_propose = !self.queue.is_empty() && !self.held_back && self.node.raft.lead_transferee.is_none();
         self.node.skip_bcast_commit(about_to_propose);
@@ -42,27 +42,28 @@ impl ReplicaCore {
     /// Proposes a command that founds the history; everything else waits for it.
     pub(crate) fn propose_bootstrap(&mut self, command: Bytes) {
         let pending = Pending { proposal_id: 0, command, change: None };
-        // A drop shows as a history that is still missing, and is repeated.
+        // If the proposal is dropped, the history is still missing, so bootstrap is proposed again in the next term.
         if let Err(error) = self.node.propose(Vec::new(), entry_data(std::slice::from_ref(&pending))) {
             tracing::warn!(%error, "bootstrap was not proposed");
         }
     }
 
-    /// Takes back queued commands up to this proposal; nobody waits for them any more.
+    /// Drops queued commands up to this proposal ID, because their callers have stopped waiting.
     pub(crate) fn withdraw(&mut self, proposal_id: u64) {
         let wanted = |pending: &Pending| pending.proposal_id == 0 || pending.proposal_id > proposal_id;
         self.queue.retain(wanted);
         self.changes.retain(wanted);
     }
 
-    /// While it gathers, a batch that is worth it waits for more commands.
+    /// While `gathering` is set, a large enough batch is delayed to collect more commands.
     pub(crate) fn gather(&mut self, gathering: bool) {
         self.gathering = gathering;
     }
 
-    /// One batch at a time: what comes while it is synced becomes the next. It doesn't wait for appends without entries. If the
-    /// disk hangs at one, only new entries show that the followers are ahead, and that one of them should lead. While leadership
-    /// is being handed over raft takes nothing, and what is queued waits for the outcome.
+    /// Proposes one batch at a time. Commands that arrive during its sync form the next batch. Appends without entries
+    /// don't block a batch: if the disk hangs on one, only new entries can reveal that the followers are ahead and that
+    /// one of them should lead. Raft accepts nothing during a leadership transfer, so queued commands wait for the
+    /// outcome.
     pub(super) fn propose_queued(&mut self) {
         let nothing = self.queue.is_empty() && self.changes.is_empty();
         let handing_over = self.node.raft.lead_transferee.is_some();
@@ -97,7 +98,7 @@ impl ReplicaCore {
     }
 }
 
-/// The data of an entry: format byte, then an encoded `CommandBatch` of commands that are encoded already.
+/// Builds an entry's data from encoded commands: the format byte, followed by a `CommandBatch`.
 pub(super) fn entry_data(batch: &[Pending]) -> Vec<u8> {
     let bytes: usize = batch.iter().map(|pending| wire::bytes_field_len(1, pending.command.len())).sum();
     let mut data = Vec::with_capacity(1 + bytes);

@@ -1,5 +1,5 @@
-//! Linearizable reads: the leader confirms that it still leads, for all that wait at once, and answers with its position
-//! once it has applied it. A read joins only a confirmation that starts after it arrived.
+//! Linearizable reads. The leader confirms its leadership once for all waiting reads, and responds with the confirmed
+//! position after applying it. A read only joins a confirmation that starts after the read arrived.
 
 use raft::StateRole;
 use tailwater_eventlog::Position;
@@ -7,12 +7,12 @@ use tailwater_eventlog::Position;
 use super::{BarrierWaiter, ReplicaCore};
 
 impl ReplicaCore {
-    /// Asks for a position that a linearizable read must have reached.
+    /// Queues a request for the position that a linearizable read must wait for.
     pub(crate) fn barrier(&mut self, waiter: BarrierWaiter) {
         self.barriers.push(waiter);
     }
 
-    /// Asks for all that wait, unless a question is on its way.
+    /// Starts a leadership confirmation for all waiting requests, unless one is already in flight.
     pub(super) fn start_confirmation(&mut self) {
         let asked = !self.barriers.is_empty() || !self.doubters.is_empty();
         if self.in_flight.is_none() && asked && self.serves() {
@@ -23,8 +23,8 @@ impl ReplicaCore {
 
     fn ask(&mut self, waiters: Vec<BarrierWaiter>) {
         if self.node.raft.state != StateRole::Leader {
-            // Raft would pass the question on to a leader, under a number that is not that leader's own. The change of
-            // leader, which is about to be seen, ends these waits.
+            // Raft would forward the request to the leader, with a sequence number that isn't that leader's. The driver
+            // is about to notice the leader change, and will fail these waiters.
             self.barriers.extend(waiters);
             return;
         }
@@ -34,7 +34,7 @@ impl ReplicaCore {
         self.node.read_index(self.barrier_seq.to_be_bytes().to_vec());
     }
 
-    /// Raft drops a read silently around an election, so one without an answer is asked again, with who came since.
+    /// Retries an unanswered confirmation, adding any new waiters. Raft silently drops reads around an election.
     pub(super) fn ask_again(&mut self) {
         let Some((_, _, mut waiters)) = self.in_flight.take() else { return };
         waiters.append(&mut self.barriers);
@@ -44,7 +44,7 @@ impl ReplicaCore {
         }
     }
 
-    /// The leadership was confirmed after this question.
+    /// Handles raft's leadership confirmation for the request identified by `context`.
     pub(super) fn on_read_index(&mut self, context: &[u8], index: u64) {
         let asked = self.in_flight.as_ref().is_some_and(|(seq, _, _)| seq.to_be_bytes() == context);
         if let Some((_, _, waiters)) = self.in_flight.take_if(|_| asked) {
@@ -55,12 +55,12 @@ impl ReplicaCore {
         }
     }
 
-    /// Answers those whose position is applied.
+    /// Responds to the confirmed reads whose position has been applied.
     pub(super) fn answer_confirmed(&mut self) {
         while self.confirmed.front().is_some_and(|(index, _)| *index <= self.applied.0) {
             let (index, waiters) = self.confirmed.pop_front().expect("just seen");
             for waiter in waiters {
-                // Anyone who no longer waits needs no answer.
+                // The caller may have stopped waiting.
                 let _ = waiter.send(Ok(Position(index)));
             }
         }

@@ -1,10 +1,10 @@
-//! The pasts that other members have stated before anything else, and how they affect elections.
+//! How elections are affected by the pasts that other members report when they connect.
 //!
-//! *What is known to be committed can't be outvoted.* Entries may be missing on most members, because their disks were put back
-//! to an earlier state. As long as a voter with the same past remembers them, nobody is elected who lacks them. While disks
-//! keep their promises, this refuses nobody: anyone who can win has all that is committed.
+//! *Entries known to be committed can't be outvoted.* A majority may lack entries because its disks were rolled back.
+//! As long as one voter with the same past remembers the entries, no member without them is elected. With reliable
+//! disks this rule excludes no candidate, because any member that can win has all committed entries.
 //!
-//! *A member stands aside* while the group of a member with another past is the one that goes on. It neither leads nor votes,
+//! *A member stands aside* while a cell with a different past continues instead of its own. It neither leads nor votes,
 //! and keeps its data.
 
 use raft::StateRole;
@@ -15,15 +15,15 @@ use super::ReplicaCore;
 /// An entry that another member knows to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
-    /// The member that said so, by ID.
+    /// The ID of the member that reported the entry.
     pub(crate) from: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
 impl ReplicaCore {
-    /// A member with the same past has told what it knows to be committed. That of a learner doesn't count: it can't lead, and
-    /// the group would wait for it in vain.
+    /// Records a committed entry reported by a member with the same past. Reports from learners are ignored: a learner
+    /// can't lead, so the cell would wait for it forever.
     pub(crate) fn learn_committed(&mut self, known: Known) {
         let is_voter = self.node.store().conf_state.voters.contains(&known.from);
         let is_newer = self.known.is_none_or(|before| (before.term, before.index) < (known.term, known.index));
@@ -52,7 +52,7 @@ impl ReplicaCore {
         self.known.is_some_and(|known| request.index < known.index || request.log_term < known.term)
     }
 
-    /// Whether the group of a member with another past goes on, and this member doesn't take part.
+    /// Sets whether this member stands aside for a cell with a different past.
     pub(crate) fn stand_aside(&mut self, stands_aside: bool) {
         let before = std::mem::replace(&mut self.stands_aside, stands_aside);
         if stands_aside && !before {

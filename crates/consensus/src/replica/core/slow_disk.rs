@@ -1,14 +1,14 @@
-//! Slow disks: some things may wait for them, and others must not.
+//! Keeps the cell available when disks are slow.
 //!
-//! * Messages that promise nothing leave before what is being written is durable. So followers answer heartbeats however slow
-//!   their disks are, and a leader stays.
-//! * While a vote is being written, no time counts towards the next election: it would end the one under way.
-//! * Answers that wait for a disk that hangs don't pile up: the log thread's queue is bounded, and the replica thread would wait
-//!   for it. Raft asks again for what is left out.
-//! * A leader whose own disk stays behind that of a follower for an election timeout hands its leadership to that follower.
-//!   When all disks are slow, none stays behind for long, and the leader keeps it.
-//! * A leader that applies nothing for an election timeout, although a follower has applied more, hands its leadership to that
-//!   follower. Reads of its state hang then, while its log may still be written.
+//! * Messages that make no promise are sent before pending writes are durable. So followers answer heartbeats however
+//!   slow their disks are, and the leader keeps its role.
+//! * The election timer pauses while a vote is being written. A new election would abort the current one.
+//! * Responses don't pile up behind a hung disk, because the log thread's queue is bounded and a full queue would block
+//!   the replica thread. Raft repeats the requests whose responses are dropped.
+//! * If the leader's disk lags behind a follower's for an election timeout, leadership moves to that follower. When all
+//!   disks are slow, none lags for long, so the leader stays.
+//! * If the leader applies nothing for an election timeout while a follower has applied more, leadership moves to that
+//!   follower. This happens when reads of the leader's state hang, even if its log is still writable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,31 +18,32 @@ use tailwater_eventlog::MemberId;
 
 use super::ReplicaCore;
 
-/// Appends on their way to the disk, above which answers are left out that come without anything to write. The log thread's
-/// queue holds twice as many.
+/// Once this many appends are pending, responses that come with nothing to write are dropped. The log thread's queue
+/// holds twice as many.
 const WAITING_MAX: usize = 128;
 
-/// The core's knowledge of its disk.
+/// Tracks how well this member's disk is keeping up.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Term and vote as they were last given to the log.
+    /// The term and vote last sent to the log.
     promised: (u64, u64),
-    /// The append that holds them, and the tick at which it was given.
+    /// The number of the append that contains them, and the tick at which it was issued.
     promise: (u64, u64),
     /// Appends that aren't durable yet.
     pub(super) waiting: VecDeque<u64>,
-    /// Ticks that the last such append took.
+    /// How many ticks it took to persist the last term or vote.
     took: u64,
-    /// An entry that a follower has made durable and this leader hasn't, and since which tick.
+    /// An index that is durable on a follower but not on this leader, and the tick at which that was first seen.
     overtaken: Option<(u64, u64)>,
-    /// The position that each follower has applied, as it told this leader.
+    /// The applied position that each follower has reported to this leader.
     applied: BTreeMap<u64, u64>,
-    /// The position at which this leader is stuck while a follower has applied more, and the tick since when.
+    /// The position at which this leader is stuck while a follower has applied more, and the tick at which that was
+    /// first seen.
     stuck: Option<(u64, u64)>,
 }
 
-/// Whether a message may leave before the state that it comes from is durable. A member that forgot such an answer in a loss of
-/// power has broken no word: votes and acknowledgements of entries are what elections and commits rest on.
+/// Whether a message may be sent before the underlying state is durable. Forgetting such a message in a power loss is
+/// harmless, because elections and commits depend only on votes and acknowledged entries.
 pub(super) fn promises_nothing(message: &Message) -> bool {
     matches!(
         message.msg_type(),
@@ -51,17 +52,17 @@ pub(super) fn promises_nothing(message: &Message) -> bool {
 }
 
 impl ReplicaCore {
-    /// More is durable.
+    /// Drops appends that have become durable from the pending list.
     pub(super) fn note_written(&mut self) {
         while self.pace.waiting.pop_front_if(|number| *number <= self.persisted).is_some() {}
     }
 
-    /// Whether the disk is so far behind that nothing may be added that it can do without.
+    /// Whether the disk is so far behind that only essential appends may be queued.
     pub(super) fn is_jammed(&self) -> bool {
         self.pace.waiting.len() >= WAITING_MAX
     }
 
-    /// This state goes to the log with an append.
+    /// Records which append carries a new term or vote.
     pub(super) fn note_promise(&mut self, number: u64, state: &HardState) {
         if self.pace.promised != (state.term, state.vote) {
             self.pace.promised = (state.term, state.vote);
@@ -79,7 +80,7 @@ impl ReplicaCore {
         is_promising
     }
 
-    /// Ticks by which an election takes longer because disks are slow: those of the others, as far as this member can tell.
+    /// Extra ticks to allow for an election, because the other members' disks may be as slow as this member's.
     pub(super) fn patience(&self) -> usize {
         match self.node.raft.state {
             StateRole::Candidate => {
@@ -89,21 +90,21 @@ impl ReplicaCore {
         }
     }
 
-    /// Answers to heartbeats say what this member has applied, in a field that raft uses for refusals only. Members of earlier
-    /// releases leave it at 0, and don't look at it.
+    /// Adds the applied position to heartbeat responses, in a field that raft uses only for rejections. Earlier
+    /// releases leave the field at 0 and ignore it.
     pub(super) fn tell_applied(&self, messages: &mut [Message]) {
         let answers = messages.iter_mut().filter(|message| message.msg_type() == MessageType::MsgHeartbeatResponse);
         answers.for_each(|answer| answer.reject_hint = self.applied.0);
     }
 
-    /// A follower says what it has applied.
+    /// Records the applied position from a follower's heartbeat response.
     pub(super) fn note_applied(&mut self, message: &Message) {
         if message.msg_type() == MessageType::MsgHeartbeatResponse && self.node.raft.state == StateRole::Leader {
             self.pace.applied.insert(message.from, message.reject_hint);
         }
     }
 
-    /// Looks once per tick whether a follower should lead instead.
+    /// Checks whether a follower should take over as leader. Called once per tick.
     pub(super) fn hand_over_if_slow(&mut self) {
         if self.node.raft.state != StateRole::Leader {
             (self.pace.overtaken, self.pace.stuck) = (None, None);

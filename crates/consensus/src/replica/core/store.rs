@@ -51,13 +51,13 @@ impl Storage for RaftStore {
         Ok(self.view.last_index())
     }
 
-    /// Where the state stands, without the state: who needs it copies it from any member that is there or beyond.
+    /// Returns snapshot metadata only. The receiver copies the actual state from any member at or beyond that position.
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
         let unavailable = raft::Error::Store(raft::StorageError::SnapshotTemporarilyUnavailable);
         if self.applied == 0 || self.applied < request_index {
             return Err(unavailable);
         }
-        // Trimmed above the applied index: only while a state that was taken over is being loaded.
+        // The log is trimmed beyond the applied index only while a copied state is being installed.
         let Ok(term) = self.view.term(self.applied) else { return Err(unavailable) };
         let metadata = SnapshotMetadata { conf_state: Some(self.conf_state.clone()), index: self.applied, term };
         Ok(Snapshot { metadata: Some(metadata), ..Default::default() })

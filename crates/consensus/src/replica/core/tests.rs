@@ -26,7 +26,7 @@ struct Node {
     applied: Vec<Vec<u8>>,
     applies: bool,
     connected: bool,
-    /// The commit index that the log notes.
+    /// The commit index that has been synced to the log.
     noted: u64,
     changes: usize,
     syncs: usize,
@@ -46,7 +46,7 @@ impl Group {
         group
     }
 
-    /// Lets everything happen that follows from what was put in.
+    /// Processes outputs and delivers messages until no messages are left.
     fn settle(&mut self) {
         for _ in 0..200 {
             let messages: Vec<_> = self.nodes.iter_mut().flat_map(Node::work).collect();
@@ -114,7 +114,7 @@ fn node_at(id: u64, dir: tempfile::TempDir, doubtful: bool) -> Node {
 }
 
 impl Node {
-    /// A copy of its disk as it is now.
+    /// Returns a copy of the member's current disk.
     fn saved_disk(&self) -> tempfile::TempDir {
         let copy = tempfile::tempdir().unwrap();
         std::fs::create_dir(copy.path().join("raft")).unwrap();
@@ -132,7 +132,7 @@ impl Node {
         RaftLog::open(Arc::new(disk), RaftLogConfig::default()).unwrap().1.hard_state.commit
     }
 
-    /// Does what the core asks, and returns what it sends.
+    /// Carries out the core's outputs, and returns the outgoing messages.
     fn work(&mut self) -> Vec<Message> {
         let mut messages = Vec::new();
         while let Some(outputs) = self.core.take_ready() {
@@ -244,7 +244,7 @@ fn a_leader_with_a_learner_does_not_answer_reads_by_what_it_has_applied() {
     assert!(reconfigure(&[]));
 }
 
-/// The requests of a campaign were lost, so the old leader has not heard of its term.
+/// A campaign's vote requests were lost, so the old leader doesn't know the new term.
 #[test]
 fn who_refuses_a_vote_in_an_earlier_term_still_tells_what_is_committed() {
     let mut group = Group::new();
@@ -439,7 +439,7 @@ fn a_member_in_doubt_gets_back_what_it_had_acknowledged_and_lost() {
         group.settle();
     }
     group.ticks(2);
-    // All of its log is gone, and the leader counts on it.
+    // Member 3 loses its whole log, while the leader still counts its acknowledgements.
     group.nodes[2] = node_with(3, true);
     group.node(2).connected = false;
     group.node(1).propose(b"d");
@@ -463,7 +463,7 @@ fn a_member_in_doubt_lets_nobody_win_by_its_vote() {
     group.node(1).connected = false;
     group.ticks(100);
     assert_eq!(group.leader(), None);
-    // The leader that comes back vouches for it, and then its vote counts.
+    // The leader returns and brings member 3 up to date. After that, its vote counts.
     group.node(1).connected = true;
     group.ticks(100);
     assert!(group.leader().is_some() && group.nodes[2].core.doubt.is_none());

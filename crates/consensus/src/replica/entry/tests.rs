@@ -8,7 +8,7 @@ use super::*;
 use crate::TXN_LEVELS_MAX;
 use crate::replica::core::one_command;
 
-/// Txns inside each other; the innermost one puts a key.
+/// Builds nested txns. The innermost txn puts a key.
 pub(crate) fn nested_txn(levels: usize) -> pb::TxnRequest {
     let put = Request::RequestPut(pb::PutRequest { key: "nested".into(), value: "x".into(), ..Default::default() });
     let txn =
@@ -59,12 +59,12 @@ fn what_a_member_could_not_read_back_is_noticed() {
 
 #[test]
 fn whatever_a_released_gateway_accepted_can_be_read() {
-    // 50 is as deep as a gateway reads a txn that holds something.
+    // A gateway decodes non-empty txns up to 50 levels deep.
     for levels in [1, 40, 49, 50] {
         let command = command(levels);
         assert_eq!(commands(&entry(one_command(&command))).unwrap(), [command], "{levels} levels");
     }
-    // An empty one may lie one level deeper.
+    // An empty txn can be one level deeper.
     let empty = (1..51).fold(pb::TxnRequest::default(), |inner, _| pb::TxnRequest {
         success: vec![pb::RequestOp { request: Some(Request::RequestTxn(inner)) }],
         ..Default::default()

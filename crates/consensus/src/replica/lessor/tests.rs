@@ -3,11 +3,11 @@
 use super::*;
 
 const RETRY: u64 = 3;
-/// Ticks after which a keepalive has failed.
+/// The keepalive timeout in ticks.
 const PATIENCE: u64 = 70;
 const A: LeaseId = LeaseId(1);
 
-/// A leader's clock with a tick of 100 ms and lease A.
+/// Returns a leader's lessor with 100 ms ticks and lease A.
 fn leading(ttl: i64) -> Lessor {
     let mut lessor = Lessor::new(100);
     lessor.promote(10);
@@ -51,7 +51,7 @@ fn an_expiry_that_was_lost_is_proposed_again() {
 fn a_waiting_keepalive_goes_before_expiry_also_when_the_lease_is_new() {
     let mut lessor = Lessor::new(100);
     lessor.promote(10);
-    // Two keepalives for a lease that is granted only now; the first one's end must not unprotect the second's.
+    // The lease is granted between two keepalives. When the first ends, the second must still protect the lease.
     lessor.announce(A, PATIENCE);
     lessor.apply(LeaseChange::Granted(A, 1));
     lessor.announce(A, PATIENCE);
@@ -84,7 +84,7 @@ fn a_keepalive_of_an_expiring_lease_learns_the_outcome_or_that_there_is_none() {
     assert_eq!(gone.try_recv(), Err(oneshot::error::TryRecvError::Closed));
     assert!(matches!(lessor.renew(A), Renewal::NotLeader));
     assert_eq!(lessor.take_expired(RETRY), [0i64; 0], "only a leader's clock counts");
-    // The next term begins anew.
+    // The next term resets the lease's timer.
     lessor.promote(10);
     assert!(matches!(lessor.renew(A), Renewal::Renewed { .. }));
 }
@@ -126,7 +126,7 @@ fn a_renewal_takes_the_checkpoint_back() {
     let mut lessor = leading(1000);
     pass(&mut lessor, 3000);
     assert_eq!(lessor.take_checkpoints(), [(A, 700)]);
-    // Also when the checkpoint was not applied yet.
+    // This holds even if the checkpoint hasn't been applied yet.
     assert!(matches!(lessor.renew(A), Renewal::Renewed { ttl: 1000, checkpointed: true }));
     lessor.apply(LeaseChange::Checkpointed(A, 700));
     assert!(matches!(lessor.renew(A), Renewal::Renewed { checkpointed: true, .. }));

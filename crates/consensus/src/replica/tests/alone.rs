@@ -1,4 +1,4 @@
-//! A group that shrinks to one voter under load.
+//! A cell that shrinks to one voter under load.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -7,7 +7,8 @@ use tailwater_api::write;
 use super::cluster::{Call, Cluster, member};
 use super::*;
 
-/// The leader of two removes itself while both write and sync; then the power of the one that is left goes.
+/// The leader of a two-member cell removes itself while both members write and sync. Then the remaining member loses
+/// power.
 #[test]
 fn the_last_voter_goes_on_with_all_that_was_answered() {
     let all: Vec<_> = (1..=2).map(member).collect();

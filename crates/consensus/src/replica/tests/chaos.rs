@@ -1,4 +1,4 @@
-//! Members that are cut off, killed and lose power at random, from a seed: what was answered is there, once, on all.
+//! Seeded random partitions, kills and power losses. Every acknowledged write must end up on all members exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +21,22 @@ struct World {
     rng: StdRng,
     members: Vec<Member>,
     down: BTreeSet<u64>,
-    /// Puts on their way: key and answer.
+    /// Puts in flight, each with its key.
     open: Vec<(String, Call<Result<Applied, ProposeError>>)>,
-    /// Keys that were answered, with their revision.
+    /// Acknowledged keys, with their revisions.
     answered: BTreeMap<String, i64>,
-    /// Keys that were refused for good.
+    /// Keys whose puts were definitely rejected.
     refused: BTreeSet<String>,
     written: usize,
-    /// States that were copied and are being taken over, by member.
+    /// Installs in progress, by member.
     installs: Vec<(u64, Call<Result<(), InstallError>>)>,
     installed: usize,
-    /// Whether members come and go instead of losing power.
+    /// Whether the run changes membership instead of cutting power.
     changes: bool,
-    /// Changes of the group on their way, and how many were made.
+    /// Membership changes in flight, and the number that succeeded.
     changing: Vec<Call<Result<Applied, ProposeError>>>,
     changed: usize,
-    /// How often one voter was left, and how often there were more after that.
+    /// How often the cell shrank to one voter, and how often it grew again.
     alone: usize,
     grown: usize,
 }
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// Any member that was ever there.
+    /// Picks a random current or former member.
     fn any(&mut self) -> u64 {
         self.rng.random_range(1..=self.members.len() as u64)
     }
@@ -106,7 +106,7 @@ impl World {
         self.upkeep();
     }
 
-    /// Trims the logs, and copies the state for who needs it, from any other.
+    /// Trims the logs, and copies another member's state to each member that needs it.
     fn upkeep(&mut self) {
         self.cluster.nodes.values_mut().for_each(Node::upkeep);
         self.installs.retain_mut(|(_, call)| match call.poll() {
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// A kill, or a loss of power that leaves of what was not synced whatever it likes.
+    /// Kills a member, or cuts its power, which loses a random part of its unsynced data.
     fn stop(&mut self, id: u64) {
         if self.down.len() == 2 || !self.cluster.nodes.contains_key(&id) || !self.down.insert(id) {
             return;
@@ -190,7 +190,7 @@ impl World {
         self.changing.push(call);
     }
 
-    /// On any member that runs: one that does not lead refuses.
+    /// Sends puts to running members. Members other than the leader reject them.
     fn write(&mut self) {
         for _ in 0..self.rng.random_range(1..5) {
             let any = self.any();
@@ -227,8 +227,8 @@ impl World {
         }
     }
 
-    /// Returns how many writes were answered, copies taken over, and changes made, and how often the group grew again after
-    /// one voter was left.
+    /// Checks the final state. Returns the number of acknowledged writes, installed copies, membership changes, and
+    /// times that the cell grew back from one voter.
     fn check(mut self) -> [usize; 4] {
         self.cluster.broken.clear();
         while !self.down.is_empty() {
@@ -242,7 +242,7 @@ impl World {
         let leader = self.cluster.leader();
         self.cluster.put(leader, "last");
         let group = self.cluster.node(leader).consensus.shared.group.lock().clone();
-        // Who was removed and never heard of it, or was never added.
+        // Drop nodes that were never added, or never learned of their removal.
         self.cluster.nodes.retain(|id, _| group.members.iter().any(|member| member.id.0 == *id));
         self.cluster.assert_same();
         for (id, node) in &self.cluster.nodes {
@@ -292,7 +292,7 @@ fn run(changes: bool) -> [usize; 4] {
 #[test]
 fn what_was_answered_is_there_once_on_all() {
     let [answered, installed, ..] = run(false);
-    // One seed alone may see little.
+    // A single seed may not exercise much.
     assert!(answered > 20 && installed > 0 || std::env::var("SEED").is_ok(), "too little happened");
 }
 

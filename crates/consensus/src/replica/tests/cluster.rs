@@ -1,4 +1,4 @@
-//! Whole members without their threads, in one: each gets its turns here, and messages go through memory.
+//! Runs complete members on a single thread. The test steps each member, and messages are passed in memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -27,7 +27,7 @@ struct Wire {
     from: u64,
     mail: Mail,
     members: Arc<Mutex<Vec<Member>>>,
-    /// Members that have sent something, and so said where they can be reached.
+    /// Members that have sent a message, which makes their address known.
     strangers: Arc<Mutex<BTreeSet<u64>>>,
     leader: Option<u64>,
     levels: Levels,
@@ -58,7 +58,7 @@ impl PeerTransport for Wire {
     }
 }
 
-/// A call under way.
+/// A call in progress.
 pub(super) struct Call<T>(Pin<Box<dyn Future<Output = T>>>);
 
 impl<T> Call<T> {
@@ -66,7 +66,7 @@ impl<T> Call<T> {
         Self(Box::pin(call))
     }
 
-    /// The answer, if it is there.
+    /// Returns the result if it is ready.
     pub(super) fn poll(&mut self) -> Option<T> {
         match self.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Some(answer),
@@ -78,20 +78,20 @@ impl<T> Call<T> {
 pub(super) struct Node {
     pub(super) consensus: Consensus,
     disk: SimDisk,
-    /// Upkeep and log have a turn in the middle of one of the replica's, after this many reads of the log's files.
+    /// If set, upkeep and log run in the middle of a replica step, after this many reads of the log's files.
     pub(super) interrupted: Option<usize>,
     parts: Option<Parts>,
     ready: SourceReady,
     source: Option<LocalSource>,
-    /// The members that the transport was told of last.
+    /// The member list last passed to the transport.
     pub(super) told: Arc<Mutex<Vec<Member>>>,
     strangers: Arc<Mutex<BTreeSet<u64>>>,
-    /// Why it stopped.
+    /// Why the member stopped.
     pub(super) reason: Option<String>,
 }
 
 impl Node {
-    /// Gives each thread its turns until it has nothing to do.
+    /// Steps each thread until it has nothing to do.
     fn work(&mut self, is_tick: bool) {
         let Some(parts) = &mut self.parts else { return };
         let mut work = || -> Result<(), String> {
@@ -105,7 +105,7 @@ impl Node {
         };
         if let Err(reason) = work() {
             self.reason = Some(reason);
-            // The log thread does what it was given until everybody is gone.
+            // A real log thread keeps working through its queue until all senders are gone.
             let _ = self.parts.take().map(|mut parts| parts.step_log());
         }
         if self.source.is_none() {
@@ -121,7 +121,7 @@ impl Node {
         self.source.as_ref().expect("founded")
     }
 
-    /// Where its raft log begins.
+    /// The first index of the member's raft log.
     pub(super) fn first_index(&self) -> u64 {
         self.parts.as_ref().unwrap().raft_log().first_index()
     }
@@ -130,7 +130,7 @@ impl Node {
         self.consensus.status().applied
     }
 
-    /// One turn of one thread: 0 the replica, 1 the log, 2 apply, else upkeep.
+    /// Steps one thread: 0 is replica, 1 is log, 2 is apply, and anything else is upkeep.
     pub(super) fn turn(&mut self, thread: u32) {
         let Some(parts) = &mut self.parts else { return };
         let end = match thread {
@@ -145,12 +145,12 @@ impl Node {
         }
     }
 
-    /// A tick, and a turn of the replica thread alone.
+    /// Steps only the replica thread, with a tick.
     pub(super) fn tick_replica(&mut self) {
         self.parts.as_mut().unwrap().step_replica(true).unwrap();
     }
 
-    /// A turn of the apply thread alone.
+    /// Steps only the apply thread.
     pub(super) fn apply(&mut self) {
         self.parts.as_mut().unwrap().step_apply().unwrap();
     }
@@ -168,7 +168,7 @@ pub(super) struct Cluster {
     pub(super) nodes: BTreeMap<u64, Node>,
     dirs: BTreeMap<u64, tempfile::TempDir>,
     pub(super) disks: BTreeMap<u64, SimDisk>,
-    /// Links that carry nothing: from, to.
+    /// Links that drop all messages, as (from, to).
     pub(super) broken: BTreeSet<(u64, u64)>,
     pub(super) raft_log_bytes: u64,
     pub(super) strict: bool,
@@ -186,7 +186,7 @@ pub(super) fn member(id: u64) -> Member {
 }
 
 impl Cluster {
-    /// That many members, none of which has run yet.
+    /// Creates this many members, none of which has been stepped yet.
     pub(super) fn new(members: u64) -> Self {
         let mut cluster = Self::empty();
         let initial: Vec<_> = (1..=members).map(member).collect();
@@ -211,7 +211,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a member, for the first time or again.
+    /// Starts or restarts a member.
     pub(super) fn start(&mut self, id: u64, initial: &[Member], adjust: impl Fn(&mut ConsensusConfig)) {
         let result = self.try_start(id, initial, adjust);
         result.unwrap();
@@ -255,7 +255,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends a member as a kill does: nothing is flushed.
+    /// Kills a member without flushing its state.
     pub(super) fn stop(&mut self, id: u64) {
         self.nodes.remove(&id);
     }
@@ -267,7 +267,7 @@ impl Cluster {
         self.disks.remove(&id);
     }
 
-    /// Ends a member as it ends by itself or when it is asked to: its state is flushed.
+    /// Stops a member cleanly, flushing its state.
     pub(super) fn halt(&mut self, id: u64) {
         self.node(id).consensus.events.flush().unwrap();
         self.stop(id);
@@ -277,7 +277,7 @@ impl Cluster {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    /// Lets everything happen that follows, without time.
+    /// Runs all members until no messages are left, without advancing time.
     pub(super) fn settle(&mut self) {
         for _ in 0..500 {
             self.nodes.values_mut().for_each(|node| node.work(false));
@@ -290,7 +290,7 @@ impl Cluster {
         panic!("never quiet");
     }
 
-    /// Some turns of any threads, and messages that come late, twice or never, without time.
+    /// Steps random threads, and delays, duplicates or drops messages, without advancing time.
     pub(super) fn shuffle(&mut self, rng: &mut StdRng, turns: usize) {
         for _ in 0..turns {
             let ids: Vec<u64> = self.nodes.keys().copied().collect();
@@ -338,7 +338,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes until a member leads that can serve; its id.
+    /// Ticks until there is a leader that can serve, and returns its ID.
     pub(super) fn leader(&mut self) -> u64 {
         for _ in 0..200 {
             self.ticks(1);
@@ -349,7 +349,7 @@ impl Cluster {
         panic!("no leader");
     }
 
-    /// The member that leads with the highest term and has founded or found its history.
+    /// Returns the leader with the highest term among those that have a history.
     pub(super) fn leading(&self) -> Option<u64> {
         let leading = |(id, node): (&u64, &Node)| {
             let status = node.consensus.status();
@@ -374,7 +374,7 @@ impl Cluster {
     pub(super) fn call<T: 'static>(&mut self, call: impl Future<Output = T> + 'static) -> Call<T> {
         let _guard = self.runtime.enter();
         let mut call = Call::new(call);
-        // What is refused by the handle itself has its answer at once.
+        // A call that the handle itself rejects completes immediately.
         match call.poll() {
             Some(answer) => Call(Box::pin(std::future::ready(answer))),
             None => call,
@@ -418,7 +418,7 @@ impl Cluster {
         copy(&source, &self.node(to).consensus.events)
     }
 
-    /// All members that run stand at one position and hold the same.
+    /// Asserts that the tails of all running members end at the same cursor.
     pub(super) fn assert_same(&mut self) {
         self.ticks(3);
         let ends: Vec<_> =
@@ -426,7 +426,7 @@ impl Cluster {
         assert!(ends.windows(2).all(|pair| pair[0] == pair[1]), "{ends:?}");
     }
 
-    /// Leaves bytes behind the end of a stopped member's log, as a loss of power in the middle of a write does.
+    /// Appends garbage to a stopped member's log, as a power loss during a write would.
     pub(super) fn tear_log(&mut self, id: u64) {
         let disk = &self.disks[&id];
         let name = disk.list().unwrap().into_iter().rfind(|name| name.ends_with(".log")).unwrap();
@@ -434,7 +434,7 @@ impl Cluster {
         file.write_at(file.size().unwrap(), &[b't'; 40]).unwrap();
     }
 
-    /// Takes away the last quarter of a stopped member's newest segment.
+    /// Removes the last quarter of a stopped member's newest segment.
     pub(super) fn shorten_log(&mut self, id: u64) {
         let disk = &self.disks[&id];
         let name = disk.list().unwrap().into_iter().rfind(|name| name.ends_with(".log")).unwrap();
@@ -474,7 +474,7 @@ pub(super) fn copy(source: &EventLog, target: &EventLog) -> Staged {
     staging.finish().unwrap()
 }
 
-/// Hands messages over at once, on the sender's thread.
+/// Delivers messages immediately, on the sender's thread.
 #[derive(Clone, Default)]
 pub(super) struct Direct(pub(super) Arc<Mutex<BTreeMap<u64, Consensus>>>);
 
@@ -490,7 +490,7 @@ impl PeerTransport for Direct {
 }
 
 impl Direct {
-    /// Waits for a leader among those that run.
+    /// Waits until one of the running members is the leader.
     pub(super) fn leader(&self) -> (u64, Consensus) {
         let began = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! Crashes under load: what a power loss would leave is copied away while writers run, and opened.
+//! Crashes under load. The data directory is copied while writers run, to mimic a power loss, and the copy is opened.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ const WRITERS: usize = 8;
 /// The acknowledged writes: the key and value of each revision.
 type Acknowledged = Arc<Mutex<BTreeMap<Revision, (Bytes, Bytes)>>>;
 
-/// Copies a directory's files: the names first, then each in order.
+/// Lists a directory's files, then copies them in that order.
 fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     for (name, _) in listing(from)? {
@@ -25,8 +25,8 @@ fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Names and lengths, in order of the names; without RocksDB's log of messages. The raft log's file `synced` comes first: it
-/// vouches for what the segments hold by then, and a crash never leaves it newer than them.
+/// Returns file names and lengths, sorted by name, without RocksDB's info log. The raft log's file `synced` comes
+/// first, because a real crash never leaves it newer than the segments that it describes.
 fn listing(dir: &Path) -> std::io::Result<Vec<(OsString, u64)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -39,10 +39,10 @@ fn listing(dir: &Path) -> std::io::Result<Vec<(OsString, u64)>> {
     Ok(files)
 }
 
-/// State first: nothing is flushed or trimmed but by the test, so the copied raft log reaches at least as far as the
-/// copied state, and holds all above it. RocksDB may still tidy up after a flush, so the state's copy counts only when
-/// nothing moved while it was made. The raft log only appends: the copy is a prefix, perhaps with a torn end, as a crash
-/// at some moment of the copying leaves it.
+/// Copies the state first, then the raft log. Only the test flushes or trims, so the copied log reaches at least as far
+/// as the copied state and has all later entries. RocksDB may still be cleaning up after a flush, so the state is
+/// copied again if any file changed meanwhile. The raft log is append-only, so its copy is a prefix, possibly with a
+/// torn end, as after a crash during the copy.
 fn crash_copy(from: &Path, to: &Path) {
     let (state, copied) = (from.join("state"), to.join("state"));
     let began = Instant::now();
@@ -52,7 +52,7 @@ fn crash_copy(from: &Path, to: &Path) {
             break;
         }
         assert!(began.elapsed() < Duration::from_secs(10), "the state never rests");
-        // Not there yet when already the listing failed.
+        // The directory doesn't exist yet if the listing failed.
         drop(std::fs::remove_dir_all(&copied));
     }
     copy_files(&from.join("raft"), &to.join("raft")).unwrap();
@@ -97,7 +97,7 @@ fn nothing_acknowledged_is_lost_by_crashes_at_random_moments() {
         raft_log_bytes: 1 << 30,
         ..config(&root.path().join(round.to_string()))
     };
-    // All that the surviving line of history acknowledged.
+    // All writes acknowledged in the surviving history.
     let mut survived: BTreeMap<Revision, (Bytes, Bytes)> = BTreeMap::new();
     let mut history = None;
     for round in 0..ROUNDS {
@@ -121,7 +121,7 @@ fn nothing_acknowledged_is_lost_by_crashes_at_random_moments() {
             .map(|writer| runtime.spawn(write(consensus.clone(), writer, round, Arc::clone(&acknowledged))))
             .collect();
         std::thread::sleep(Duration::from_millis(random.random_range(5..150)));
-        // A flush between: the state is then somewhere inside the raft log, or where it was.
+        // Sometimes flush, so that the stored state ends partway through the raft log.
         if random.random_bool(0.5) {
             source.log.flush().unwrap();
             std::thread::sleep(Duration::from_millis(random.random_range(0..50)));

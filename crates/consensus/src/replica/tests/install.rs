@@ -1,4 +1,4 @@
-//! A follower that the leader's log no longer reaches: it is told, a state is copied, and it goes on from there.
+//! A follower that needs entries which the leader has trimmed is asked to copy the state, and continues from the copy.
 
 use tailwater_eventlog::Position;
 
@@ -15,7 +15,7 @@ fn large(n: usize) -> Command {
     Command::Put(pb::PutRequest { key, value: vec![7; 200 << 10].into(), ..Default::default() })
 }
 
-/// The leader, and a follower whose next entries are trimmed and that has just been told so.
+/// Returns the leader, and a follower that has just been asked to copy the state because its next entries were trimmed.
 fn far_behind() -> (Cluster, u64, u64) {
     let mut cluster = Cluster::empty();
     cluster.raft_log_bytes = 1 << 20;
@@ -56,7 +56,7 @@ fn a_follower_far_behind_is_told_to_copy_the_state() {
     assert!(wanted.position > cluster.node(behind).applied());
     assert!(wanted.position <= cluster.node(leader).applied());
     assert_eq!(cluster.leading(), Some(leader), "it disturbs nobody");
-    // One that lost the message, or itself, is told again.
+    // A follower that missed the message or restarted is asked again.
     cluster.start(behind, &all(), |_| {});
     cluster.ticks(30);
     assert!(cluster.node(behind).consensus.catch_up_wanted().borrow().is_some());
@@ -71,17 +71,17 @@ fn a_copied_state_is_taken_over_and_the_log_goes_on_above_it() {
     cluster.ticks(5);
     assert!(cluster.node(behind).consensus.catch_up_wanted().borrow().is_none());
     assert_eq!(cluster.node(behind).consensus.leases(), [LeaseId(5)]);
-    // Who followed it goes on from the log: nothing between is in the tail's memory.
+    // An existing tail reader continues from the event log, because the skipped frames aren't in the tail's memory.
     let follower = cluster.node(behind).source();
     let frames = follower.follow(before, 64 << 20, Duration::ZERO).unwrap();
     assert_eq!(frames.iter().map(|frame| frame.events.len()).sum::<usize>(), 21);
     cluster.put(leader, "after");
     cluster.assert_same();
-    // It counts: the third is not needed.
+    // The follower counts towards the quorum, so the third member isn't needed.
     let third = (1..=3).find(|id| *id != leader && *id != behind).unwrap();
     cluster.stop(third);
     cluster.put(leader, "two are enough");
-    // And all of it is there after a restart, with the entries above.
+    // The copy and the later entries survive a restart.
     cluster.start(behind, &all(), |_| {});
     cluster.ticks(30);
     cluster.assert_same();
@@ -109,7 +109,7 @@ fn a_crash_after_the_switch_starts_at_the_copied_state() {
     let (mut cluster, leader, behind) = far_behind();
     let position = cluster.node(leader).applied();
     let call = install(&mut cluster, leader, behind);
-    // The apply thread has switched; no other thread had a turn since, so the raft log ends far below.
+    // Only the apply thread runs and switches the state, so the raft log still ends far earlier.
     cluster.node(behind).apply();
     assert_eq!(cluster.node(behind).consensus.events.state().applied, position);
     drop(call);
@@ -129,7 +129,7 @@ fn an_election_timeout_while_a_state_is_taken_over_is_waited_out() {
     let installed = install(&mut cluster, leader, behind);
     cluster.node(behind).apply();
     cluster.cut_off(behind, true);
-    // Its log is not reset yet: the disk is slow.
+    // The disk is slow, so the follower's log isn't reset yet.
     (0..40).for_each(|_| cluster.node(behind).tick_replica());
     cluster.wait(installed).unwrap();
     cluster.cut_off(behind, false);
@@ -180,7 +180,7 @@ fn a_state_is_taken_over_while_all_threads_run() {
     let stopped = wire.0.lock().remove(&behind).unwrap();
     stopped.stop();
     drop((stopped, sources[at].take()));
-    // Past the time in which the leader still counts on it, so that its log is trimmed without it.
+    // Write until the leader considers the follower inactive and trims the entries that it needs.
     runtime.block_on(async {
         for n in 0..40 {
             leading.propose(large(n % 7)).await.unwrap();
@@ -193,7 +193,7 @@ fn a_state_is_taken_over_while_all_threads_run() {
         let mut wanted = consensus.catch_up_wanted();
         let wanted = wanted.wait_for(Option::is_some);
         drop(tokio::time::timeout(Duration::from_secs(20), wanted).await.expect("the log was trimmed").unwrap());
-        // Writes go on meanwhile.
+        // Writes continue during the copy.
         let writer = tokio::spawn({
             let leading = leading.clone();
             async move {

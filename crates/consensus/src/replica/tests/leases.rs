@@ -1,4 +1,4 @@
-//! Leases as clients of a member reach them.
+//! Lease operations through a member's handle.
 
 use tailwater_api::write::Caller;
 
@@ -6,7 +6,7 @@ use super::cluster::{Call, Cluster};
 use super::*;
 use crate::Right;
 
-/// The apply thread takes a few hundred jobs at most, and entries need that room.
+/// The apply thread's queue holds only a few hundred jobs, and entries need that space.
 #[test]
 fn a_thousand_questions_at_once_are_all_answered() {
     let mut cluster = Cluster::new(1);

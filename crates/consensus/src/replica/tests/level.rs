@@ -1,4 +1,4 @@
-//! The format level of a group, and the table of terms that it brings.
+//! A cell's format level, and the table of terms that level 2 introduces.
 
 use tailwater_api::write;
 use tailwater_eventlog::{Position, TailError};
@@ -24,7 +24,7 @@ fn term_rows(cluster: &mut Cluster, id: u64) -> Vec<(Bytes, Bytes)> {
     cluster.node(id).consensus.events.state_scan(b"term/").unwrap()
 }
 
-/// Three members; the third runs a program of an earlier release.
+/// Three members, of which the third runs an earlier release.
 fn half_upgraded() -> (Cluster, u64) {
     let mut cluster = Cluster::new(3);
     cluster.levels.lock().insert(3, 1);
@@ -65,7 +65,7 @@ fn a_member_that_was_away_may_still_return_to_an_older_program() {
     for _ in 0..4 {
         cluster.levels.lock().clear();
         cluster.ticks(40);
-        // Its connections end with it, and with them what it has announced.
+        // Stopping the member closes its connections, so the level that it announced is forgotten.
         cluster.stop(other);
         cluster.levels.lock().insert(other, 1);
         cluster.ticks(1);
@@ -73,7 +73,7 @@ fn a_member_that_was_away_may_still_return_to_an_older_program() {
     }
     assert_eq!(levels(&cluster), [1, 1, 1]);
     cluster.levels.lock().clear();
-    // It is away, and supports more than it did when it was last there.
+    // The member supports the next level now, but is unreachable.
     cluster.cut_off(other, true);
     cluster.ticks(3 * LONG);
     assert!(!levels(&cluster).contains(&2));
@@ -95,7 +95,7 @@ fn a_learner_counts_before_it_was_ever_heard() {
     assert_eq!(levels(&cluster), [2, 2, 2, 2]);
 }
 
-/// Lets another member lead.
+/// Forces the election of another leader.
 fn elect(cluster: &mut Cluster) {
     let leader = cluster.leader();
     cluster.cut_off(leader, true);
@@ -120,7 +120,7 @@ fn every_member_has_the_same_terms_and_refuses_readers_of_other_ones_below_its_l
         read.push(cluster.node(leader).tail().end());
         elect(&mut cluster);
     }
-    // Too much for the log, so that it begins after all of these elections.
+    // Overfill the log, so that it is trimmed past all these elections.
     let leader = cluster.leader();
     for n in 0..10 {
         let value = vec![7; 50 << 10].into();
@@ -146,10 +146,10 @@ fn every_member_has_the_same_terms_and_refuses_readers_of_other_ones_below_its_l
         for cursor in &read {
             let follow = |cursor| cluster.nodes[&id].source().clone().follow(cursor, 1 << 20, Duration::ZERO);
             assert_ne!(follow(*cursor).err(), Some(TailError::OtherHistory), "member {id}, {cursor:?}");
-            // Its members were put back, and elected another leader in between.
+            // A cursor from members that were rolled back and then elected a different leader is rejected.
             let other = Cursor { term: Term(cursor.term.0 - 1), ..*cursor };
             assert_eq!(follow(other).err(), Some(TailError::OtherHistory), "member {id}, {other:?}");
-            // So does a member that comes back with such entries.
+            // So is a member that returns with such entries.
             let agrees = |Cursor { position, term, .. }| {
                 let past = Past { committed: position, term, ..Past::default() };
                 cluster.nodes[&id].consensus.compare(MemberId(9), &past, false)
@@ -181,7 +181,7 @@ fn a_copied_state_brings_the_level_and_the_terms() {
     assert_eq!(levels(&one), [2]);
     assert_eq!(term_rows(&mut one, behind), term_rows(&mut cluster, leader));
     assert_eq!(one.node(behind).applied(), Position(old.position.0));
-    // Its raft log has nothing of what came before the copy, so only the table tells.
+    // The raft log has no entries from before the copy, so only the table knows their terms.
     let other = Cursor { term: Term(before.term.0 - 1), ..before };
     for is_restarted in [false, true] {
         if is_restarted {

@@ -34,13 +34,13 @@ fn a_member_alone_refuses_a_log_without_its_end_until_somebody_accepts_the_loss(
         assert!(error.contains(&format!(" to {} are missing", end.position)), "{error}");
         assert_eq!(files(&cluster.disks[&1]), shortened, "nothing is changed");
     }
-    // Somebody finds the rest of the file.
+    // The operator restores the complete file.
     let shortened = cluster.disks.insert(1, whole).unwrap();
     cluster.start(1, &all(1), |_| {});
     cluster.leader();
     assert_eq!(cluster.node(1).tail().end().revision, end.revision);
     cluster.stop(1);
-    // Or nobody does.
+    // Alternatively, the operator accepts the loss.
     cluster.disks.insert(1, shortened);
     cluster.start(1, &all(1), |config| config.force_new_cluster = true);
     let forced = cluster.node(1).tail().end();
@@ -59,7 +59,7 @@ fn a_member_alone_starts_when_its_state_has_what_its_log_lost() {
     let end = cluster.node(1).tail().end();
     cluster.halt(1);
     cluster.shorten_log(1);
-    // Without the file that tells how far the log was synced there may have been more.
+    // Without the file `synced`, the member can't rule out that later entries were lost.
     let unknown = cluster.disks[&1].kill();
     unknown.remove("synced").unwrap();
     let known = cluster.disks.insert(1, unknown).unwrap();
@@ -90,7 +90,7 @@ fn a_member_alone_does_not_begin_anew_when_the_whole_log_is_gone() {
     assert_eq!(cluster.node(1).tail().end().revision, Revision(41));
 }
 
-/// Also if its log ends below its own state.
+/// This holds even if the member's log ends before its applied position.
 #[test]
 fn a_member_of_a_group_gets_back_what_its_log_lost_and_votes_only_then() {
     for is_flushed in [false, true] {
@@ -113,7 +113,7 @@ fn a_member_of_a_group_gets_back_what_its_log_lost_and_votes_only_then() {
         cluster.put(leader, "more");
         cluster.ticks(30);
         cluster.assert_same();
-        // Trusted again: now two are enough.
+        // The member votes again, so two members are enough.
         let third = (1..=3).find(|id| ![leader, short].contains(id)).unwrap_or(other);
         cluster.stop(third);
         cluster.ticks(30);
@@ -131,7 +131,7 @@ fn nobody_leads_without_a_committed_entry_that_all_who_had_it_have_lost() {
     let (holder, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.stop(behind);
     fill(&mut cluster, leader);
-    // Members write down that a change of the group is committed.
+    // A membership change makes members persist their commit index.
     let learner = Member { is_learner: true, ..member(4) };
     let learner = write::MemberAdd { member: Some(member_message(&learner)), ..Default::default() };
     cluster.ask(leader, Command::MemberAdd(learner)).unwrap();

@@ -1,4 +1,4 @@
-//! Several members: elections, replication, changes of the group, and what members do that doubt or fail.
+//! Cells with several members: elections, replication, membership changes, and members that fail or are in doubt.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -81,7 +81,7 @@ fn the_loss_of_a_leader_loses_nothing_that_was_answered() {
             break leader;
         }
     };
-    // The old one sees within two election timeouts that it has lost its quorum.
+    // The old leader notices within two election timeouts that it has lost its quorum.
     cluster.ticks(20);
     let stale = stale.poll();
     assert!(matches!(stale, Some(Err(ProposeError::LeaderChanged))), "the outcome is unknown: {stale:?}");
@@ -96,7 +96,7 @@ fn the_loss_of_a_leader_loses_nothing_that_was_answered() {
 fn what_waits_for_a_leader_is_never_proposed_once_another_leads() {
     let mut cluster = Cluster::new(3);
     let mut held = cluster.propose(1, put("held", 0));
-    // Nobody leads yet; member 1 must not win.
+    // There is no leader yet, and member 1 must not win.
     cluster.broken.extend([(1, 2), (1, 3)]);
     let leader = cluster.leader();
     assert_ne!(leader, 1);
@@ -135,7 +135,7 @@ fn a_leader_that_is_cut_off_or_paused_answers_no_barrier() {
     let mut barrier = cluster.barrier(old);
     cluster.ticks(3);
     assert!(barrier.poll().is_none());
-    // Paused: it has no turns while another is elected and writes, and then finds all messages at once.
+    // Pause the old leader while a new one is elected and writes. It then gets all messages at once.
     let paused = cluster.nodes.remove(&old).unwrap();
     let new = cluster.leader();
     cluster.put(new, "b");
@@ -194,7 +194,7 @@ fn a_learner_joins_from_the_log_is_promoted_and_votes() {
     cluster.cut_off(2, false);
     let leader = cluster.leader();
     cluster.put(leader, "both");
-    // A restart finds the group in the state, not in the flags.
+    // A restart takes the membership from the state, not from the flags.
     cluster.start(2, &all(1), joining);
     cluster.ticks(30);
     cluster.assert_same();
@@ -207,7 +207,7 @@ fn who_votes_alone_answers_barriers_by_itself() {
     cluster.put(1, "a");
     let at_once = |cluster: &mut Cluster| {
         let applied = cluster.node(1).applied();
-        // Nothing has worked for it yet.
+        // Poll the barrier before any thread has run.
         cluster.barrier(1).poll().map(|barrier| barrier.unwrap() == applied)
     };
     assert_eq!(at_once(&mut cluster), Some(true));
@@ -230,7 +230,7 @@ fn who_votes_alone_answers_barriers_by_itself() {
     cluster.ticks(30);
     assert_eq!(cluster.leader(), 1);
     assert_eq!(at_once(&mut cluster), Some(true), "alone again");
-    // Nobody who starts anew answers before it has applied what was acknowledged before.
+    // A restarted member must apply all acknowledged writes before it answers.
     cluster.start(1, &all(1), |_| ());
     assert_eq!(at_once(&mut cluster), None);
     assert_eq!(cluster.leader(), 1);
@@ -273,7 +273,7 @@ fn a_group_has_as_many_learners_as_its_leader_allows() {
         cluster.start(id, &all(3), |config| config.learners_max = 2);
     }
     let leader = cluster.leader();
-    // Released members refuse a second one, so nobody may apply it before they are gone.
+    // Earlier releases reject a second learner, so wait until the format level has risen.
     cluster.ticks(100);
     assert_eq!(cluster.node(leader).consensus.status().format_level, 2);
     for id in [4, 5] {
@@ -334,14 +334,14 @@ fn a_removed_member_stays_until_another_one_is_known_to_do_without_it() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let leaving = leader % 3 + 1;
-    // It hears that it is removed, and nobody hears it.
+    // The member learns of its removal, but its own messages are dropped.
     cluster.broken.extend((1..=3).map(|other| (leaving, other)));
     assert_eq!(ids(cluster.ask(leader, remove(leaving))).len(), 2);
     cluster.cut_off(leaving, true);
     assert!(cluster.node(leaving).consensus.is_removed(MemberId(leaving)));
     cluster.ticks(30);
     assert_eq!(cluster.node(leaving).reason, None);
-    // Its state says that it was removed, and still nobody has told it.
+    // After a restart, its state records the removal, but no peer has confirmed it yet.
     cluster.halt(leaving);
     cluster.start(leaving, &all(3), |_| {});
     cluster.ticks(30);
@@ -349,7 +349,7 @@ fn a_removed_member_stays_until_another_one_is_known_to_do_without_it() {
     cluster.cut_off(leaving, false);
     cluster.ticks(1);
     assert_eq!(cluster.node(leaving).reason.as_deref(), Some(REMOVED));
-    // Killed then, with nothing flushed, it does not come up again.
+    // Even if it is now killed without a flush, it refuses to start again.
     cluster.stop(leaving);
     let again = cluster.try_start(leaving, &all(3), |_| {});
     assert!(again.unwrap_err().to_string().contains(REMOVED));
@@ -415,7 +415,7 @@ fn a_member_that_lost_its_data_stops_rather_than_vote() {
     let reason = cluster.node(wiped).reason.clone().expect("it stopped");
     assert!(reason.contains("its data was lost"), "{reason}");
     cluster.put(leader, "b");
-    // Removed and added anew it is welcome.
+    // The member can rejoin after it is removed and added under a new ID.
     cluster.stop(wiped);
     cluster.ticks(12);
     assert_eq!(ids(cluster.ask(leader, remove(wiped))).len(), 2);
@@ -440,7 +440,7 @@ fn a_restart_does_not_give_a_vote_to_a_member_whose_disk_was_put_back() {
     cluster.ticks(2);
     cluster.stop(old);
     cluster.disks.insert(old, disk);
-    // The leader can't hear what the member lacks.
+    // Drop the member's messages, so that the leader doesn't learn which entries it lacks.
     cluster.broken.insert((old, leader));
     let is_doubtful = |cluster: &Cluster| cluster.disks[&old].list().unwrap().contains(&"cut".to_owned());
     cluster.start(old, &all(3), |_| {});
@@ -469,7 +469,7 @@ fn all_members_are_replaced_one_by_one_while_messages_are_shuffled() {
             let leader = cluster.leader();
             cluster.ask(leader, publish(new)).unwrap();
             cluster.ask(leader, promote(new)).unwrap();
-            // The new one is killed now and then, with what it has.
+            // Sometimes kill and restart the new member.
             if rng.random() {
                 cluster.start(new, &all(new), joining);
                 cluster.ticks(25);
@@ -513,7 +513,7 @@ fn a_member_that_was_away_while_all_others_were_replaced_finds_the_group() {
         cluster.start(new, &all(new), joining);
         cluster.ticks(5);
         cluster.ask(leader, promote(new)).unwrap();
-        // Two of four voters are no quorum, so what is left must be up to date.
+        // Two of four voters aren't a quorum, so the remaining voters must be up to date.
         cluster.ticks(5);
         cluster.ask(leader, remove(old)).unwrap();
         cluster.ticks(15);
@@ -537,7 +537,7 @@ fn a_member_that_was_cut_keeps_its_vote_until_a_leader_has_vouched_for_it() {
     cluster.tear_log(cut);
     cluster.stop(leader);
     cluster.start(cut, &all(3), |_| {});
-    // A second start, which cuts nothing, doubts still.
+    // The doubt survives a second start, even though that start cuts nothing.
     cluster.start(cut, &all(3), |_| {});
     cluster.ticks(100);
     assert_eq!(cluster.leading(), None, "the vote of {cut} would elect {other}");
@@ -546,7 +546,7 @@ fn a_member_that_was_cut_keeps_its_vote_until_a_leader_has_vouched_for_it() {
     cluster.put(leader, "b");
     cluster.ticks(30);
     cluster.assert_same();
-    // Trusted again: now two are enough.
+    // The member votes again, so two members are enough.
     let third = (1..=3).find(|id| *id != leader && *id != cut).unwrap_or(other);
     cluster.stop(third);
     cluster.ticks(30);
@@ -615,7 +615,7 @@ fn one_member_of_a_lost_group_goes_on_alone_with_what_it_has() {
     let history = cluster.node(leader).tail().end().history;
     let survivor = leader % 3 + 1;
     let initial = all(3);
-    // All are killed, here and below: nothing is flushed.
+    // Here and below, members are killed without a flush.
     (1..=3).for_each(|id| cluster.stop(id));
     cluster.start(survivor, &initial, |config| config.force_new_cluster = true);
     let forced = cluster.node(survivor).tail().end();
@@ -646,13 +646,13 @@ fn members_that_were_left_behind_go_on_by_themselves() {
     cluster.put(leader, "b");
     let refused = cluster.try_start(forced, &all(3), |config| config.force_new_cluster = true).unwrap_err();
     assert!(refused.to_string().contains("has a leader, "), "{refused}");
-    // Nobody can be asked while the others are off.
+    // With the other members stopped, the check for a live leader finds none.
     [leader, other].into_iter().for_each(|id| cluster.stop(id));
     cluster.start(forced, &all(3), |config| config.force_new_cluster = true);
     cluster.ticks(12);
     cluster.start(other, &all(3), |_| {});
     cluster.ticks(30);
-    // They are still left behind after a restart.
+    // The other members still count as left behind after a restart.
     cluster.start(forced, &all(3), |_| {});
     cluster.ticks(30);
     assert_eq!(cluster.node(other).reason, None, "nobody removed it");
@@ -669,7 +669,7 @@ fn who_goes_on_alone_keeps_what_it_acknowledged_and_never_knew_to_be_committed()
     let leader = cluster.leader();
     cluster.put(leader, "a");
     let survivor = leader % 3 + 1;
-    // No message has told it since that this one is committed.
+    // The survivor hasn't been told yet that this entry is committed.
     (1..=3).for_each(|id| cluster.stop(id));
     cluster.start(survivor, &all(3), |config| config.force_new_cluster = true);
     assert_eq!(cluster.node(survivor).tail().end().revision, Revision(2));
@@ -685,7 +685,8 @@ fn a_lease_outlives_the_leader_and_expires_by_the_clock_of_the_next() {
     for node in cluster.nodes.values() {
         assert_eq!(node.consensus.leases(), [LeaseId(7)]);
     }
-    // Almost over when the leader goes: the next starts from the whole TTL, 50 ticks, and an election timeout.
+    // The lease has almost expired when the leader stops. The next leader starts from the full TTL (50 ticks) plus an
+    // election timeout.
     cluster.ticks(40);
     cluster.stop(old);
     let new = cluster.leader();

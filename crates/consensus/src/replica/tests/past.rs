@@ -1,4 +1,4 @@
-//! Readers of the tail, and the past that their cursors tell of.
+//! Tail readers and members whose past differs from the cell's.
 
 use tailwater_eventlog::TailError;
 
@@ -13,7 +13,7 @@ fn follow(cluster: &mut Cluster, member: u64, cursor: Cursor) -> Result<usize, T
 
 #[test]
 fn a_reader_is_refused_after_all_disks_were_put_back() {
-    // The members are behind the reader, and ahead.
+    // Cover members that end up behind the reader as well as ahead of it.
     for writes in [0, 5, 30] {
         let all: Vec<_> = (1..=3).map(member).collect();
         let mut cluster = Cluster::new(3);
@@ -37,7 +37,7 @@ fn a_reader_is_refused_after_all_disks_were_put_back() {
             assert!(follow(&mut cluster, id, shared).is_ok_and(|frames| frames > 0), "{writes} writes, member {id}");
             let other = &cluster.node(id).consensus;
             assert!(!other.compare(MemberId(9), &past, false) && other.strangers().len() == 1);
-            // One of the released program doesn't tell the term.
+            // A reader from an earlier release sends no term.
             assert!(follow(&mut cluster, id, Cursor { term: Term(0), ..undone }).is_ok());
         }
     }
@@ -56,7 +56,7 @@ fn a_healthy_group_refuses_no_reader() {
             told.extend((1..=3).map(|id| cluster.node(id).consensus.past()));
         }
         match round % 4 {
-            // It comes back later, and gets entries of several terms at once.
+            // The old leader returns later, and receives entries from several terms at once.
             0 => cluster.cut_off(leader, true),
             1 => cluster.start(leader, &all, |_| {}),
             2 => (1..=3).for_each(|id| cluster.cut_off(id, false)),
@@ -91,7 +91,8 @@ fn with_older_disks() -> (Cluster, Vec<Member>, Vec<SimDisk>) {
     (cluster, (1..=3).map(member).collect(), disks)
 }
 
-/// The disks of two are put back. Each of them hears the third, which remembers, and then the other one, before it does anything.
+/// Two members' disks are rolled back. Before its first step, each gets a report from the third member, which has the
+/// newest writes, and then from the other.
 #[test]
 fn a_member_heeds_all_that_it_has_heard_at_once() {
     let (mut cluster, all, disks) = with_older_disks();
@@ -112,7 +113,7 @@ fn a_member_heeds_all_that_it_has_heard_at_once() {
     assert!((1..=3).all(|id| cluster.node(id).tail().end().revision == kept));
 }
 
-/// The others have gone on so far that this member can't tell them from members that are merely ahead. They can.
+/// The others have advanced so far that they merely look ahead to this member. Only they can detect the difference.
 #[test]
 fn a_member_stands_aside_for_others_that_have_gone_further() {
     let (mut cluster, all, disks) = with_older_disks();
@@ -134,7 +135,7 @@ fn a_member_stands_aside_for_others_that_have_gone_further() {
     let electing = Past { rank: Rank::default(), ..cluster.node(leader).consensus.past() };
     assert!(!cluster.node(3).consensus.compare(MemberId(leader), &electing, true));
     assert!(cluster.node(3).consensus.rival().is_some(), "it goes on standing aside while the others elect a leader");
-    // They are gone for good, and this member hears nothing for more than five seconds.
+    // The others are gone, and no report arrives for more than five seconds.
     cluster.ticks(510);
     assert!(cluster.node(3).consensus.rival().is_none());
 }

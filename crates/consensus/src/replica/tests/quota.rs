@@ -1,4 +1,4 @@
-//! A member whose storage is full, and the way back.
+//! A member that exhausts its storage quota, and how it recovers.
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 
@@ -37,7 +37,7 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
                 Ok(_) => writes += 1,
                 Err(error) => break error,
             }
-            // The disk is measured now and then.
+            // Disk usage is otherwise only measured periodically.
             source.log.measure_disk();
         };
         assert!(matches!(refused, ProposeError::Refused(ApplyError::NoSpace)), "{refused:?}");

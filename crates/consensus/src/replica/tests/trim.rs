@@ -1,4 +1,4 @@
-//! The raft log is trimmed while a member reads it: for one that joins, for one that was away, or to campaign.
+//! Trims the raft log while it is being read for a joining member, a returning member or a campaign.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -14,7 +14,7 @@ fn all(members: u64) -> Vec<Member> {
     (1..=members).map(member).collect()
 }
 
-/// Nothing of the raft log that is written stays in memory.
+/// Disables the entry cache, so that written entries are read from the files.
 fn from_files(config: &mut ConsensusConfig) {
     config.raft_recent_bytes_max = 0;
 }
@@ -30,7 +30,7 @@ fn group(members: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Makes the log so long that it is trimmed, even if someone still needs it.
+/// Grows the log until it is trimmed even if a peer still needs it.
 fn write_much(cluster: &mut Cluster, leader: u64) {
     for n in 0..10 {
         let put = pb::PutRequest { key: format!("k{n}").into(), value: vec![7; 50 << 10].into(), ..Default::default() };
@@ -38,7 +38,8 @@ fn write_much(cluster: &mut Cluster, leader: u64) {
     }
 }
 
-/// The leader trims its log after this many reads of what this member needs. Returns whether the member had to copy the state.
+/// Makes the leader trim its log after `reads` reads for the lagging member. Returns whether that member had to copy
+/// the state.
 fn catches_up(mut cluster: Cluster, leader: u64, behind: u64, reads: usize) -> bool {
     cluster.node(leader).interrupted = Some(reads);
     cluster.ticks(30);
@@ -75,7 +76,7 @@ fn a_follower_returns_while_the_leader_trims_its_log() {
         let (mut cluster, leader) = group(3);
         let behind = leader % 3 + 1;
         cluster.cut_off(behind, true);
-        // So many appends are on their way that the leader sends no more.
+        // Fill the window of in-flight appends, so that the leader stops sending.
         (0..40).for_each(|n| cluster.put(leader, &format!("small-{n}")));
         write_much(&mut cluster, leader);
         cluster.cut_off(behind, false);
@@ -84,7 +85,7 @@ fn a_follower_returns_while_the_leader_trims_its_log() {
     assert!((0..12).map(returns).filter(|must_copy| *must_copy).count() > 5);
 }
 
-/// Raft reads everything above what it knows to be applied when it campaigns, and it hears late of what is.
+/// When raft campaigns, it reads all entries above its applied index, and that index lags behind the apply thread.
 #[test]
 fn a_follower_campaigns_right_after_its_log_became_too_long() {
     let (mut cluster, leader) = group(3);
@@ -97,7 +98,8 @@ fn a_follower_campaigns_right_after_its_log_became_too_long() {
     heartbeat.set_msg_type(MessageType::MsgHeartbeat);
     let heartbeat = heartbeat.write_to_bytes().unwrap();
     for _ in 0..6 {
-        // Killed, it applies all of its log again, and then hears nobody. Two or three ticks are an election timeout.
+        // After the kill, the follower reapplies its whole log and then gets no messages. An election timeout is two or
+        // three ticks.
         cluster.start(follower, &all(3), |config| (config.election_ticks, config.raft_recent_bytes_max) = (2, 0));
         let node = cluster.node(follower);
         node.consensus.receive(&heartbeat);

@@ -11,7 +11,8 @@ use crate::raft_log::{RaftLog, RaftLogConfig};
 use crate::replica::core::{ENTRY_FORMAT, one_command};
 use crate::replica::entry::tests::nested_txn;
 
-/// A member that is alone, with a key "before", that was killed; its log ends with an entry of this data.
+/// Returns a killed lone member that has the key "before". Its log ends with an entry containing `data`, and a put of
+/// "after".
 fn killed_with(data: Vec<u8>) -> (Cluster, u64) {
     let mut cluster = Cluster::new(1);
     assert_eq!(cluster.leader(), 1);
@@ -39,7 +40,7 @@ fn a_txn_that_a_released_version_nested_too_deep_is_applied() {
     cluster.start(1, &[member(1)], |_| {});
     cluster.leader();
     assert_eq!(cluster.node(1).tail().end().revision, Revision(4), "the txn and both keys are there");
-    // The same command is not proposed any more.
+    // Proposing the same command is now rejected.
     let refused = cluster.ask(1, Command::Txn(nested_txn(50)));
     assert!(matches!(refused, Err(ProposeError::TooLarge)), "{refused:?}");
     let flag = |config: &mut ConsensusConfig| config.force_new_cluster = true;
@@ -49,7 +50,7 @@ fn a_txn_that_a_released_version_nested_too_deep_is_applied() {
 
 #[test]
 fn an_unreadable_entry_is_named_and_can_be_skipped() {
-    // One command of a field that no version has.
+    // A command with a field number that no version knows.
     let (mut cluster, index) = killed_with(vec![ENTRY_FORMAT, 0x0a, 3, 0xa2, 0x3f, 0]);
     let named = format!("entry {index} of the raft log");
     cluster.start(1, &[member(1)], |_| {});
@@ -67,7 +68,7 @@ fn an_unreadable_entry_is_named_and_can_be_skipped() {
     cluster.start(1, &[member(1)], |_| {});
     cluster.leader();
     cluster.put(1, "later");
-    // A new member is given the state: in the log it would meet the entry.
+    // A new member must copy the state, because replaying the log would hit the unreadable entry.
     let added =
         tailwater_api::tail::Member { id: 2, peer_urls: vec!["http://peer-2:2380".into()], ..Default::default() };
     cluster.ask(1, Command::MemberAdd(write::MemberAdd { member: Some(added), ..Default::default() })).unwrap();

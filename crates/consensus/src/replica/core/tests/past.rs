@@ -1,4 +1,4 @@
-//! Members whose disks were put back to an earlier state, and what a restart remembers.
+//! Members whose disks were rolled back, and the state that survives a restart.
 
 use raft::eraftpb::MessageType;
 
@@ -24,7 +24,7 @@ fn a_member_whose_disk_was_put_back_gets_what_it_lacks_before_it_votes() {
     assert!(group.nodes[2].core.doubt.is_some(), "it doesn't vote");
     assert!(group.nodes[2].core.missing() >= Some(Position(3)), "{:?}", group.nodes[2].core.missing());
     assert!(group.nodes[2].core.failure.is_none(), "it doesn't stop");
-    // Nobody writes anything meanwhile.
+    // The member catches up without any new writes.
     group.ticks(12);
     assert_eq!(group.nodes[2].applied, group.nodes[0].applied);
     assert!(group.nodes[2].core.doubt.is_none() && group.nodes[2].core.missing().is_none());
@@ -36,7 +36,7 @@ fn a_member_takes_no_entry_for_committed_that_its_leader_has_replaced() {
     group.node(1).core.move_leader(MemberId(3));
     group.settle();
     assert_eq!(group.leader(), Some(2));
-    // Nobody else gets this one.
+    // No other member receives this entry.
     group.node(3).propose(b"never committed");
     group.node(3).work();
     let disk = group.nodes[2].saved_disk();
@@ -47,7 +47,7 @@ fn a_member_takes_no_entry_for_committed_that_its_leader_has_replaced() {
     let leader = group.leader().unwrap();
     let ends = |group: &Group| group.nodes.iter().map(|node| node.log.view().last_index()).collect::<Vec<_>>();
     let before = ends(&group);
-    // Its disk is put back. The log ends where it did, with another entry.
+    // Roll member 3's disk back. Its log ends at the same index, but with a different entry.
     group.nodes[2] = node_at(3, disk, false);
     assert_eq!(ends(&group), before);
     for _ in 0..30 {
@@ -83,7 +83,7 @@ fn a_member_that_restarts_in_doubt_still_knows_what_is_committed() {
     group.node(3).work();
     let disk = group.nodes[2].saved_disk();
     group.nodes[2] = node_at(3, disk, false);
-    // The leader's disk is put back, too, and it says so before it is cut off.
+    // The leader's disk is rolled back too, and it reports its log end before it is disconnected.
     let disk = group.nodes[1].saved_disk();
     group.nodes[0] = node_at(1, disk, false);
     group.ticks(1);
@@ -92,7 +92,7 @@ fn a_member_that_restarts_in_doubt_still_knows_what_is_committed() {
     assert_eq!(group.leader(), None, "acknowledged entries would be lost without a word");
 }
 
-/// Raft would count the answer for the leader's own entries up to there.
+/// Raft would count the response as acknowledging the leader's own entries up to that index.
 #[test]
 fn a_leader_counts_no_answer_of_a_member_that_has_committed_more_than_the_leader_has() {
     let mut group = Group::new();
@@ -114,12 +114,12 @@ fn a_leader_counts_no_answer_of_a_member_that_has_committed_more_than_the_leader
             "it might take them for a continuation of its own: {sent:?}"
         );
     }
-    // By now there is such an entry, but not in that member's log.
+    // The leader now has an entry at that index, but member 3 has a different one.
     group.node(1).core.step(answer(append, 5, 5));
     group.node(1).core.step(answer(heartbeat, 0, 5));
     assert_eq!(group.nodes[0].core.committed(), 1);
     assert_eq!(group.nodes[0].core.strays(), [(MemberId(3), Position(5))]);
-    // It comes back with another disk.
+    // Member 3 returns with a different disk.
     group.node(1).core.step(answer(heartbeat, 0, 1));
     group.node(1).core.step(answer(append, 7, 1));
     assert_eq!(group.nodes[0].core.committed(), 7);
@@ -160,7 +160,7 @@ fn a_member_refuses_leaders_that_would_replace_what_is_committed() {
         group.settle();
     }
     group.ticks(2);
-    // The others were put back, and went on without this member, which restarts.
+    // The other members are rolled back and continue without member 3, which then restarts.
     for (at, disk) in old.into_iter().enumerate() {
         group.nodes[at] = node_at(at as u64 + 1, disk, false);
     }
@@ -180,7 +180,7 @@ fn a_member_refuses_leaders_that_would_replace_what_is_committed() {
     assert_eq!(group.nodes[1].applied, [data(b"a"), data(b"x"), data(b"y"), data(b"z")]);
 }
 
-/// The member has taken over the leader's entries, but its log still has those that they replace.
+/// The member has accepted the leader's entries, but its stored log still has the entries that they replace.
 #[test]
 fn a_leader_that_repeats_its_entries_at_once_is_not_refused() {
     let mut group = Group::new();
@@ -215,7 +215,7 @@ fn a_candidate_that_lacks_what_is_committed_gets_no_vote() {
         let (from, to, index) = (1, 2, 2);
         let mut request = Message { from, to, index, term: term + 2, log_term: term + 1, ..Default::default() };
         request.set_msg_type(kind);
-        // As a leader tells its successor: else a member that has a leader doesn't vote.
+        // Mark the request as a leadership transfer. Otherwise a member that has a leader wouldn't vote.
         request.context = b"CampaignTransfer".as_slice().into();
         group.node(2).core.step(request.clone());
         assert!(group.node(2).work().iter().all(|answer| answer.reject), "{kind:?}");

@@ -3,7 +3,7 @@
 use super::*;
 
 impl Group {
-    /// A member's statement about its past.
+    /// Returns the committed entry that a member would report.
     fn known(&self, id: usize) -> Known {
         let core = &self.nodes[id - 1].core;
         let (index, log) = (core.committed(), &core.node.raft.raft_log);
@@ -43,7 +43,7 @@ fn a_group_elects_a_leader_whatever_its_members_have_told() {
     let mut group = Group::new();
     for round in 0..20 {
         let leader = group.leader().unwrap();
-        // One is behind, and the leader dies.
+        // One follower lags, and the leader dies.
         let behind = (leader + 1 + round % 2) % 3;
         group.nodes[behind].connected = false;
         group.nodes[leader].propose(b"x");

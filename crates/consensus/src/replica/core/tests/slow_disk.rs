@@ -1,8 +1,8 @@
-//! Members whose disks take long for each sync.
+//! Members whose disks sync slowly.
 
 use super::*;
 
-/// Three members, and what their disks have still to do: until which tick, and what follows.
+/// Three members and their pending writes, each with its completion tick and the messages to send afterwards.
 struct Slow {
     group: Group,
     /// Ticks that each member's syncs take.
@@ -18,7 +18,7 @@ impl Slow {
         Self { group: Group::new(), delays: [0; 3], hangs_at: |_| false, writing: Default::default(), now: 0 }
     }
 
-    /// One tick, with all that follows from it.
+    /// Advances one tick, and processes all resulting work.
     fn tick(&mut self) {
         self.now += 1;
         self.group.nodes.iter_mut().for_each(|node| node.core.tick());
@@ -64,7 +64,7 @@ impl Slow {
         (0..ticks).for_each(|_| self.tick());
     }
 
-    /// Proposes and waits, at most for this many ticks, until it is applied at the leader.
+    /// Proposes a command, and waits up to `ticks` for the leader to apply it.
     fn write(&mut self, ticks: usize) -> bool {
         let Some(leader) = self.group.leader() else { return false };
         let before = self.group.nodes[leader].applied.len();
@@ -118,8 +118,8 @@ fn a_leader_with_a_slow_disk_hands_over_to_a_healthy_member() {
     }
 }
 
-/// A change of the group waits until it is durable that it is committed, and commands wait for that, too. So no follower has
-/// more entries than the leader.
+/// A membership change waits until its commit index is durable, and so do later commands. So no follower has more
+/// entries than the leader.
 #[test]
 fn a_leader_whose_disk_hangs_at_a_change_of_the_group_hands_over() {
     let mut slow = Slow::new();
@@ -134,8 +134,8 @@ fn a_leader_whose_disk_hangs_at_a_change_of_the_group_hands_over() {
     assert!(slow.write(2));
 }
 
-/// The followers acknowledge the entry first. So the commit index is to be written next, alone, and no follower has more entries
-/// than the leader.
+/// The followers acknowledge the entry first. So the leader's next write has only the commit index, and no follower has
+/// more entries than the leader.
 #[test]
 fn a_leader_whose_disk_hangs_after_a_write_hands_over() {
     let mut slow = Slow::new();
@@ -149,7 +149,7 @@ fn a_leader_whose_disk_hangs_after_a_write_hands_over() {
     assert!(slow.write(2));
 }
 
-/// Its state can't be read for a while, and its log is well.
+/// The leader's state is temporarily unreadable, but its log still works.
 #[test]
 fn a_leader_that_applies_nothing_hands_over_to_a_follower_that_does() {
     let mut slow = Slow::new();
@@ -160,7 +160,7 @@ fn a_leader_that_applies_nothing_hands_over_to_a_follower_that_does() {
     assert!(slow.write(2));
 }
 
-/// A command takes long. Another leader would have to apply it, too.
+/// A command is slow to apply. A new leader would have to apply it too.
 #[test]
 fn a_leader_stays_while_nobody_applies_anything() {
     let mut slow = Slow::new();

@@ -1,4 +1,4 @@
-//! Each election has a term of its own, also when members forget which terms there were.
+//! Each election has a unique term, even if members forget earlier terms.
 
 use super::*;
 
@@ -17,11 +17,11 @@ impl Group {
         panic!("nobody leads");
     }
 
-    /// Restarts all members on the disks that they had.
+    /// Restarts all members from saved copies of their disks.
     fn put_back(&mut self, disks: Vec<tempfile::TempDir>) {
         for (at, disk) in disks.into_iter().enumerate() {
             self.nodes[at] = node_at(at as u64 + 1, disk, false);
-            // Each run has another one.
+            // Each run has a different seed.
             self.nodes[at].core.config.seed += 100;
         }
     }
@@ -36,7 +36,7 @@ fn a_group_whose_disks_were_put_back_uses_no_term_again() {
     group.node(1).connected = false;
     let used = group.elect();
     group.put_back(saved);
-    // Their clocks stand still.
+    // The members' clocks don't advance.
     let again = group.elect();
     assert_ne!(used, again);
     for at in 0..3 {
@@ -66,7 +66,7 @@ fn a_member_that_was_asked_to_lead_takes_a_term_of_its_own() {
     assert!(term > before && term >> 20 >= NOW, "{term}");
 }
 
-/// It wins without asking anybody.
+/// A sole voter wins without requesting votes.
 #[test]
 fn the_only_voter_takes_a_new_term_too() {
     let members = vec![Member { id: MemberId(1), ..Default::default() }];
@@ -87,12 +87,12 @@ fn the_only_voter_takes_a_new_term_too() {
 
 #[test]
 fn a_clock_that_is_wrong_stops_no_election() {
-    // It once stood at the year 2100.
+    // The clock was once set to the year 2100.
     let late = next_term(5, 4_102_444_800, 1);
     assert!(late >> 20 >= 4_102_444_800 && late < 1 << 53, "{late}");
     let after = next_term(late, NOW, 2);
     assert!((late + 1..=late + (1 << 20)).contains(&after), "{after} follows {late}");
-    // It stands at no time that there is.
+    // The clock reports an impossible time.
     for now in [0, 1 << 33, u64::MAX] {
         assert!((6..=5 + (1 << 20)).contains(&next_term(5, now, 3)), "{now}");
     }
