@@ -1,6 +1,6 @@
-//! What delivery allocates. Measured: 3 allocations per response, however many events it holds, since a group's events
-//! are encoded once: two for its bytes, one to notice when the transport is done with them. So far fewer than one per
-//! event when a response holds a batch.
+//! Counts the allocations of delivery. Measured: 3 per response, two for its bytes and one to detect when the transport
+//! is done with them. A group's events are encoded once, so the number of events doesn't matter. A response with a
+//! batch of events thus needs far less than one allocation per event.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 #![expect(unsafe_code, reason = "an allocator that counts")]
 
@@ -19,19 +19,19 @@ thread_local! {
     static COUNT: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Counts the calling thread's allocations, so that the tail thread's work does not disturb.
+/// Counts allocations per thread, so that the tail thread doesn't affect the result.
 struct Counting;
 
 // SAFETY: every call goes to the system's allocator unchanged.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         COUNT.with(|count| count.set(count.get() + 1));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(ptr, layout) }
     }
 }
@@ -64,7 +64,7 @@ fn delivery_allocates_little_and_by_response_rather_than_by_event() {
         .collect();
     let (mut pieces, mut allocations) = (0, 0);
     for round in 0..5 {
-        // Each batch of the tail costs an allocation more, so that all come as one.
+        // Each batch from the tail costs an extra allocation, so commit all puts as one batch.
         let puts: Vec<_> = (0..BATCH).map(|i| vec![(format!("k{i}").into(), Some(vec![b'v'; 100]))]).collect();
         world.commit_together(&puts);
         world.settle(&fanout);

@@ -1,5 +1,5 @@
-//! What a key costs in a fanout beside its value. A process of its own: the heap is what is measured, so nothing
-//! else may run beside.
+//! Measures a fanout's memory per key, excluding the value. This is a separate test binary because it measures the
+//! heap, so nothing else may run in the process.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -16,7 +16,8 @@ use tailwater_fanout::{Fanout, FanoutConfig};
 
 const KEYS: i64 = 100_000;
 const VALUE_BYTES: i64 = 512;
-/// Beside the value: key (36 bytes), the other fields of the event, and all that finds it; 215 were measured.
+/// Maximum bytes per key, excluding the value: the key (36 bytes), the event's other fields, and the index. Measured:
+/// 215.
 const PER_KEY_MAX: i64 = 235;
 const WINDOW_BYTES: i64 = 4 << 20;
 
@@ -40,9 +41,9 @@ fn event(number: i64, revision: i64) -> Event {
     Event::put(envelope, format!("/registry/pods/default/pod-{number:09}").as_bytes(), &value)
 }
 
-/// Makes its events when they are asked for, as if they came over a wire.
+/// A source that generates events on demand, as if they came over the network.
 struct Made {
-    /// Events that are to be followed.
+    /// Number of events that the tail provides.
     followed: AtomicI64,
 }
 
@@ -89,7 +90,7 @@ impl Source for Made {
             std::thread::sleep(timeout);
             return Ok(Vec::new());
         }
-        // Neighbours in time are not neighbours in order.
+        // Write the keys out of order.
         let revisions = cursor.revision.0 + 1..=cursor.revision.0 + left.min(500);
         let events = revisions.clone().map(|revision| Arc::new(event(revision * 7919 % KEYS, revision))).collect();
         let (position, revision) = (Position(cursor.position.0 + 1), Revision(*revisions.end()));
@@ -110,7 +111,7 @@ fn a_key_costs_a_bounded_number_of_bytes_beside_its_value() {
     let transferred = per_key(resident_bytes());
     eprintln!("{transferred} bytes per key after the transfer");
     assert!(transferred > 36 && transferred <= PER_KEY_MAX, "{transferred} bytes per key");
-    // Every key is changed, and what the window holds of it goes.
+    // Update every key, and let the old versions leave the window.
     source.followed.store(3 * KEYS, Ordering::SeqCst);
     while fanout.snapshot().cursor.revision.0 < BEGIN.revision.0 + 3 * KEYS {
         std::thread::sleep(Duration::from_millis(1));

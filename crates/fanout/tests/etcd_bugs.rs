@@ -1,4 +1,5 @@
-//! Situations in which etcd's watches once broke a promise, by the number of its issue where there is one.
+//! Scenarios in which etcd's watches once violated a guarantee. Test names include etcd's issue number, if there is
+//! one.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;
@@ -81,7 +82,8 @@ fn a_delete_at_the_compacted_revision_reaches_a_watch_that_starts_there() {
     for window_bytes_max in [1, 1 << 20] {
         let world = World::new();
         let fanout = start(&world, FanoutConfig { window_bytes_max, ..config() });
-        // Another watcher of the group keeps the event shared, encoded when its previous version was still visible.
+        // An earlier watcher of the group causes the event to be shared, encoded while its previous version was still
+        // visible.
         let mut early = Client::new(&world, &fanout);
         early.create(with_prev(0));
         early.poll();
@@ -177,14 +179,14 @@ fn a_source_that_jumps_ends_only_the_watchers_that_are_compacted_away() {
     ahead.create(watch(KeyRange::all(), 6));
     behind.poll_until("it watches", |client| !client.watchers.is_empty());
     ahead.poll_until("it watches", |client| !client.watchers.is_empty());
-    // Revisions 3 to 8 never were in this source's tail, and of those only 6 and later are whole.
+    // Revisions 3 to 8 never pass through this source's tail, and those below 6 are compacted.
     let records: Vec<Vec<Change>> =
         (3..9).map(|revision| vec![(format!("key{revision}").into_bytes(), Some(b"v".to_vec()))]).collect();
     world.jump(&records, 6);
     world.settle(&fanout);
     behind.poll_until("it is told", |client| client.answers.iter().any(|answer| answer.compact_revision == 6));
     ahead.poll_until("it has caught up", |client| client.watchers[&0].received == 3);
-    // Both ways of reading go on.
+    // Both watches and reads keep working.
     world.put("after", b"2");
     world.settle(&fanout);
     ahead.poll_until("it follows", |client| client.watchers[&0].received == 4);

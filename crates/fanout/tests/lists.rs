@@ -1,4 +1,4 @@
-//! Lists in pieces, compared with a naive reading of everything that was written, while more is written.
+//! Compares streamed lists with a naive model, under concurrent writes.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;
@@ -135,7 +135,7 @@ fn check(rng: &mut StdRng, world: &Arc<World>, fanout: &Fanout) -> Option<bool> 
         (false, limit) => expected.len().min(limit),
     };
     assert_eq!(end.more, !query.count_only && sent < expected.len(), "{query:?}");
-    // Who wants no values may get them or not.
+    // A keys-only read may or may not return values.
     let shown = |event: &Arc<Event>| if query.keys_only { event.without_value() } else { Event::clone(event) };
     let [events, expected] =
         [&events[..], &expected[..sent]].map(|events| events.iter().map(shown).collect::<Vec<_>>());
@@ -144,14 +144,14 @@ fn check(rng: &mut StdRng, world: &Arc<World>, fanout: &Fanout) -> Option<bool> 
 }
 
 #[test]
-fn a_list_is_of_one_revision_whatever_is_written_meanwhile() {
+fn list_stays_at_one_revision_under_concurrent_writes() {
     let (mut whole, mut compacted) = (0, 0);
     for seed in 0..8 {
         let mut rng = StdRng::seed_from_u64(seed);
         let world = World::new();
-        // In half of the worlds memory reaches back a few records only, so that most is read at the source.
+        // For half of the seeds the window holds only a few records, so most reads go to the source.
         let window_bytes_max = [8 << 10, 1 << 20][usize::try_from(seed % 2).unwrap()];
-        // And in half of them values wait at the source until they are asked for.
+        // For half of the seeds, values stay at the source until they are requested.
         let unread_value_bytes_min = [None, Some(1)][usize::try_from(seed / 2 % 2).unwrap()];
         let stream_chunk_bytes = CHUNK_BYTES;
         let fanout =
@@ -195,7 +195,7 @@ fn stalled_lists_hold_a_piece_each_and_no_version() {
         most = most.max(fanout.stream_bytes());
     }
     assert!(most > 0 && most <= BOUND, "lists held {most} bytes");
-    // Everything that the lists have yet to show is replaced, and the window has moved on.
+    // Overwrite all keys that the lists haven't returned yet, which also pushes their revision out of the window.
     for i in 0..2000 {
         world.put(&format!("k{i:04}"), &[b'w'; 500]);
     }

@@ -1,4 +1,4 @@
-//! The bound of what watch streams hold, whatever their clients do.
+//! Checks that watch streams stay within their memory limit, whatever their clients do.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;
@@ -12,7 +12,7 @@ const BOUND: usize = 4 << 20;
 const VALUE_BYTES: usize = 2 << 10;
 const EVENTS: usize = (16 << 20) / VALUE_BYTES;
 
-/// Each stream takes a piece at some time and stalls; 16 MiB pass; then each gets everything, in order.
+/// Each stream takes a piece and stalls while 16 MiB are written. Then each must receive all of its events, in order.
 #[test]
 fn stalled_streams_hold_no_more_than_the_bound() {
     let world = World::new();
@@ -27,7 +27,7 @@ fn stalled_streams_hold_no_more_than_the_bound() {
     for i in 0..EVENTS {
         world.put(&format!("k{}", i % STREAMS), &[b'v'; VALUE_BYTES]);
         if i % 64 == 0 {
-            // Some are polled now and then, so that they stall with different pieces.
+            // Poll some streams occasionally, so that they stall on different pieces.
             clients[i / 64 % STREAMS].poll();
         }
         most = most.max(fanout.stream_bytes());
@@ -39,7 +39,7 @@ fn stalled_streams_hold_no_more_than_the_bound() {
     assert!(load.lag_revisions > 0 && load.streams_behind > STREAMS / 2, "{load:?}");
     assert_eq!(load.slowest[0].backlog_revisions, load.lag_revisions);
     assert!(matches!(&load.slowest[0].range, KeyRange::Key(key) if key.starts_with(b"k")));
-    // Counted soon after somebody has asked.
+    // Prefixes are counted shortly after the first call to `load`.
     let begun = std::time::Instant::now();
     let prefixes = loop {
         let prefixes = fanout.load(3).prefixes;

@@ -1,5 +1,5 @@
-//! The members' disks are put back to an earlier state while fanouts run on. The history has the same id, and other entries
-//! at the same positions since then.
+//! Tests a rollback of the members' disks while fanouts keep running. The history keeps its ID, but new entries reuse
+//! old positions.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;
@@ -15,7 +15,7 @@ use tailwater_api::etcdserverpb::WatchResponse;
 use tailwater_eventlog::{KeyRange, Revision};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, WatchStream};
 
-/// Writes that all members had, and later ones of another term.
+/// Builds a world with one write common to all worlds, followed by `writes` writes in `term`.
 fn world(term: u64, writes: usize) -> Arc<World> {
     let world = World::new();
     world.elect(5);
@@ -47,7 +47,7 @@ fn expected(term: u64, writes: usize) -> Vec<String> {
     keys
 }
 
-/// Everything that a stream still gives out, and the code that it ends with.
+/// Returns a stream's remaining responses and its final status code.
 fn rest(stream: &mut WatchStream) -> (Vec<WatchResponse>, i32) {
     let mut bytes = Vec::new();
     wait_until("the stream has ended", || {
@@ -70,8 +70,8 @@ fn rest(stream: &mut WatchStream) -> (Vec<WatchResponse>, i32) {
 }
 
 #[test]
-fn a_fanout_takes_the_state_of_members_that_were_put_back() {
-    // The members are behind the fanout, beside it, and ahead.
+fn fanout_adopts_the_state_of_rolled_back_members() {
+    // The members end up behind the fanout, level with it, or ahead of it.
     for writes in [3, 20, 40] {
         let (old, new) = (world(6, 20), world(7, writes));
         let choice = Choice::new(vec![old.clone(), new.clone()]);
@@ -85,9 +85,9 @@ fn a_fanout_takes_the_state_of_members_that_were_put_back() {
     }
 }
 
-/// The members have a higher position and a lower revision than what was given up. Nobody writes any more.
+/// The members have a higher position but a lower revision than the discarded state, and no further writes arrive.
 #[test]
-fn reads_do_not_wait_for_what_was_given_up() {
+fn reads_do_not_wait_for_discarded_revisions() {
     let (old, new) = (world(6, 20), world(7, 3));
     (0..40).for_each(|_| new.tell(vec![]));
     let choice = Choice::new(vec![old.clone(), new.clone()]);
@@ -107,7 +107,7 @@ fn watchers_are_told_to_list_again() {
     let fanout = Fanout::start(FanoutConfig { stream_chunk_bytes: 1 << 10, ..config() }, choice.clone());
     old.settle(&fanout);
     let (control, mut stream) = fanout.open_stream();
-    // More than one piece can tell.
+    // Use enough watchers that their responses don't fit in one piece.
     let watchers = 300;
     (0..watchers).for_each(|_| control.create(watch(KeyRange::all(), 0), None));
     choice.go(1);
@@ -126,7 +126,7 @@ fn watchers_are_told_to_list_again() {
     fanout.stop();
 }
 
-/// The relay can't tell what its reader has read below the state that it took over.
+/// The relay can't know which log its reader had read before the relay's new state.
 #[test]
 fn a_reader_of_a_relay_takes_the_new_state_too() {
     for (writes, relay_bytes_max) in [(3, 1 << 20), (20, 1 << 20), (40, 1 << 20), (40, 0)] {

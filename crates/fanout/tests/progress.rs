@@ -14,7 +14,7 @@ fn key(key: &'static str) -> KeyRange {
 
 #[test]
 fn progress_of_a_slow_watcher_is_not_below_its_events() {
-    // Shared events, the window, and history.
+    // The three configurations serve events from shared chunks, from the window, and from history.
     for (watch_memory_bytes_max, window_bytes_max) in [(1 << 20, 1 << 20), (1, 1 << 20), (1, 4000)] {
         let world = World::new();
         let fanout = start(&world, FanoutConfig { watch_memory_bytes_max, window_bytes_max, ..config() });
@@ -34,7 +34,7 @@ fn progress_of_a_slow_watcher_is_not_below_its_events() {
     }
 }
 
-/// A client that asks for a consistent read waits for this answer.
+/// A client that needs a consistent read waits for this progress response.
 #[test]
 fn progress_comes_although_the_watchers_never_pause() {
     let world = World::new();
@@ -45,7 +45,7 @@ fn progress_comes_although_the_watchers_never_pause() {
     }
     client.poll();
     for round in 0..300 {
-        // More than a piece holds.
+        // Write more than fits in one piece.
         for name in ["a", "b", "c"] {
             world.put(name, &[b'v'; 1500]);
         }

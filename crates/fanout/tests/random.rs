@@ -10,7 +10,7 @@ use support::World;
 use support::worlds::{Reader, run};
 use tailwater_fanout::{Fanout, FanoutConfig};
 
-/// Worlds per test; `SEED` runs one, `SEEDS` as many as it says.
+/// Number of random worlds per test. Set `SEED` to run a single seed, or `SEEDS` to change the number.
 const SEEDS: u64 = 160;
 
 fn attach(world: &Arc<World>, config: FanoutConfig) -> Reader {

@@ -1,4 +1,4 @@
-//! Random range reads, compared with a naive reading of everything that was written, while frames are applied.
+//! Compares random range reads with a naive model, while frames are being applied.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;
@@ -100,10 +100,10 @@ fn check(events: &[Arc<Event>], query: &RangeQuery, answer: &RangeAnswer) {
     if more {
         expected.truncate(query.limit);
     }
-    // Ties have no defined order, so ranks are compared; and each answer must be a live version.
+    // Ties have no defined order, so compare sort keys. Each returned event must also be a live version.
     let ranks = |events: &[Arc<Event>]| events.iter().map(|e| rank(e, by)).collect::<Vec<_>>();
     assert_eq!(ranks(&answer.events), ranks(&expected), "{query:?}");
-    // Who wants no values may get them or not.
+    // A keys-only read may or may not return values.
     let shown = |event: &Arc<Event>| if query.keys_only { event.without_value() } else { Event::clone(event) };
     let all: Vec<_> = live(events, &query.range, at).iter().map(shown).collect();
     let mut seen: Vec<_> = answer.events.iter().map(|e| (e.revision(), e.sub())).collect();
@@ -174,17 +174,17 @@ fn run(seed: u64, window_bytes_max: usize) {
 }
 
 #[test]
-fn reads_within_the_window_are_those_of_a_naive_reader() {
+fn reads_within_the_window_match_the_model() {
     (0..10).for_each(|seed| run(seed, 1 << 20));
 }
 
 #[test]
-fn reads_below_the_window_are_those_of_a_naive_reader() {
+fn reads_below_the_window_match_the_model() {
     (0..10).for_each(|seed| run(seed, 4000));
 }
 
 #[test]
-fn reads_that_always_need_the_source_are_those_of_a_naive_reader() {
+fn reads_that_always_need_the_source_match_the_model() {
     (0..5).for_each(|seed| run(seed, 1));
 }
 
@@ -200,7 +200,7 @@ fn pages_of_an_older_revision_are_counted_once() {
     for i in 0..1000 {
         world.put(&key(i), b"value");
     }
-    // Nothing older than the newest is in memory.
+    // Only the newest revision is in memory.
     let fanout = start(&world, FanoutConfig { window_bytes_max: 1, ..config() });
     world.settle(&fanout);
     let at = Revision(world.revision());
@@ -212,7 +212,7 @@ fn pages_of_an_older_revision_are_counted_once() {
         let left = 1000 - page * 100;
         assert_eq!((answer.events.len(), answer.more), (100, page < 9), "page {page}");
         assert_eq!(answer.count, i64::try_from(left).unwrap(), "page {page}");
-        // Later than the list, so that no page may see it.
+        // These writes come after the list's revision, so no page may include them.
         for i in 0..20 {
             world.delete(&key(page * 20 + i));
         }
@@ -220,14 +220,14 @@ fn pages_of_an_older_revision_are_counted_once() {
         world.settle(&fanout);
     }
     let [read, counted] = [0, 1].map(|at: usize| world.states[at].load(Ordering::SeqCst));
-    // One page or another may come before the memory of its revision is given back.
+    // Some pages may be served from memory before their revision is evicted.
     assert!(read > 0, "no page was read at the source");
     assert_eq!(counted, 0, "pages counted at the source");
     fanout.stop();
 }
 
 #[test]
-fn a_page_whose_values_are_not_in_memory_is_counted_there() {
+fn page_is_counted_in_memory_even_if_values_come_from_the_source() {
     let world = World::new();
     for i in 0..100 {
         world.put(&format!("k{i:02}"), b"value");

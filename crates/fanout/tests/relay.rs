@@ -1,4 +1,4 @@
-//! Fanouts behind fanouts: what they answer is what a fanout at the core answers, whatever becomes of those between.
+//! Chains of fanouts. A fanout that follows relays must respond like one that follows a member, even if relays fail.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;
@@ -19,7 +19,7 @@ use tailwater_eventlog::{
 };
 use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, ReadError};
 
-/// Stops with the last that knows it.
+/// Stops the fanout when dropped.
 struct Stops(Fanout);
 
 impl Drop for Stops {
@@ -56,7 +56,7 @@ fn query(range: KeyRange, revision: i64) -> RangeQuery {
     }
 }
 
-/// Lists at a revision are those of all that was written.
+/// Compares a list at a random revision with the events that were written.
 fn check_list(rng: &mut StdRng, world: &World, fanout: &Fanout, scoped: bool) {
     let range = range(rng, scoped);
     let at = rng.random_range(1..=fanout.snapshot().cursor.revision.0);
@@ -71,8 +71,8 @@ fn check_list(rng: &mut StdRng, world: &World, fanout: &Fanout, scoped: bool) {
     }
 }
 
-/// A fanout that goes to and fro between two relays, one behind the other, and the core itself; relays die now and then
-/// and come back with an empty memory.
+/// Starts a fanout that switches between two chained relays and the original source. The relays occasionally die and
+/// restart with no state.
 fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
     let ranges = if scoped { vec![part()] } else { Vec::new() };
     let first = Stops(Fanout::start(relay_config(2000), world.clone()));
@@ -127,23 +127,23 @@ fn seeds() -> Box<dyn Iterator<Item = u64>> {
 }
 
 #[test]
-fn behind_relays_that_die_everything_is_as_at_the_core() {
+fn relay_failures_do_not_change_responses() {
     run_all(seeds(), false);
 }
 
 #[test]
-fn scoped_replicas_behind_relays_that_die_answer_their_part_as_the_core_does() {
+fn relay_failures_do_not_change_responses_of_scoped_fanouts() {
     run_all(seeds(), true);
 }
 
-/// Where a transfer from this relay begins, once it can be asked for one.
+/// Waits until the relay serves transfers, and returns the cursor at which one would start.
 fn begin(relay: &Fanout) -> Cursor {
     let source = relay.source();
     wait_until("the relay serves readers", || source.transfer_begin().is_ok());
     source.transfer_begin().unwrap().0
 }
 
-/// Returns the first answer that a reader gets when it asks again and again.
+/// Polls the relay until it returns frames after `cursor`.
 fn follow(relay: &Fanout, cursor: Cursor) -> Vec<Arc<Frame>> {
     let source = relay.source();
     for _ in 0..1000 {
@@ -175,7 +175,7 @@ fn facts_and_notices_are_passed_on_in_order() {
         }
     }
     assert_eq!(told, ["2", "Leader(None, Term(4))", "3", "Leader(Some(MemberId(3)), Term(5))"]);
-    // A reader that is far behind gets what counts now.
+    // A reader that is far behind gets the current facts.
     let behind = Cursor { position: Position(0), ..begin };
     let frames = follow(&relay, behind);
     assert!(frames[0].facts.contains(&Fact::Leader(Some(MemberId(3)), Term(5))), "{frames:?}");
@@ -205,7 +205,7 @@ fn a_reader_from_before_the_relay_reads_through_or_is_told_to_transfer() {
 }
 
 #[test]
-fn a_scoped_relay_holds_its_part_and_says_so() {
+fn scoped_relay_serves_and_reports_only_its_ranges() {
     let world = World::new();
     for key in ["a", "b1", "b2", "c", "d1"] {
         world.put(key, b"v");
@@ -218,7 +218,7 @@ fn a_scoped_relay_holds_its_part_and_says_so() {
     assert_eq!(list(KeyRange::Key("d1".into()), 6).unwrap(), 1);
     assert!(matches!(list(KeyRange::all(), 6), Err(ReadError::OutOfScope)));
     assert!(matches!(list(KeyRange::Key("c".into()), 6), Err(ReadError::OutOfScope)));
-    // The revision goes on, though nothing that it holds changes; progress says so.
+    // A write outside the scope still advances the revision, and progress reports it.
     let mut client = Client::new(&world, &relay);
     client.create(watch(part(), 0));
     client.poll_until("created", |client| !client.answers.is_empty());
@@ -227,13 +227,13 @@ fn a_scoped_relay_holds_its_part_and_says_so() {
     client.control.progress();
     client.poll_until("progress", |client| client.progress.last() == Some(&revision));
     assert_eq!(relay.snapshot().cursor.revision.0, revision);
-    // A watcher outside ends the stream as a node does that goes: the client resumes elsewhere.
+    // A watcher outside the scope ends the stream like a shutdown does, so the client resumes elsewhere.
     let (control, mut stream) = relay.open_stream();
     control.create(watch(KeyRange::all(), 0), None);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert_eq!(std::pin::Pin::new(&mut stream).poll_next(&mut context), std::task::Poll::Ready(None));
     assert_eq!(stream.status().0, 14);
-    // A reader that asks for more than there is gets nothing.
+    // A history read for keys outside the scope fails.
     let source = relay.source();
     let all = source.read(&[], HistoryPoint { revision: Revision(2), sub: 0 }, Revision(3), false, 1000);
     assert!(matches!(all, Err(HistoryError::Unavailable(_))));
@@ -242,7 +242,7 @@ fn a_scoped_relay_holds_its_part_and_says_so() {
 }
 
 #[test]
-fn another_history_is_not_read_before_it_is_there() {
+fn new_history_is_served_only_after_its_transfer() {
     let (old, new) = (World::new(), World::of_history(2));
     for i in 0..30 {
         old.put(&format!("k{i}"), b"v");
@@ -270,7 +270,7 @@ fn another_history_is_not_read_before_it_is_there() {
 }
 
 #[test]
-fn a_source_that_is_behind_does_not_take_readers_back() {
+fn lagging_source_does_not_move_readers_backwards() {
     let world = World::new();
     for i in 0..40 {
         world.put(&format!("k{i}"), b"v");
@@ -280,7 +280,7 @@ fn a_source_that_is_behind_does_not_take_readers_back() {
     let fanout = Fanout::start(relay_config(0), choice.clone());
     world.settle(&fanout);
     let before = fanout.snapshot().cursor;
-    // It has lost the tail, and what it transfers from now is older than what it shows.
+    // The fanout loses the tail, and transfers from a source that is behind its published state.
     choice.go(1);
     late.put("k0", b"v");
     late.behind.store(true, Ordering::SeqCst);
@@ -311,7 +311,7 @@ fn a_source_that_is_behind_adds_no_old_values_to_a_transfer() {
         Fanout::start(FanoutConfig { unread_value_bytes_min: Some(1), ..relay_config(1 << 20) }, choice.clone());
     world.settle(&relay);
     let begin = begin(&relay);
-    // The relay has gone on to a source that lacks what the relay shows already.
+    // The relay switches to a source that is behind the relay's published state.
     choice.current.store(1, Ordering::SeqCst);
     let reader = std::thread::spawn(move || {
         let (source, mut rows, mut after) = (relay.source(), Vec::new(), None);
@@ -331,7 +331,7 @@ fn a_source_that_is_behind_adds_no_old_values_to_a_transfer() {
     assert_eq!(reader.join().unwrap(), live(&world, &KeyRange::all(), begin.revision.0));
 }
 
-/// A fanout has died, and all who watched there resume here, some of them through a relay.
+/// Simulates the death of a fanout: all of its watchers resume here, some through a relay.
 #[test]
 fn watchers_that_resume_together_read_history_together() {
     let world = World::new();

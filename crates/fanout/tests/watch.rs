@@ -1,4 +1,4 @@
-//! Watch streams over a source in memory, decoded with the generated types.
+//! Tests watch streams over an in-memory source, decoding responses with the generated types.
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use std::pin::Pin;
@@ -116,7 +116,7 @@ fn start(window_bytes_max: usize) -> (Arc<Memory>, Fanout) {
     (source, fanout)
 }
 
-/// Pulls until `count` events came; checks that they are in order.
+/// Polls the stream until `count` events have arrived, and returns the responses.
 fn pull(stream: &mut WatchStream, count: usize) -> Vec<WatchResponse> {
     let (mut bytes, mut all, mut events) = (Vec::new(), Vec::new(), 0);
     for _ in 0..5000 {
@@ -198,7 +198,7 @@ fn events_larger_than_a_piece_arrive_whole() {
 }
 
 #[test]
-fn what_a_group_shares_hides_previous_versions_at_the_compacted_revision() {
+fn shared_chunks_hide_previous_versions_at_the_compacted_revision() {
     let (source, fanout) = start(1 << 20);
     let (control, mut stream) = fanout.open_stream();
     control.create(watch(2), None);
@@ -206,7 +206,7 @@ fn what_a_group_shares_hides_previous_versions_at_the_compacted_revision() {
     for revision in 2..5 {
         source.put(revision, "k", b"v");
     }
-    // Now the group holds the bytes of all three, with what was visible before the compaction.
+    // The group now holds all three events, encoded with the previous versions visible before the compaction.
     pull(&mut stream, 3);
     let facts = vec![Fact::Compacted(Revision(3))];
     source.tail.publish(vec![Arc::new(Frame {

@@ -72,7 +72,7 @@ pub(super) fn check(engine: &Engine) -> Result<(), StorageError> {
 
 /// Rebuilds heads from base, for a store that predates heads.
 fn make_heads(engine: &Engine) -> Result<(), StorageError> {
-    tracing::info!("the heads of all rows are made, once");
+    tracing::info!("rebuilding the key metadata from the stored rows; this happens once");
     let mut batch = WriteBatch::default();
     clear_family(engine, &mut batch, Family::Heads)?;
     let mut rows = engine.rows(Family::Base, &[], None);

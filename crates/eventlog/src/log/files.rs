@@ -35,7 +35,7 @@ pub(super) fn check_format(path: &Path) -> Result<(), StorageError> {
     if !has_database && has_tables(path).map_err(|error| failed(path, &error))? {
         // RocksDB would treat the directory as new and start empty.
         let path = path.display();
-        return Err(StorageError::Inconsistent(format!("{path}: tables without the file CURRENT that leads to them")));
+        return Err(StorageError::Inconsistent(format!("{path}: table files exist, but CURRENT is missing")));
     }
     if has_database { check_current(path) } else { Ok(()) }
 }
@@ -49,7 +49,7 @@ fn check_current(path: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let (file, named) = (file.display(), named.escape_debug());
-    Err(StorageError::Inconsistent(format!("{file} at byte 0: \"{named}\" names no MANIFEST that is there")))
+    Err(StorageError::Inconsistent(format!("{file} at byte 0: \"{named}\" is not an existing MANIFEST")))
 }
 
 /// Stores what a flush has made durable.
@@ -81,7 +81,7 @@ pub(super) fn failed(path: &Path, error: &io::Error) -> StorageError {
 }
 
 pub(super) fn damaged(file: &Path) -> StorageError {
-    StorageError::Inconsistent(format!("{}: the line does not fit its checksum", file.display()))
+    StorageError::Inconsistent(format!("{}: the line does not match its checksum", file.display()))
 }
 
 pub(super) fn read_if_there(file: &Path) -> Result<Option<String>, StorageError> {

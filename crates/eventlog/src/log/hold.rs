@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_that_follow_each_other_end_together() {
+    fn consecutive_holds_share_one_time_limit() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut held = Held::default();

@@ -63,7 +63,7 @@ fn read_numbers(engine: &Engine) -> Result<LogState, StorageError> {
             LogState { revision: Revision(1), ..LogState::default() }
         }
         None => {
-            return Err(StorageError::Inconsistent("there are rows, but not the numbers that describe them".into()));
+            return Err(StorageError::Inconsistent("rows exist, but the revision metadata is missing".into()));
         }
     };
     if let Some(value) = read(format::FOLD_KEY)? {

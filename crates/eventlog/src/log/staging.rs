@@ -352,7 +352,7 @@ impl Staging {
         let (generation, index) = opened.inspect_err(|_| {
             // Resuming a copy that can't be opened would only fail again.
             if let Err(error) = remove(&config) {
-                tracing::warn!(%error, "a copy of a state that can't be opened can't be removed");
+                tracing::warn!(%error, "failed to remove an unusable copy of the state");
             }
         })?;
         assert_eq!(generation.state(), state, "what was written is found");

@@ -17,7 +17,7 @@ pub(crate) fn config(path: &Path) -> EventLogConfig {
     EventLogConfig { path: path.to_owned(), memtable_bytes: 8 << 20, block_cache_bytes: 8 << 20 }
 }
 
-/// An apply thread in small: keeps the index, the numbers and a model of what is live at each revision.
+/// A minimal apply thread. Maintains the index, the counters and a model of the live keys at each revision.
 pub(crate) struct Writer {
     pub(crate) log: EventLog,
     pub(crate) index: KeyIndex,
@@ -46,7 +46,7 @@ impl Writer {
         Arc::new(Event::put(envelope, key.as_bytes(), value.as_bytes()))
     }
 
-    /// Writes one record; `compacted` moves with it when given.
+    /// Writes one record, and sets the compacted revision if one is given.
     pub(crate) fn record(&mut self, changes: &[(&str, Option<&str>)], compacted: Option<i64>) {
         let mut state = self.log.state();
         state.history = HistoryId(7);
@@ -69,7 +69,7 @@ impl Writer {
         }
     }
 
-    /// `count` records over 50 keys, every seventh a delete, some of several keys.
+    /// Writes `count` records over 50 keys. Every seventh is a delete, and some have several events.
     pub(crate) fn mixed(&mut self, count: i64) {
         for _ in 0..count {
             let number = self.log.state().revision.0;
@@ -109,7 +109,7 @@ fn read_live(log: &EventLog, bytes_max: usize, unread_bytes_min: Option<usize>) 
     }
 }
 
-/// Everything that a reader at or above the compacted revision may ask for, compared with the events ever written.
+/// Compares all data that is readable at or above the compacted revision with the events that were written.
 pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
     let state = log.state();
     let live: Vec<_> = model.live_at(state.revision).into_values().collect();
@@ -141,7 +141,7 @@ pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
     assert_eq!(value, (state.applied.0 > 0).then(|| state.revision.to_string()), "state belongs to the numbers");
 }
 
-/// Base has a head for each row, and says the same.
+/// Checks that every base row has a matching head.
 fn check_heads(log: &EventLog) {
     let current = log.current();
     let (mut base, mut heads) =
@@ -157,7 +157,7 @@ fn check_heads(log: &EventLog) {
     assert_eq!(heads.next_row().unwrap(), None);
 }
 
-/// Names and lengths of the store's files; RocksDB's own diary aside, which grows at any time.
+/// Lists the names and sizes of the store's files, except RocksDB's info log, which can grow at any time.
 fn listing(path: &Path) -> io::Result<BTreeMap<OsString, u64>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(path)? {
@@ -169,8 +169,8 @@ fn listing(path: &Path) -> io::Result<BTreeMap<OsString, u64>> {
     Ok(files)
 }
 
-/// Copies the files as a crash would leave them, without what is in memory. RocksDB compacts in the background, so a
-/// copy counts only when nothing changed while it was made.
+/// Copies the files as a crash would leave them, without the data in memory. RocksDB compacts in the background, so
+/// this retries until no file changes during the copy.
 pub(crate) fn crash_copy(from: &Path) -> tempfile::TempDir {
     for _ in 0..1000 {
         let copy = tempfile::tempdir().unwrap();
@@ -219,9 +219,9 @@ fn crash_loses_exactly_what_was_not_flushed() {
     check(&writer.log, &writer.index, &writer);
 }
 
-/// Memtables so small that RocksDB flushes by itself, in the midst of the writes.
+/// The memtables are so small that RocksDB flushes on its own during the writes.
 #[test]
-fn crash_after_flushes_nobody_asked_for_leaves_one_moment() {
+fn crash_after_automatic_flushes_leaves_a_consistent_state() {
     let dir = tempfile::tempdir().unwrap();
     let small = |path: &Path| EventLogConfig { memtable_bytes: 16 << 10, ..config(path) };
     let (log, index) = EventLog::open(&small(dir.path())).unwrap();
@@ -238,7 +238,7 @@ fn crash_after_flushes_nobody_asked_for_leaves_one_moment() {
 }
 
 #[test]
-fn fold_interrupted_at_every_step_goes_on() {
+fn fold_resumes_after_a_crash_at_any_step() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.mixed(300);
@@ -248,7 +248,7 @@ fn fold_interrupted_at_every_step_goes_on() {
     loop {
         let progress = writer.log.fold_step(40).unwrap();
         check(&writer.log, &writer.index, &writer);
-        // Once with the step on disk, once without.
+        // Crash once before the step is flushed, and once after.
         for flush in [false, true] {
             if flush {
                 writer.log.flush().unwrap();
@@ -300,9 +300,9 @@ fn a_version_that_is_superseded_below_the_compacted_revision_is_never_written_to
     check(&writer.log, &writer.index, &writer);
 }
 
-/// A build that knew no heads wrote this store, or making the heads was interrupted.
+/// Simulates a store that predates heads, or an interrupted rebuild of the heads.
 #[test]
-fn heads_that_are_missing_are_made() {
+fn missing_heads_are_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.mixed(200);
@@ -353,7 +353,7 @@ fn hundred_thousand_events_fold() {
 }
 
 #[test]
-fn reads_go_on_while_folding() {
+fn reads_continue_while_folding() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.mixed(3000);
@@ -451,7 +451,7 @@ fn a_file_that_ends_with_the_first_row_above_the_fold_point_stays() {
     writer.record(&[], Some(5));
     assert_eq!(writer.log.fold_step(1000).unwrap(), FoldProgress::Done);
     writer.log.flush().unwrap();
-    // Only below its first level does RocksDB drop files.
+    // RocksDB drops only files below its first level.
     writer.log.current().engine.merge_files(Family::Log);
     writer.record(&[], None);
     writer.log.flush().unwrap();
@@ -462,7 +462,7 @@ fn a_file_that_ends_with_the_first_row_above_the_fold_point_stays() {
 }
 
 #[test]
-fn rows_that_come_back_below_the_fold_point_mean_nothing() {
+fn rows_that_reappear_below_the_fold_point_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.record(&[("gone", Some("old"))], None);
@@ -470,7 +470,7 @@ fn rows_that_come_back_below_the_fold_point_mean_nothing() {
     writer.mixed(20);
     writer.record(&[], Some(12));
     assert_eq!(writer.log.fold_step(1000).unwrap(), FoldProgress::Done);
-    // As when the file with their tombstones is dropped before theirs.
+    // Simulate dropping the file with the tombstones before the file with the rows.
     let mut back = rocksdb::WriteBatch::default();
     let current = writer.log.current();
     back.put_cf(current.engine.family(Family::Log), format::log_key(Revision(2), 0), writer.events[0].to_row());
@@ -482,10 +482,10 @@ fn rows_that_come_back_below_the_fold_point_mean_nothing() {
     check(&log, &index, &writer);
 }
 
-/// Numbers, log, live keys, and how much state and index there is.
+/// The counters, the log, the live keys, and the number of state and index entries.
 type Everything = (LogState, Vec<Event>, Vec<Arc<Event>>, usize);
 
-/// Reads everything, as a start and later reads would.
+/// Reads everything, as startup and later reads would.
 fn read_all(path: &Path) -> Result<Everything, StorageError> {
     let (log, index) = EventLog::open(&config(path))?;
     let current = log.current();
@@ -528,13 +528,13 @@ fn flipped_bit_is_reported_with_its_file_or_does_not_matter() {
             match read_all(bad.path()) {
                 Err(error) => {
                     let error = error.to_string();
-                    // Of a table's properties RocksDB says that the MANIFEST may be at fault.
+                    // For damaged table properties, RocksDB blames the MANIFEST instead of the table.
                     let properties =
                         error.contains("properties unsorted") && error.contains(bad.path().to_str().unwrap());
                     assert!(error.contains(&table) || properties, "{table} at {at}: {error}");
                     found += 1;
                 }
-                // Some bytes of a table (its statistics) are not read by anyone.
+                // Some bytes of a table (its statistics) are never read.
                 Ok(read) => assert_eq!(read, expected, "{table} at {at}: silently different"),
             }
         }
@@ -555,7 +555,7 @@ fn a_log_remembers_that_its_data_could_not_be_read() {
     for file in fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()) {
         if file.extension().is_some_and(|extension| extension == "sst") {
             let len = usize::try_from(fs::metadata(&file).unwrap().len()).unwrap();
-            // In place: the files are open.
+            // Overwrite in place, because the files are open.
             File::options().write(true).open(&file).unwrap().write_all(&vec![0; len]).unwrap();
         }
     }
@@ -564,7 +564,7 @@ fn a_log_remembers_that_its_data_could_not_be_read() {
     assert!(error.contains(&reason) && reason.contains(".sst"), "{error}; {reason}");
 }
 
-/// The bytes of format 1 as they were first written, by another program than this one.
+/// The golden file pins format 1. It was generated by an independent program.
 #[test]
 fn state_values_equal_the_golden_file() {
     let state = LogState {
@@ -623,9 +623,9 @@ fn state_values_equal_the_golden_file() {
     assert!(moved.contains("checksum mismatch"), "a value under another key: {moved}");
 }
 
-/// RocksDB alone opens some of these as an older store, or as an empty one.
+/// Without our checks, RocksDB opens some of these damaged stores as older or empty ones.
 #[test]
-fn flipped_bit_in_a_file_that_leads_to_the_tables_is_reported() {
+fn flipped_bit_in_a_metadata_file_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     for _ in 0..3 {
@@ -656,8 +656,8 @@ fn flipped_bit_in_a_file_that_leads_to_the_tables_is_reported() {
     }
 }
 
-/// After a failed sync a MANIFEST may be whole only in memory, and the next start reads it from there. The new file makes what
-/// it says durable.
+/// After a failed sync, a MANIFEST may be complete only in the page cache, where the next startup reads it. Writing a
+/// new MANIFEST makes its contents durable.
 #[test]
 fn each_start_writes_a_new_manifest() {
     let dir = tempfile::tempdir().unwrap();
@@ -668,9 +668,9 @@ fn each_start_writes_a_new_manifest() {
     assert_ne!(start(), start());
 }
 
-/// A flipped record length in the MANIFEST has the same effect as this cut, for each of its lengths.
+/// Truncating the MANIFEST has the same effect as a bit flip in one of its record lengths.
 #[test]
-fn cut_manifest_is_not_taken_for_an_older_store() {
+fn truncated_manifest_is_not_mistaken_for_an_older_store() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     for _ in 0..3 {

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_known_once_and_of_its_own_range_revision_and_history() {
+    fn count_is_returned_once_for_the_same_range_revision_and_history() {
         let pages = Pages::default();
         let (history, at) = (HistoryId(1), Revision(7));
         pages.note(history, at, &behind("k"), 5);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_bounded() {
+    fn cache_is_bounded() {
         let pages = Pages::default();
         let (history, long) = (HistoryId(1), "k".repeat(RANGE_BYTES_MAX));
         pages.note(history, Revision(1), &KeyRange::Span(long.into(), "z".into()), 5);

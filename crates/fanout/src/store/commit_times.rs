@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_known_in_bounded_memory() {
+    fn times_are_approximated_in_bounded_memory() {
         let (times, start) = (CommitTimes::default(), Instant::now());
         let second = |n: u64| start + Duration::from_secs(n);
         for n in 1..=100_000 {

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_that_creates_has_none_before_it() {
+    fn creating_put_has_no_previous_version() {
         let node = KeyNode::single(put(2, 0, 2));
         let deleted = node.push(Arc::new(Event::delete(Revision(3), 0, b"k", Some((Revision(2), 0)))));
         assert_eq!(deleted.before().map(|event| event.revision()), Some(Revision(2)));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_given_up_until_it_is_asked_for() {
+    fn value_is_dropped_until_it_is_requested() {
         let unread = UnreadValues { bytes_min: Some(1) };
         let pushed = |node: &KeyNode, revision| {
             let version = node.push(put(revision, 0, 2));

@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn few_keys_are_found_without_a_scan_as_a_scan_finds_them() {
+    fn lookup_of_a_few_keys_matches_a_scan() {
         let (store, window) = written(6000, 150, 800_000);
         let keys = store.publish().keys;
         assert!(window.floor() > Revision(100), "some was evicted");
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn more_versions_than_a_step_looks_at_are_scanned_for() {
+    fn key_with_many_versions_falls_back_to_a_scan() {
         let (store, window) = written(10_000, 8, usize::MAX);
         let keys = store.publish().keys;
         let ranges = [KeyRange::Key("busy/000".into())];

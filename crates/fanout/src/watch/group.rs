@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_one_forgets_only_what_its_watcher_has() {
+    fn single_watcher_group_forgets_only_delivered_revisions() {
         let key = GroupKey::new(&tailwater_eventlog::KeyRange::Key("k".into()), crate::WatchFilter::default(), false);
         let group = SharedGroup::new(&key, Revision(10), 0, &Arc::new(Inbox::new(1)));
         assert_eq!(take(&group, 11, 20), Take::Drained);

@@ -1,4 +1,4 @@
-//! A reader's connection that goes from one source to another.
+//! A test source that can be switched between several real sources.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,11 +10,11 @@ use tailwater_eventlog::{
     SourceError, StateChunk, StateQuery, TailError,
 };
 
-/// Goes from one source to another, as a reader does whose sources die.
+/// Forwards to one of several sources, to simulate a reader's failover.
 pub struct Choice {
     sources: Mutex<Vec<Arc<dyn Source>>>,
     pub current: AtomicUsize,
-    /// A transfer that began elsewhere.
+    /// Whether the source has changed since the current transfer began.
     moved: AtomicBool,
 }
 
@@ -47,7 +47,7 @@ impl History for Choice {
         with_prev: bool,
         bytes_max: usize,
     ) -> Result<HistoryChunk, HistoryError> {
-        // As over the wire: one that is behind, or dead, is not the end.
+        // Like a remote source, retry while the node is behind or down.
         let begin = Instant::now();
         loop {
             match self.source().read(ranges, from, to, with_prev, bytes_max) {

@@ -13,12 +13,12 @@ use super::{Change, Client, World, config, wait_until};
 
 const STEPS: usize = 60;
 
-/// Readers of the world, and their disturbances.
+/// A fanout under test, and the faults to inject.
 pub struct Reader {
     pub fanout: Fanout,
-    /// Called now and then; nothing that a watcher receives may change by it.
+    /// Called occasionally to inject a fault. Must not affect what watchers receive.
     pub disturb: Box<dyn FnMut(&mut StdRng)>,
-    /// Whether it holds nothing but [`part`].
+    /// Whether the fanout holds only [`part`].
     pub scoped: bool,
 }
 
@@ -47,7 +47,7 @@ fn changes(rng: &mut StdRng) -> Vec<Change> {
     changes
 }
 
-/// A range that somebody asks for; within [`part`] when `scoped`.
+/// Returns a random range, within [`part`] if `scoped` is set.
 pub fn range(rng: &mut StdRng, scoped: bool) -> KeyRange {
     let scope = Scope::new(&if scoped { vec![part()] } else { vec![] });
     loop {
@@ -147,7 +147,7 @@ fn step(rng: &mut StdRng, world: &Arc<World>, fanout: &Fanout, scoped: bool, cli
     }
 }
 
-/// One world from one seed, read by what `attach` makes.
+/// Runs the random world for `seed` against the reader that `attach` creates.
 pub fn run(seed: u64, attach: &dyn Fn(&Arc<World>, FanoutConfig) -> Reader) {
     let mut rng = StdRng::seed_from_u64(seed);
     let world = World::new();
@@ -172,17 +172,17 @@ pub fn run(seed: u64, attach: &dyn Fn(&Arc<World>, FanoutConfig) -> Reader) {
         if client.ended {
             continue;
         }
-        // Cancels may still wait to be answered.
+        // Responses to cancel requests may still be queued.
         client.poll_until("requests are answered", |client| client.ended || client.control.backlog() == 0);
         while client.poll() {}
-        // A watcher that starts in the future keeps the stream silent.
+        // A watcher that starts in the future suppresses progress responses.
         let now = fanout.snapshot().cursor.revision.0;
         let expects =
             !client.watchers.is_empty() && client.watchers.values().all(|w| !w.compacted && w.create.start.0 <= now);
         if expects {
             client.control.progress();
             client.poll_until("progress is told", |client| {
-                // One that was long silent may turn out to be compacted away when it has to scan.
+                // A long-idle watcher may find that its revision is compacted when it has to scan.
                 client.progress.last() == Some(&now) || client.watchers.values().all(|w| w.compacted)
             });
         }

@@ -15,7 +15,7 @@ fn all(backup: &Backup) -> Vec<Event> {
     found
 }
 
-/// A store with a folded part, a log above it, and keys that were deleted in either.
+/// Builds a store with a folded part and a log above it. Both parts include deletes.
 fn filled(directory: &Path) -> Writer {
     let mut writer = Writer::open(directory);
     for at in 0..300 {
@@ -29,11 +29,11 @@ fn filled(directory: &Path) -> Writer {
 }
 
 #[test]
-fn a_backup_is_what_can_be_read_at_the_fold_point_and_all_above_in_order() {
+fn backup_holds_live_base_rows_and_later_events_in_order() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = filled(&directory.path().join("state"));
     check(&writer, Revision(199));
-    // Between two steps of a fold base lacks versions that the next steps supersede.
+    // Between two fold steps, base lacks the versions that later steps supersede.
     writer.record(&[("later", Some("y"))], Some(290));
     assert_eq!(writer.log.fold_step(10).unwrap(), FoldProgress::More);
     check(&writer, Revision(289));
@@ -52,21 +52,21 @@ fn check(writer: &Writer, fold_point: Revision) {
             crate::EventKind::Delete => live.remove(event.key()),
         };
     }
-    // Nobody can read what the record at the compacted revision supersedes.
+    // Versions superseded by the record at the compacted revision are unreadable.
     let compacted = writer.log.state().compacted;
     writer.events.iter().filter(|event| event.revision() == compacted).for_each(|event| drop(live.remove(event.key())));
     let mut wanted: Vec<Event> = live.into_values().collect();
     wanted.extend(writer.events.iter().filter(|event| event.revision() > fold_point).map(|event| Event::clone(event)));
     wanted.sort_by_key(|event| (event.revision(), event.sub()));
     assert_eq!(found, wanted);
-    // Again, and sorted in pieces of a few rows that go through a file.
+    // A second read gives the same result. So does a backup that spills to a file every few rows.
     assert_eq!(all(&backup), wanted);
     let small = BackupConfig { memory_bytes_max: 700, spare_bytes_min: 0 };
     assert_eq!(all(&writer.log.backup(&small).unwrap()), wanted);
 }
 
 #[test]
-fn a_backup_shows_its_own_moment_and_folding_waits_for_it() {
+fn backup_is_a_stable_snapshot_and_pauses_folding() {
     let directory = tempfile::tempdir().unwrap();
     let mut writer = filled(&directory.path().join("state"));
     let backup = writer.log.backup(&BackupConfig::default()).unwrap();
@@ -88,7 +88,7 @@ fn a_sort_that_would_fill_the_disk_is_refused() {
 }
 
 #[test]
-fn a_founded_store_goes_on_from_what_it_was_given() {
+fn restored_store_keeps_its_data_and_accepts_writes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("state");
     let mut founder = Founder::new(&path, Revision(10)).unwrap();
@@ -116,7 +116,7 @@ fn a_founded_store_goes_on_from_what_it_was_given() {
     let places: Vec<_> = found.iter().map(|event| (event.revision().0, event.prev().map(|prev| prev.0.0))).collect();
     assert_eq!(places, [(7, None), (11, Some(7)), (12, Some(11))]);
     drop(backup);
-    // What is written next follows without a hole, also after a compaction and another start.
+    // The next write leaves no gap, even after a compaction and a restart.
     writer.record(&[("c", Some("w"))], Some(12));
     while writer.log.fold_step(16).unwrap() != FoldProgress::Done {}
     writer.log.flush().unwrap();
@@ -142,7 +142,7 @@ fn a_store_whose_fold_point_is_its_revision_takes_writes() {
 }
 
 #[test]
-fn what_is_given_out_of_order_or_with_holes_is_refused() {
+fn restore_rejects_gaps_and_out_of_order_events() {
     let directory = tempfile::tempdir().unwrap();
     let put = RestoredPut { key: b"a", value: b"v", create_revision: Revision(2), version: 1, lease: LeaseId(0) };
     let founded = |name: &str, fold_point, places: &[(i64, u32)]| {

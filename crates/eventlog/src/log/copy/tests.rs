@@ -17,13 +17,13 @@ use crate::{
 
 const HOLD: Duration = Duration::from_secs(60);
 
-/// Small memtables, so that much of a copy is on disk before it is whole.
+/// Opens a log with small memtables, so that much of a copy reaches the disk before it is complete.
 fn receiver(dir: &Path) -> (EventLog, KeyIndex) {
     let small = crate::EventLogConfig { memtable_bytes: 16 << 10, ..config(&dir.join("state")) };
     EventLog::open(&small).unwrap()
 }
 
-/// One exchange between source and receiver; `true` when the log was read to its end.
+/// Runs one exchange between source and receiver. Returns `true` at the end of the log.
 fn step(source: &EventLog, staging: &mut Staging, bytes_max: usize) -> Result<bool, CopyError> {
     match staging.next_step() {
         CopyStep::Base { after } => {
@@ -53,7 +53,7 @@ fn copy_own_state(source: &EventLog, staging: &mut Staging, bytes_max: usize) ->
     at.unwrap()
 }
 
-/// A copy without disturbances.
+/// Runs a complete copy without interruptions.
 fn copy_all(source: &EventLog, target: &EventLog) -> Staged {
     let mut staging = target.staging().unwrap();
     let hold = source.copy_begin(HOLD);
@@ -87,7 +87,7 @@ fn rows_from(log: &EventLog, from: Revision) -> Vec<Bytes> {
     log.copy_log(log.state().history, (Revision(from.0 - 1), u32::MAX), usize::MAX).unwrap().rows
 }
 
-/// The receiver's directory as a crash now would leave it.
+/// Puts the receiver's directory into the state that a crash would leave.
 fn crash(dir: &Path, staging: Staging) {
     let left = crash_copy(&dir.join("state.1"));
     drop(staging);
@@ -100,7 +100,7 @@ fn crash(dir: &Path, staging: Staging) {
 }
 
 #[test]
-fn a_copy_under_writes_folds_and_crashes_is_equal() {
+fn copy_matches_its_source_despite_writes_folds_and_crashes() {
     let seeds = std::env::var("SEED").map_or(0..12, |seed| {
         let seed = seed.parse().unwrap();
         seed..seed + 1
@@ -120,7 +120,7 @@ fn a_copy_under_writes_folds_and_crashes_is_equal() {
         let staged = loop {
             match rng.random_range(0..20) {
                 0..10 => random_write(&mut rng, &mut writer),
-                // Also when a hold has expired.
+                // Fold, sometimes after the hold has expired.
                 10 => {
                     if rng.random_range(0..3) == 0 {
                         hold.renew(Duration::ZERO);
@@ -143,7 +143,7 @@ fn a_copy_under_writes_folds_and_crashes_is_equal() {
                         step(&writer.log, &mut staging, 500).unwrap();
                     }
                     (0..rng.random_range(0..4)).for_each(|_| random_write(&mut rng, &mut writer));
-                    // What lies above the state is dropped.
+                    // Copy rows beyond the state's revision. `finish` must drop them.
                     step(&writer.log, &mut staging, 500).unwrap();
                     break staging.finish().unwrap();
                 }
@@ -163,13 +163,13 @@ fn a_copy_under_writes_folds_and_crashes_is_equal() {
         assert!(state.revision >= wanted && state.revision <= writer.log.state().revision, "seed {seed}");
         let index = target.replace(staged).unwrap();
         check(&target, &index, &writer);
-        // Byte for byte, where the source has not compacted it since.
+        // Rows that the source has not compacted since must match byte for byte.
         let at_least = writer.log.state().compacted.max(Revision(2));
         if at_least <= state.revision {
             let (copied, original) = (rows_from(&target, at_least), rows_from(&writer.log, at_least));
             assert!(!copied.is_empty() && original.starts_with(&copied), "seed {seed}");
         }
-        // And once more after a start.
+        // Check again after a restart.
         drop((target, index));
         let (again, index) = receiver(to.path());
         assert_eq!(again.state(), state, "seed {seed}");
@@ -185,10 +185,10 @@ fn a_copy_under_writes_folds_and_crashes_is_equal() {
     }
 }
 
-/// A restored store begins with its fold point at the compacted revision. So the next compaction removes rows without moving
-/// it, and a copy that already has some of base could end where they can be read.
+/// A restored store starts with its fold point at the compacted revision, so the next compaction removes rows without
+/// moving the fold point. A copy in progress could then end at a revision that still needs those rows.
 #[test]
-fn a_copy_notices_rows_that_go_while_the_fold_point_stays() {
+fn copy_detects_rows_removed_at_the_same_fold_point() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("state");
     let mut founder = crate::Founder::new(&path, Revision(9)).unwrap();
@@ -210,7 +210,7 @@ fn a_copy_notices_rows_that_go_while_the_fold_point_stays() {
 }
 
 #[test]
-fn a_copy_beside_a_busy_writer_is_equal() {
+fn copy_matches_its_source_under_concurrent_writes() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(500);
@@ -255,7 +255,7 @@ fn folding_waits_for_a_hold_and_no_longer() {
     assert_eq!(writer.log.fold_step(5).unwrap(), FoldProgress::Held);
     drop(first);
     assert_eq!(writer.log.fold_step(5).unwrap(), FoldProgress::Held);
-    // Expired, though nobody said so.
+    // Let the hold expire without releasing it.
     second.renew(Duration::ZERO);
     assert_eq!(writer.log.fold_step(5).unwrap(), FoldProgress::More);
     let moved = writer.log.copy_base(second.point(), None, 100);
@@ -272,7 +272,7 @@ fn folding_waits_for_a_hold_and_no_longer() {
 }
 
 #[test]
-fn a_corrupt_row_is_refused_with_its_place_and_nothing_is_added() {
+fn corrupt_row_is_named_and_nothing_is_added() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(60);
@@ -338,7 +338,7 @@ fn a_corrupt_row_is_refused_with_its_place_and_nothing_is_added() {
 }
 
 #[test]
-fn a_copy_that_is_not_whole_does_not_end() {
+fn incomplete_copy_cannot_be_finished() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(60);
@@ -349,7 +349,7 @@ fn a_copy_that_is_not_whole_does_not_end() {
     copy_own_state(&writer.log, &mut staging, 100);
     let error = staging.finish().err().unwrap().to_string();
     assert!(error.contains("can't end"), "{error}");
-    // Numbers of another history, or of a source that has compacted less than base is folded.
+    // Reject a state from another history, or from a source that has compacted less than the copied base.
     let mut staging = target.staging().unwrap();
     let point = CopyPoint { compacted: Revision(30), ..writer.log.copy_begin(HOLD).point() };
     let step = staging.begin(point).unwrap();
@@ -374,7 +374,7 @@ fn directories(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_switch_shows_in_every_clone_and_after_a_start() {
+fn switch_is_visible_to_every_clone_and_survives_a_restart() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(30);
@@ -392,7 +392,7 @@ fn the_switch_shows_in_every_clone_and_after_a_start() {
     let state = writer.log.state();
     let installed = Some(Installed { applied: state.applied, term: state.applied_term });
     assert_eq!(target.installed(), installed);
-    // The new state is written and flushed where it is.
+    // Writes and flushes go to the new generation's directory.
     let next = LogState { applied: Position(state.applied.0 + 1), applied_term: Term(3), ..state };
     target.write(&WriteBatch { log_state: next, ..WriteBatch::default() }).unwrap();
     target.flush().unwrap();
@@ -404,7 +404,7 @@ fn the_switch_shows_in_every_clone_and_after_a_start() {
     drop(target);
     let (target, _) = receiver(to.path());
     assert_eq!((target.installed(), target.state()), (None, next));
-    // Once more, from there.
+    // Copy and switch a second time.
     writer.mixed(20);
     let index = target.replace(copy_all(&writer.log, &target)).unwrap();
     check(&target, &index, &writer);
@@ -437,7 +437,7 @@ fn a_crash_between_whole_copy_and_switch_leaves_the_old_state_and_little_to_copy
 }
 
 #[test]
-fn a_lost_or_damaged_marker_does_not_found_an_empty_state() {
+fn lost_or_damaged_marker_does_not_create_an_empty_state() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(10);
@@ -465,7 +465,7 @@ fn a_lost_or_damaged_marker_does_not_found_an_empty_state() {
 }
 
 #[test]
-fn a_copy_that_was_damaged_on_disk_does_not_open_and_is_made_anew() {
+fn copy_damaged_on_disk_is_discarded_and_redone() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(200);
@@ -490,7 +490,7 @@ fn a_copy_that_was_damaged_on_disk_does_not_open_and_is_made_anew() {
 }
 
 #[test]
-fn a_copy_that_is_not_wanted_any_more_leaves_nothing() {
+fn discarded_copy_leaves_no_files() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(80);
@@ -517,7 +517,7 @@ fn a_damaged_copy_starts_over() {
 }
 
 #[test]
-fn a_reader_of_the_tail_is_told_of_the_jump() {
+fn tail_reader_notices_an_installed_copy() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut writer = Writer::open(from.path());
     writer.mixed(100);
@@ -529,13 +529,13 @@ fn a_reader_of_the_tail_is_told_of_the_jump() {
     let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, vec![]);
     let source = LocalSource::new(target.clone(), tail.clone());
     let index = target.replace(copy_all(&writer.log, &target)).unwrap();
-    // Between the two, nothing is taken for whole that is not.
+    // Between the switch and the tail's restart, readers must not get incomplete data.
     assert!(source.follow(begin, 1 << 20, Duration::ZERO).is_ok_and(|frames| frames.is_empty()));
     let state = target.state();
     let end = Cursor { history, revision: state.revision, position: state.applied, ..Cursor::default() };
     tail.restart(end, &[crate::Fact::Compacted(state.compacted)]);
     assert_eq!(source.follow(begin, 1 << 20, Duration::ZERO).unwrap_err(), TailError::Behind(begin));
-    // A reader that had come further goes on from the copied log.
+    // A reader that is further ahead continues from the copied log.
     let further = Cursor { revision: Revision(70), position: Position(72), ..begin };
     let frames = source.follow(further, usize::MAX, Duration::ZERO).unwrap();
     assert_eq!(frames.last().map(|frame| (frame.revision, frame.position)), Some((end.revision, end.position)));

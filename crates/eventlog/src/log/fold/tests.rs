@@ -35,9 +35,10 @@ fn a_compaction_at_the_revision_of_a_deletion_frees_the_deleted_values() {
     check(&log, &index, &writer);
 }
 
-/// Earlier versions left these values in base, and a cluster whose quota they use up can write nothing that would end them.
+/// Earlier releases left these values in base. If they fill the quota, the cluster can't make the write that would free
+/// them.
 #[test]
-fn a_start_frees_what_an_earlier_version_kept() {
+fn restart_frees_values_that_an_earlier_release_kept() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.record(&[("gone", Some("1")), ("kept", Some("1"))], None);
@@ -59,7 +60,7 @@ fn a_start_frees_what_an_earlier_version_kept() {
 }
 
 #[test]
-fn a_defragmentation_leaves_nothing_that_nobody_can_read() {
+fn defragmentation_removes_all_unreadable_data() {
     const VALUE_BYTES: usize = 100_000;
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
@@ -70,7 +71,7 @@ fn a_defragmentation_leaves_nothing_that_nobody_can_read() {
     }
     writer.log.flush().unwrap();
     let all = writer.log.state().revision.0;
-    // Some of them are in base, others still in the log.
+    // Fold some of the keys into base, and leave the others in the log.
     writer.record(&[], Some(all - 20));
     while writer.log.fold_step(10).unwrap() == FoldProgress::More {}
     let deletes: Vec<_> = keys[1..].iter().map(|key| (key.as_str(), None)).collect();

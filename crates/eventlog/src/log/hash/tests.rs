@@ -5,7 +5,7 @@ use crate::FoldProgress;
 use crate::log::tests::Writer;
 
 #[test]
-fn how_far_a_member_has_folded_does_not_show() {
+fn hash_does_not_depend_on_the_fold_point() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut one, mut other) = (Writer::open(one.path()), Writer::open(other.path()));
     for writer in [&mut one, &mut other] {
@@ -14,7 +14,7 @@ fn how_far_a_member_has_folded_does_not_show() {
     }
     let unfolded = one.log.hash(None).unwrap();
     assert_eq!(unfolded, other.log.hash(None).unwrap());
-    // Some, then all.
+    // Fold partly, then completely.
     other.log.fold_step(20).unwrap();
     assert_eq!(other.log.hash(None).unwrap(), unfolded);
     while other.log.fold_step(20).unwrap() == FoldProgress::More {}
@@ -23,7 +23,7 @@ fn how_far_a_member_has_folded_does_not_show() {
 }
 
 #[test]
-fn another_value_a_lost_event_and_another_key_show() {
+fn hash_detects_changed_reordered_and_lost_events() {
     let hash = |changes: &[(&str, Option<&str>)]| {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::open(dir.path());
@@ -44,7 +44,7 @@ fn another_value_a_lost_event_and_another_key_show() {
 }
 
 #[test]
-fn a_revision_outside_of_what_is_held_is_refused() {
+fn compacted_and_future_revisions_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.mixed(20);
@@ -61,7 +61,7 @@ fn an_empty_store_has_the_hash_of_an_empty_etcd() {
 }
 
 #[test]
-fn how_far_a_member_has_folded_does_not_show_in_etcds_hash() {
+fn etcd_hash_does_not_depend_on_the_fold_point() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.mixed(200);

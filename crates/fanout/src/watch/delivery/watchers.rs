@@ -140,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map_in_order(steps in prop::collection::vec((0i64..120, any::<bool>(), any::<bool>()), 0..600)) {
+        fn behaves_like_an_ordered_map(steps in prop::collection::vec((0i64..120, any::<bool>(), any::<bool>()), 0..600)) {
             let (mut watchers, mut model) = (Watchers::default(), BTreeMap::new());
             for (i, (id, adds, looks)) in steps.into_iter().enumerate() {
                 if !adds {

@@ -91,7 +91,7 @@ fn an_empty_registry_is_left_when_all_watchers_are_gone() {
     assert_eq!(registry.find(b"a", &mut Vec::new()), 1);
 }
 
-/// Places looked at for one key among `count` watchers of disjoint ranges of one kind.
+/// Counts the lookups needed to match one key against `count` watchers with disjoint ranges of one kind.
 fn looked(count: usize, range: impl Fn(usize) -> KeyRange) -> usize {
     let mut registry = Registry::default();
     for i in 0..count {
@@ -109,7 +109,7 @@ fn matching_costs_the_same_at_10_and_at_100_000_disjoint_watchers() {
     let prefix = |i| KeyRange::Span(format!("/k/{i:06}/").into(), format!("/k/{i:06}0").into());
     assert_eq!(looked(10, exact), looked(100_000, exact));
     assert_eq!(looked(10, prefix), looked(100_000, prefix));
-    // Odd ranges cost the logarithm of their number.
+    // For arbitrary ranges, the cost is logarithmic.
     let odd = |i| KeyRange::Span(format!("/k/{i:06}/a").into(), format!("/k/{i:06}/z").into());
     assert!(looked(100_000, odd) < 100, "{}", looked(100_000, odd));
 }

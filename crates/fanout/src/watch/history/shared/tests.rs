@@ -12,7 +12,7 @@ use tailwater_eventlog::{
 
 use super::*;
 
-/// Records of three events each, read in pieces of `step` events at most.
+/// A fake log with three events per record. Each read returns at most `step` events.
 struct Log {
     events: Vec<HistoryEvent>,
     step: usize,
@@ -96,7 +96,7 @@ fn none() -> Revision {
     Revision(0)
 }
 
-/// Reads on until everything is there.
+/// Reads the whole span, chunk by chunk.
 fn all(reads: &SharedReads, log: &Log, mut span: ReadSpan) -> Vec<HistoryPoint> {
     let mut points = Vec::new();
     loop {
@@ -114,7 +114,7 @@ fn all(reads: &SharedReads, log: &Log, mut span: ReadSpan) -> Vec<HistoryPoint> 
 
 proptest! {
     #[test]
-    fn whoever_reads_gets_exactly_what_is_there(
+    fn every_reader_gets_exactly_the_requested_events(
         spans in prop::collection::vec((0i64..60, 0u32..3, 0i64..60, 1usize..2000), 1..30),
         step in 1usize..40,
         kept_bytes in prop::sample::select(vec![0usize, 3000, 1 << 20]),
@@ -135,7 +135,7 @@ proptest! {
 }
 
 #[test]
-fn those_who_stand_near_each_other_cost_one_read() {
+fn nearby_readers_share_reads() {
     let log = Arc::new(Log { pause: Duration::from_millis(20), ..Log::new(500, 100, usize::MAX) });
     let reads = Arc::new(SharedReads::new(16 << 20));
     let threads: Vec<_> = (0..16)
@@ -148,12 +148,12 @@ fn those_who_stand_near_each_other_cost_one_read() {
     for (n, thread) in threads.into_iter().enumerate() {
         assert_eq!(thread.join().unwrap(), 3 * (391 - n));
     }
-    // One for each that begins before all who have read so far.
+    // Only a reader that starts before all earlier readers causes another read.
     assert!(log.reads.load(Ordering::SeqCst) <= 8, "{} reads", log.reads.load(Ordering::SeqCst));
 }
 
 #[test]
-fn what_is_kept_does_not_outlive_a_compaction_or_its_use() {
+fn cached_history_expires_when_compacted_or_idle() {
     let log = Log::new(50, 50, usize::MAX);
     let reads = SharedReads::new(1 << 20);
     let span = ReadSpan { from: HistoryPoint { revision: Revision(5), sub: 0 }, to: Revision(50), bytes_max: 100 };
