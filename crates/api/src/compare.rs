@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_key_compares_as_zero_and_a_strange_result_holds() {
+    fn a_missing_key_compares_as_zero_and_an_unknown_operator_holds() {
         let mut compare = Compare { target: CompareTarget::Mod as i32, ..Default::default() };
         assert!(holds(&compare, Compared::default()));
         compare.target_union = Some(TargetUnion::ModRevision(1));

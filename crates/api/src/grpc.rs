@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_prefix_is_not_a_boundary() {
+    fn a_partial_prefix_is_not_a_boundary() {
         let mut decoder = FrameDecoder::new(256);
         decoder.push(Bytes::from_static(&[0, 0, 0]));
         assert_eq!(decoder.next_message(), Ok(None));

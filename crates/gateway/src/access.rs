@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_refused_unless_it_is_named() {
+    fn unlisted_hosts_are_rejected() {
         let access = AccessControl { hosts: vec!["example.com".into(), "::1".into()], ..Default::default() };
         let status = |access: &AccessControl, host| {
             let refused = access.refuse_host(&headers(header::HOST, host), &Uri::from_static("/version"));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_is_told_what_it_may() {
+    fn only_allowed_origins_get_cors_headers() {
         let allowed = |access: &AccessControl, origin| {
             let mut response = HeaderMap::new();
             access.mark(&headers(header::ORIGIN, origin), &mut response);

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_stands_in_either_header() {
+    fn the_token_is_read_from_either_header() {
         let token = |headers| credentials(headers, None).token;
         assert_eq!(token(&[]), None);
         assert_eq!(token(&[("authorization", "b")]).expect("there"), "b");
@@ -246,7 +246,7 @@ mod tests {
 
     /// CVE-2018-16886: a proxy's certificate authenticated every client of that proxy.
     #[test]
-    fn a_proxys_certificate_names_nobody() {
+    fn a_proxy_certificate_does_not_identify_a_user() {
         assert_eq!(credentials(&[], Some("u")).common_name.as_deref(), Some("u"));
         assert_eq!(credentials(&[("grpcgateway-accept", "*/*")], Some("u")).common_name, None);
         assert_eq!(credentials(&[], None).common_name, None);

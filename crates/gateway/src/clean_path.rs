@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_corrected_as_by_go() {
+    fn paths_are_cleaned_as_in_go() {
         for (path, cleaned) in [
             ("//health", "/health"),
             ("/v3//kv/range", "/v3/kv/range"),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_asked_for_stays_text() {
+    fn redirects_keep_the_query_and_escape_html() {
         let uri = Uri::from_static("//x?a='&b=1");
         let Some(answer) = redirect(&Method::GET, &uri) else { panic!("sent elsewhere") };
         assert_eq!(answer.headers()["location"], "/x?a='&b=1");

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_compacts_by_what_it_sampled_as_a_follower() {
+    fn a_new_leader_uses_the_samples_it_took_as_a_follower() {
         let mut plan = Plan::periodic(Duration::from_secs(1800));
         assert!((1..=25).all(|tick| plan.tick(tick * 10, false).is_none()), "a follower compacts nothing");
         assert_eq!(plan.tick(260, true), Some(160), "what was new one period ago");

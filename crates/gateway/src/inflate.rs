@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_too_long_or_damaged_is_refused_as_without_compression() {
+    async fn oversized_or_corrupt_compressed_messages_are_rejected() {
         let too_long = FrameError::Oversize { len: 1001, max: 1000 };
         assert_eq!(messages(&deflated(&[7; 100_000]), 100).await, Err(too_long));
         let too_long = FrameError::Oversize { len: 1001, max: 1000 };

@@ -180,7 +180,7 @@ impl Requests {
             match json.and_then(|json| json.map(|json| codec.request(&json)).transpose()) {
                 Ok(message) => return Ok(message),
                 Err(reason) => {
-                    tracing::debug!(reason, "a stream of JSON can't be read on");
+                    tracing::debug!(reason, "invalid message in JSON request stream");
                     self.splitter = None;
                 }
             }
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_is_gone_breaks_its_stream_off() {
+    async fn a_client_disconnect_aborts_the_request_stream() {
         let create = r#"{"create_request":{"key":"YQ=="}}"#;
         let message = &b"\0\0\0\0\x05\n\x03\n\x01a"[..];
         for (sent, expected) in [("", &b""[..]), (create, message), ("xx", b""), ("{]", b""), ("{", b"")] {

@@ -213,7 +213,7 @@ impl Drop for Abandoned {
         runtime.spawn(async move {
             // If this fails, the key is deleted when its lease ends.
             if let Err(fault) = caller.unary::<pb::TxnResponse>(TXN, &txn).await {
-                tracing::debug!(reason = fault.status().1, "a key that was waited with was not taken back");
+                tracing::debug!(reason = fault.status().1, "failed to delete an abandoned lock or election key");
             }
         });
     }

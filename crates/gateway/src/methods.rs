@@ -124,7 +124,7 @@ mod tests {
 
     /// Keeps the table in sync with the services in proto/.
     #[test]
-    fn the_table_is_what_the_proto_files_declare() {
+    fn the_table_matches_the_proto_files() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
         let mut declared = Vec::new();
         for file in ["etcd/rpc.proto", "etcd/v3election.proto", "etcd/v3lock.proto", "grpc/health.proto"] {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_named_as_grpc_go_does() {
+    fn unknown_methods_are_reported_as_in_grpc_go() {
         assert_eq!(find("/a.B/C").expect_err("unknown"), "unknown service a.B");
         let method = find("/etcdserverpb.KV/Nope").expect_err("unknown");
         assert_eq!(method, "unknown method Nope for service etcdserverpb.KV");

@@ -374,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_however_an_answer_is_cut() {
+    fn messages_are_counted_however_a_response_is_split() {
         let mut answer = BytesMut::new();
         for len in [3, 0, 700] {
             grpc::put_prefix(&mut answer, len);

@@ -103,7 +103,7 @@ impl SnapshotThread {
                 metrics::histogram!(SNAPSHOT_SECONDS).record(begin.elapsed());
                 return tracing::info!(bytes, took = ?begin.elapsed(), "sent database snapshot to client");
             }
-            Err(Ended::Gone) => return tracing::warn!("a client left its database snapshot"),
+            Err(Ended::Gone) => return tracing::warn!("client stopped reading database snapshot"),
             Err(Ended::Moved(error)) => unknown(error),
             Err(Ended::Failed(fault)) => fault,
         };

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_comes_back_as_it_was() {
+    fn a_frame_header_round_trips() {
         let head = Head { len: 0x01_02_03, kind: kind::HEADERS, flags: flag::END_HEADERS, stream: 0x7fff_fffd };
         assert_eq!(Head::parse(head.to_bytes()), head);
         assert_eq!(Head::parse([0, 0, 1, 0, 0, 0x80, 0, 0, 1]).stream, 1, "the reserved bit is passed over");

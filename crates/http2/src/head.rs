@@ -123,7 +123,7 @@ mod tests {
         [(":method", "POST"), (":scheme", "http"), (":path", "/etcdserverpb.KV/Range"), (":authority", "a:2379")];
 
     #[test]
-    fn a_head_has_its_parts() {
+    fn a_request_head_is_built_from_its_fields() {
         let mut fields = CALL.to_vec();
         fields.extend([("te", "trailers"), ("token", "one"), ("token", "two")]);
         let request = read(&fields, 1 << 10).unwrap();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_resolvers_are_taken() {
+    fn invalid_authorities_from_grpc_resolvers_are_accepted() {
         let request = read(&[CALL[0], CALL[1], CALL[2], (":authority", "#initially=[a;b]")], 1 << 10).unwrap();
         assert_eq!(request.uri().path(), "/etcdserverpb.KV/Range");
         assert_eq!(request.headers()["host"], "invalid");

@@ -245,7 +245,7 @@ mod tests {
 
     /// RFC 7541, appendix C.4: three requests on one connection.
     #[test]
-    fn the_examples_of_the_standard() {
+    fn decodes_the_rfc_examples() {
         let mut decoder = Decoder::default();
         let head = |path: &str| {
             vec![
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_read_is_refused() {
+    fn malformed_blocks_are_rejected() {
         let blocks: [&[u8]; 10] = [
             &[0x80],                               // entry 0
             &[0xbe],                               // a nonexistent entry
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_are_read_as_they_were_written() {
+    fn response_headers_round_trip() {
         for status in [200, 204, 206, 304, 400, 404, 500, 431, 503] {
             let status = StatusCode::from_u16(status).unwrap();
             let long = "v".repeat(40_000);

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_leave_in_their_order_however_the_socket_takes_them() {
+    fn frames_stay_in_order_across_partial_writes() {
         let (small, large) = (Bytes::from(vec![1; COPY_BYTES_MAX]), Bytes::from(vec![2; 3000]));
         let mut out = Out::default();
         out.headers(5, 0, |block| block.put_slice(b"head"));

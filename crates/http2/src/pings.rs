@@ -114,7 +114,7 @@ mod tests {
     const APART: Duration = Duration::from_secs(5);
 
     #[test]
-    fn pings_may_come_as_often_as_they_may() {
+    fn the_third_early_ping_exceeds_the_limit() {
         let (mut strikes, begin) = (Strikes::new(APART), Instant::now());
         for nth in 0..20 {
             assert!(!strikes.add(true, begin + nth * APART));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_forgive() {
+    fn sending_a_response_clears_strikes() {
         let (mut strikes, now) = (Strikes::new(APART), Instant::now());
         for _ in 0..50 {
             strikes.forgive();
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_without_calls_has_no_reason_to_ping() {
+    fn idle_connections_have_a_stricter_ping_limit() {
         let (mut strikes, begin) = (Strikes::new(APART), Instant::now());
         let minutes: Vec<_> = (0..4).map(|nth| strikes.add(false, begin + Duration::from_secs(60 * nth))).collect();
         assert_eq!(minutes, [false, false, false, true]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_client_is_asked_and_then_given_up() {
+    async fn a_silent_client_is_pinged_and_then_times_out() {
         let mut keepalive = Keepalive::new(Duration::from_secs(60), Duration::from_secs(20)).expect("an interval");
         let begin = Instant::now();
         let next = async |keepalive: &mut Keepalive| {

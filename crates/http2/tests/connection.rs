@@ -146,7 +146,7 @@ async fn calls_are_answered() {
 }
 
 #[tokio::test]
-async fn large_bodies_pass_both_ways_beyond_all_windows() {
+async fn bodies_larger_than_the_windows_flow_in_both_directions() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut client = client(io).await;
     let sent = Bytes::from_iter((0..5_000_000_u32).map(|n| n.to_le_bytes()[1]));
@@ -157,7 +157,7 @@ async fn large_bodies_pass_both_ways_beyond_all_windows() {
 }
 
 #[tokio::test]
-async fn streams_go_both_ways_at_a_time() {
+async fn streams_are_full_duplex() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut client = client(io).await;
     let (sender, body) = http_body_util::channel::Channel::<Bytes, Infallible>::new(1);
@@ -175,7 +175,7 @@ async fn streams_go_both_ways_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_holds_back_itself_alone() {
+async fn a_stalled_stream_does_not_block_other_streams() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut client = client(io).await;
     let stalled = client.send_request(post("/bytes?3000000", Empty::<Bytes>::new())).await.unwrap();
@@ -187,7 +187,7 @@ async fn a_client_that_does_not_read_holds_back_itself_alone() {
 }
 
 #[tokio::test]
-async fn a_call_ends_with_its_client() {
+async fn a_call_is_dropped_when_its_client_cancels() {
     let open = Open::default();
     let (io, task) = serve(CONFIG, open.clone());
     let mut client = client(io).await;
@@ -205,7 +205,7 @@ async fn a_call_ends_with_its_client() {
 }
 
 #[tokio::test]
-async fn more_streams_than_agreed_are_refused() {
+async fn streams_above_the_limit_are_refused() {
     let (io, _task) = serve(Config { streams_max: 1, ..CONFIG }, Open::default());
     let mut raw = Raw::new(io).await;
     raw.send(&raw.request(1, "/never", true)).await;
@@ -217,7 +217,7 @@ async fn more_streams_than_agreed_are_refused() {
 }
 
 #[tokio::test]
-async fn an_end_in_good_order() {
+async fn graceful_shutdown_finishes_open_streams() {
     let (client_io, mut server) = duplex(20_000);
     let (leave, mut left) = mpsc::channel::<()>(1);
     let task = tokio::spawn(async move {
@@ -250,7 +250,7 @@ async fn an_end_in_good_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_clients_are_given_up() {
+async fn silent_clients_are_disconnected() {
     let keepalive = Duration::from_secs(10);
     let config = Config { keepalive_interval: keepalive, keepalive_timeout: keepalive, ..CONFIG };
     let (io, task) = serve(config, Open::default());
@@ -262,7 +262,7 @@ async fn silent_clients_are_given_up() {
 }
 
 #[tokio::test]
-async fn who_pings_too_often_is_told_and_cut_off() {
+async fn too_many_pings_close_the_connection_with_goaway() {
     let (io, task) = serve(Config { pings_apart: Duration::from_secs(5), ..CONFIG }, Open::default());
     let mut raw = Raw::new(io).await;
     for _ in 0..5 {
@@ -273,7 +273,7 @@ async fn who_pings_too_often_is_told_and_cut_off() {
 }
 
 #[tokio::test]
-async fn broken_connections_end_with_the_reason() {
+async fn connection_errors_send_goaway_with_the_reason() {
     let big_block = |raw: &Raw| {
         let mut frames = frame(HEADERS, 0, 1, &raw.block("/empty"));
         (0..5).for_each(|_| frames.extend(frame(CONTINUATION, 0, 1, &[0; 16 << 10])));
@@ -349,7 +349,7 @@ async fn broken_connections_end_with_the_reason() {
 }
 
 #[tokio::test]
-async fn broken_streams_end_alone() {
+async fn stream_errors_do_not_close_the_connection() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut raw = Raw::new(io).await;
     let malformed = frame(HEADERS, END_HEADERS | END_STREAM, 1, &[0x83]);
@@ -457,7 +457,7 @@ async fn many_calls_that_become_ready_together_are_polled_once_more() {
 }
 
 #[tokio::test]
-async fn windows_are_kept_to() {
+async fn flow_control_windows_are_respected() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut raw = Raw::new(io).await;
     // Set the stream window to ten bytes. The connection window is unchanged.
@@ -482,7 +482,7 @@ async fn windows_are_kept_to() {
 }
 
 #[tokio::test]
-async fn answers_without_a_body_end_with_their_head() {
+async fn responses_without_a_body_end_with_their_headers() {
     let (io, _task) = serve(CONFIG, Open::default());
     let mut client = client(io).await;
     let request = Request::head("http://server/bytes?500").body(Empty::<Bytes>::new()).unwrap();
@@ -500,7 +500,7 @@ proptest! {
 
     /// Whatever a client sends, nothing panics and nothing hangs.
     #[test]
-    fn anything_may_come(
+    fn arbitrary_frames_cause_no_panic_or_hang(
         frames in prop::collection::vec((0_u8..12, any::<u8>(), 0_u32..8, prop::collection::vec(any::<u8>(), 0..40)), 0..30),
         cut in any::<prop::sample::Index>(),
     ) {

@@ -24,16 +24,16 @@ pub enum SnapshotError {
     #[error(transparent)]
     Row(#[from] RowError),
     /// A bucket that every etcd database has is missing.
-    #[error("no bucket {0:?}: this is not a database of etcd")]
+    #[error("no bucket {0:?}: this is not an etcd database")]
     NoBucket(&'static str),
     /// Users, roles, members and alarms are larger than in any real cluster.
     #[error("users, roles, members and alarms take more than {FACTS_BYTES_MAX} bytes")]
     FactsTooLong,
     /// The file has no trailer. It was copied from a data directory or is truncated.
-    #[error("no SHA-256 behind the database: the file was not made by a snapshot, or is cut off")]
+    #[error("no SHA-256 checksum after the database: the file is not a snapshot, or is truncated")]
     NoTrailer,
     /// The checksum in the trailer doesn't match the file.
-    #[error("the SHA-256 behind the database does not fit it: the file is damaged")]
+    #[error("the SHA-256 checksum does not match the database: the file is damaged")]
     Checksum,
 }
 

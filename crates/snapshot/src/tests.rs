@@ -101,7 +101,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_written_is_read(events in events(), leases in leases(), ahead in 0_i64..3, term in 0_u64..9) {
+    fn contents_round_trip(events in events(), leases in leases(), ahead in 0_i64..3, term in 0_u64..9) {
         let reached = events.last().map_or(1, |(at, ..)| at.main);
         let facts = Facts { term, scheduled_compaction: Some(1), ..Facts::default() };
         let snapshot = write(&events, reached + ahead, &leases, &facts);
@@ -143,7 +143,7 @@ fn a_revision_that_a_compaction_reaches_needs_no_row() {
 }
 
 #[test]
-fn a_snapshot_without_trailer_or_buckets_is_told_apart() {
+fn a_missing_trailer_or_bucket_is_reported() {
     let snapshot = write(&[], 1, &[], &Facts::default());
     let database = &snapshot[..snapshot.len() - 32];
     let reader = SnapshotReader::open(database, Limits::default()).expect("a database");
@@ -156,7 +156,7 @@ fn a_snapshot_without_trailer_or_buckets_is_told_apart() {
 
 #[test]
 #[should_panic(expected = "the history ends at 4, but has rows up to 5")]
-fn a_revision_below_its_rows_is_a_broken_promise() {
+fn ending_the_history_below_its_last_row_panics() {
     write(&[(RowRevision { main: 5, sub: 0 }, 1, Some(1))], 4, &[], &Facts::default());
 }
 

@@ -11,7 +11,7 @@ use tailwater_snapshot::{
 const ETCD: &[u8] = include_bytes!("../testdata/etcd-3.6.16.db");
 
 #[test]
-fn a_snapshot_of_etcd_has_its_history() -> Result<(), SnapshotError> {
+fn reads_the_history_of_an_etcd_snapshot() -> Result<(), SnapshotError> {
     let reader = SnapshotReader::open(ETCD, Limits::default())?;
     reader.verify_trailer()?;
     let mut changes = Vec::new();
@@ -38,7 +38,7 @@ fn a_snapshot_of_etcd_has_its_history() -> Result<(), SnapshotError> {
 }
 
 #[test]
-fn a_snapshot_of_etcd_has_its_facts() -> Result<(), SnapshotError> {
+fn reads_the_facts_of_an_etcd_snapshot() -> Result<(), SnapshotError> {
     let facts = SnapshotReader::open(ETCD, Limits::default())?.facts()?;
     assert_eq!((facts.scheduled_compaction, facts.finished_compaction), (Some(20), Some(20)));
     assert_eq!((facts.consistent_index, facts.term, facts.compacted()), (51, 2, Some(20)));
@@ -57,7 +57,7 @@ fn a_snapshot_of_etcd_has_its_facts() -> Result<(), SnapshotError> {
 }
 
 #[test]
-fn a_snapshot_of_etcd_is_summed_up_as_etcdutl_does() -> Result<(), SnapshotError> {
+fn the_status_of_an_etcd_snapshot_matches_etcdutl() -> Result<(), SnapshotError> {
     let expected = SnapshotStatus {
         hash: HASH,
         revision: 33,
@@ -70,7 +70,7 @@ fn a_snapshot_of_etcd_is_summed_up_as_etcdutl_does() -> Result<(), SnapshotError
 }
 
 #[test]
-fn a_flipped_byte_of_it_is_survived() {
+fn a_flipped_byte_causes_no_panic() {
     for at in (0..ETCD.len()).step_by(3) {
         let mut flipped = ETCD.to_vec();
         flipped[at] ^= 0xff;
@@ -86,7 +86,7 @@ fn a_flipped_byte_of_it_is_survived() {
 }
 
 #[test]
-fn what_is_written_stays_the_same_byte_for_byte() -> Result<(), Box<dyn std::error::Error>> {
+fn output_is_stable_byte_for_byte() -> Result<(), Box<dyn std::error::Error>> {
     let facts = Facts { term: 3, consistent_index: 77, finished_compaction: Some(2), ..Facts::default() };
     let row =
         |main: i64| (RowRevision { main, sub: main % 3 }, vec![0x2a; usize::try_from(main % 900).expect("small")]);

@@ -63,7 +63,7 @@ mod tests {
     use crate::methods::METHODS;
 
     #[test]
-    fn roots_own_are_what_is_left() {
+    fn unlisted_methods_require_root() {
         for (path, _) in OPEN {
             assert!(METHODS.iter().any(|(known, _)| known == path), "{path} is a method");
         }

@@ -179,7 +179,7 @@ fn rsa(
 ) -> Keys {
     let pair = private_block(config)?.map(|(label, der)| {
         let pair = if label == "RSA PRIVATE KEY" { RsaKeyPair::from_der(&der) } else { RsaKeyPair::from_pkcs8(&der) };
-        pair.map_err(|error| format!("the priv-key is no RSA key of 2048 bits or more: {error}"))
+        pair.map_err(|error| format!("the priv-key is not an RSA key of 2048 bits or more: {error}"))
     });
     let pair: Option<RsaKeyPair> = pair.transpose()?;
     let public = pair.as_ref().map(|pair| {
@@ -197,9 +197,9 @@ fn ecdsa(
 ) -> Keys {
     let pair = private_block(config)?.map(|(label, der)| {
         let (private, public) =
-            keys::ec_private_key(&label, &der).ok_or("the priv-key is no EC key with its public key")?;
+            keys::ec_private_key(&label, &der).ok_or("the priv-key is not an EC key with its public key")?;
         EcdsaKeyPair::from_private_key_and_public_key(signing, &private, &public, &SystemRandom::new())
-            .map_err(|error| format!("the priv-key is none of the method's curve: {error}"))
+            .map_err(|error| format!("the priv-key doesn't match the signing method's curve: {error}"))
     });
     let pair: Option<EcdsaKeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
@@ -209,7 +209,7 @@ fn ecdsa(
 fn ed25519(config: &JwtConfig) -> Keys {
     let pair = private_block(config)?.map(|(_, der)| {
         Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der)
-            .map_err(|error| format!("the priv-key is no Ed25519 key: {error}"))
+            .map_err(|error| format!("the priv-key is not an Ed25519 key: {error}"))
     });
     let pair: Option<Ed25519KeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
@@ -218,7 +218,7 @@ fn ed25519(config: &JwtConfig) -> Keys {
 
 fn private_block(config: &JwtConfig) -> Result<Option<(String, Vec<u8>)>, String> {
     let Some(file) = &config.private_key else { return Ok(None) };
-    keys::pem_block(file).map(Some).ok_or_else(|| "the priv-key is no PEM file".to_owned())
+    keys::pem_block(file).map(Some).ok_or_else(|| "the priv-key is not a PEM file".to_owned())
 }
 
 /// Returns the verification key: `own`, which is derived from the private key, or else the configured public key. If
@@ -227,14 +227,14 @@ fn one_public_key(own: Option<Vec<u8>>, config: &JwtConfig) -> Result<Vec<u8>, S
     let given = match &config.public_key {
         None => None,
         Some(file) => {
-            let (label, der) = keys::pem_block(file).ok_or("the pub-key is no PEM file")?;
+            let (label, der) = keys::pem_block(file).ok_or("the pub-key is not a PEM file")?;
             let key = match label.as_str() {
                 "RSA PUBLIC KEY" => Some(der),
                 // etcd also accepts a certificate as the public key.
                 "CERTIFICATE" => PeerCertificate::public_key_info(&der).and_then(|info| keys::public_key(&info)),
                 _ => keys::public_key(&der),
             };
-            Some(key.ok_or("the pub-key is no public key")?)
+            Some(key.ok_or("the pub-key is not a public key")?)
         }
     };
     match (own, given) {

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_is_found_between_its_lines() {
+    fn a_pem_block_is_found_between_its_markers() {
         let text = b"noise\n-----BEGIN A B-----\r\nAQID\r\nBA==\r\n-----END A B-----\n-----BEGIN C-----";
         assert_eq!(pem_block(text), Some(("A B".to_owned(), vec![1, 2, 3, 4])));
         for bad in [&b""[..], b"-----BEGIN A-----\nAQID", b"-----BEGIN A-----\n?\n-----END A-----", b"\xff"] {
@@ -96,7 +96,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_is_no_key(noise in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn key_parsers_do_not_panic_on_random_bytes(noise in prop::collection::vec(any::<u8>(), 0..64)) {
             public_key(&noise);
             ec_private_key("PRIVATE KEY", &noise);
             ec_private_key("EC PRIVATE KEY", &noise);

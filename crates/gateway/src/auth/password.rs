@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn hashes_are_those_of_etcd() {
+    async fn password_hashes_use_etcds_format() {
         let passwords = Passwords::new(4, 1);
         let hash = BASE64.decode(passwords.hash("secret".into()).await.expect("hashed")).expect("base64");
         assert!(hash.starts_with(b"$2a$04$"), "{}", hash.escape_ascii());

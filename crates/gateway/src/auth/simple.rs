@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn any_process_with_the_secret_knows_the_user() {
+    fn any_process_with_the_secret_can_verify_a_token() {
         let rules_here = rules("s", &[("u", "hash"), ("v", "hash")]);
         let token = SimpleTokens::new(TTL).assign(&rules_here, "u", moment(5000)).expect("made");
         let elsewhere = SimpleTokens::new(TTL);
@@ -242,7 +242,7 @@ mod tests {
 
     /// Tools that manage users send hashes, and set the same one again to end all sessions of a user.
     #[test]
-    fn a_token_ends_when_the_same_hash_is_set_again() {
+    fn setting_the_same_hash_again_invalidates_tokens() {
         let at = |revision, password_revision| {
             let user = authpb::User { name: "u".into(), password_revision, ..Default::default() };
             let users = vec![Bytes::from(user.encode_to_vec())];
@@ -265,7 +265,7 @@ mod tests {
 
     /// The first release wrote random bytes where the revision is now.
     #[test]
-    fn tokens_of_the_first_release_are_taken() {
+    fn tokens_from_the_first_release_are_accepted() {
         let rules = rules("s", &[("u", "hash")]);
         let body = [&5000_u64.to_be_bytes()[..], &[0x5a; 8], b"u"].concat();
         let signed = format!("{PREFIX}{}", BASE64.encode(body));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_token_is_none() {
+    fn a_modified_token_is_rejected() {
         let rules = rules("s", &[("u", "hash"), ("t", "hash")]);
         let tokens = SimpleTokens::new(TTL);
         let token = tokens.assign(&rules, "u", moment(5000)).expect("made");
@@ -307,7 +307,7 @@ mod tests {
 
     /// Clocks can differ when a machine resumes without a time service.
     #[test]
-    fn members_whose_clocks_differ_take_each_others_tokens() {
+    fn tokens_are_accepted_despite_clock_skew() {
         let rules = rules("s", &[("u", "hash")]);
         let now = 10 * CLOCKS_DIFFER_MS_MAX;
         for (made, is_taken) in [
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrected_clock_ends_no_token() {
+    fn a_clock_correction_does_not_expire_tokens() {
         let rules = rules("s", &[("u", "hash")]);
         let tokens = SimpleTokens::new(TTL);
         let token = tokens.assign(&rules, "u", Moment { wall_ms: 900_000, steady_ms: 0 }).expect("made");
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn the_number_of_tracked_tokens_is_bounded() {
         let tokens = SimpleTokens::new(TTL);
         for count in 0..=SEEN_MAX {
             let mut signature = [0; 32];

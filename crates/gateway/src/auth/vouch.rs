@@ -188,7 +188,7 @@ mod tests {
 
     /// Covers the whole flow for a client of a fanout: it logs in and then uses its token.
     #[tokio::test]
-    async fn a_node_with_marks_learns_who_a_client_is() {
+    async fn a_node_without_secrets_authenticates_through_a_member() {
         // The hash of "p".
         const HASH: &str = "$2b$04$hW6ZtKMgodMogBqEprvMjOGLZ7ycTV1nd/PFpDOxvyVg70hxH0ym2";
         let whole = facts(HASH, 0);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_state_that_is_behind_or_has_no_secrets_says_nothing() {
+    async fn vouching_fails_if_the_state_lags_or_has_no_secrets() {
         let token = || Shown::Token("t".into());
         assert_eq!(voucher(facts("h", 0)).vouch(Position(6), token()).await, Err(Fault::Timeout));
         let marked = voucher(Auth::without_secrets(&facts("h", 0)));

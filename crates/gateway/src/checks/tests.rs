@@ -39,7 +39,7 @@ fn range_needs_a_key_and_known_sort_options() {
 }
 
 #[test]
-fn put_refuses_what_it_was_told_to_ignore() {
+fn put_rejects_a_value_or_lease_with_its_ignore_flag() {
     let request = pb::PutRequest { key: "a".into(), ignore_value: true, value: "v".into(), ..Default::default() };
     assert_eq!(put(&request), Err(Fault::ValueProvided));
     let request = pb::PutRequest { key: "a".into(), ignore_lease: true, lease: 1, ..Default::default() };
@@ -48,7 +48,7 @@ fn put_refuses_what_it_was_told_to_ignore() {
 }
 
 #[test]
-fn a_nested_txn_has_what_its_parent_left_of_the_allowance() {
+fn a_nested_txn_shares_its_parents_operation_limit() {
     let nested = |inner: usize| pb::TxnRequest {
         compare: vec![],
         success: vec![put_op("a"), txn_op(vec![delete_op("x", ""); inner], vec![])],
@@ -91,7 +91,7 @@ fn siblings_are_compared_from_left_to_right_only() {
 }
 
 #[test]
-fn many_keys_of_nested_txns_are_not_compared_one_with_another() {
+fn the_duplicate_key_check_is_not_quadratic() {
     let keys: Vec<String> = (0..43 * 43 * 42).map(|number| format!("{number:06}")).collect();
     let put = |key: &String| op(Request::RequestPut(pb::PutRequest { key: key.clone().into(), ..Default::default() }));
     let delete = |key: &String| {
@@ -109,7 +109,7 @@ fn many_keys_of_nested_txns_are_not_compared_one_with_another() {
 }
 
 #[test]
-fn spans_that_meet_become_one() {
+fn touching_and_overlapping_spans_are_merged() {
     let mut deleted = Deleted::default();
     let spans = [("c", "e"), ("k", "m"), ("e", "g"), ("a", "b"), ("f", "l"), ("z", "y"), ("o", "p"), ("n", "q")];
     spans.iter().for_each(|(start, end)| deleted.insert_span(start.as_bytes(), end.as_bytes()));

@@ -148,7 +148,7 @@ impl Source for Members {
 }
 
 #[tokio::test]
-async fn reads_do_not_wait_for_positions_of_a_past_that_was_given_up() {
+async fn reads_do_not_wait_for_positions_from_a_discarded_past() {
     let dir = tempfile::tempdir().unwrap();
     let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
     let (log, _) = EventLog::open(&log).unwrap();

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_have_both_their_names_and_integers_may_be_text() {
+    fn both_field_names_and_quoted_integers_are_accepted() {
         let path = "/etcdserverpb.KV/Range";
         let plain = encoded(path, r#"{"key":"Zm9v","range_end":"Zm9w","sort_order":"DESCEND","limit":7}"#);
         let camel = encoded(path, r#"{"key":"Zm9v","rangeEnd":"Zm9w","sortOrder":2,"limit":"7"}"#);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_told_with_its_place() {
+    fn invalid_requests_are_reported_with_their_location() {
         let refused = |json: &str| Codec::of("/etcdserverpb.KV/Range").request(json.as_bytes()).expect_err(json);
         assert_eq!(refused(r#"{"key":"Zm9v""#), "unexpected EOF");
         for (json, beginning) in [
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_leaves_out_what_is_zero() {
+    fn responses_omit_zero_values() {
         let status = tailwater_api::etcdserverpb::StatusResponse {
             db_size: 4096,
             raft_index: 3,

@@ -77,7 +77,7 @@ mod tests {
     use crate::methods::METHODS;
 
     #[test]
-    fn every_method_but_those_that_etcd_leaves_out_has_a_path() {
+    fn every_method_has_a_path_unless_etcd_omits_it() {
         for (method, _) in METHODS {
             let has_path = ROUTES.iter().any(|(_, routed)| routed == method);
             let left_out = method.starts_with("/grpc.health") || *method == "/etcdserverpb.KV/RangeStream";

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_object_ends_the_stream() {
+    async fn invalid_input_ends_the_stream() {
         for (text, reason) in [
             (&b"12"[..], "'1' begins no message"),
             (b"}", "'}' begins no message"),

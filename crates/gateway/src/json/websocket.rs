@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_comes_as_a_protocol() {
+    fn the_token_is_read_from_the_subprotocol_list() {
         let token = |value: &'static str| {
             let headers = HeaderMap::from_iter([(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(value))]);
             token(&headers).map(|token| token.to_str().expect("text").to_owned())

@@ -114,7 +114,7 @@ fn keepalives(ids: impl Iterator<Item = i64>) -> Bytes {
 }
 
 #[tokio::test]
-async fn renewals_that_come_while_the_leader_is_asked_are_asked_for_together_and_answered_in_order() {
+async fn queued_renewals_are_batched_and_answered_in_order() {
     let leader = Arc::new(Leader::default());
     let (gateway, _dir) = gateway(leader.clone()).await;
     let mut client = Client::open(&gateway).await;
@@ -138,7 +138,7 @@ async fn renewals_that_come_while_the_leader_is_asked_are_asked_for_together_and
 }
 
 #[tokio::test]
-async fn what_came_before_a_broken_request_is_answered() {
+async fn requests_before_a_malformed_one_are_answered() {
     let (gateway, _dir) = gateway(Arc::new(Leader::default())).await;
     let mut client = Client::open(&gateway).await;
     // Append a one-byte message that isn't valid protobuf.

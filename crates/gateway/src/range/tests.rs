@@ -78,7 +78,7 @@ proptest! {
 
     /// Merging the messages of a streamed list must give the unary response.
     #[test]
-    fn a_message_of_a_stream_holds_the_response(kvs in key_values(), keys_only in any::<bool>(), is_last in any::<bool>()) {
+    fn a_stream_message_wraps_the_range_response(kvs in key_values(), keys_only in any::<bool>(), is_last in any::<bool>()) {
         let header = pb::ResponseHeader { cluster_id: 3, member_id: 7, revision: 12, raft_term: 9 };
         let message = RangeMessage {
             header: is_last.then_some(header),
@@ -103,7 +103,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_value_leaves_uncopied() {
+fn a_large_value_is_sent_without_copying() {
     let kv = KeyValue { key: "k".into(), value: vec![1; SHARED_BYTES_MIN].into(), version: 1, ..Default::default() };
     let stored = event(&kv);
     let answer = RangeAnswer {
@@ -119,7 +119,7 @@ fn a_large_value_leaves_uncopied() {
 }
 
 #[test]
-fn a_sort_target_without_an_order_sorts_what_the_limit_left() {
+fn a_sort_target_without_an_order_sorts_after_the_limit() {
     let mut request = pb::RangeRequest { limit: 3, sort_target: SortTarget::Mod as i32, ..Default::default() };
     assert_eq!(Plan::of(&request), Plan { limit: 3, sort: None, sort_after: Some(SortBy::Mod) });
     request.max_mod_revision = 9;

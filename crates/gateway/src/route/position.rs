@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_answered_never_goes_back_within_a_history() {
+    fn the_served_position_never_decreases_within_a_history() {
         let answered = Answered::default();
         for (history, position, expected) in [(7, 5, 5), (7, 9, 9), (7, 6, 9), (8, 2, 2)] {
             answered.remember(&mut shown(history, position));
@@ -140,7 +140,7 @@ mod tests {
 
     /// The members' disks were rolled back. They are now at position 60, in a newer term.
     #[test]
-    fn a_place_that_was_given_up_is_forgotten() {
+    fn a_discarded_place_is_forgotten() {
         let at = |position, term| Cursor {
             history: HistoryId(7),
             position: Position(position),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_passed_over() {
+    fn malformed_position_headers_are_ignored() {
         for text in ["", "7", "7/", "/7", "a/1", "1/2/3", "-1/2"] {
             assert_eq!(Place::parse(&HeaderValue::from_static(text)), None, "{text}");
         }

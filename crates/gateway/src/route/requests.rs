@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sender_is_told_when_there_is_no_room() {
+    fn a_full_queue_reports_no_room() {
         let (sender, mut body) = channel();
         let mut cx = Context::from_waker(Waker::noop());
         for _ in 0..WAITING_MAX {

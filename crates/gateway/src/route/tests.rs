@@ -22,7 +22,7 @@ fn picked(forwarder: &Forwarder, ranges: &[KeyRange]) -> Option<u64> {
 
 /// Connections are opened lazily, but creating them already requires a runtime.
 #[tokio::test]
-async fn the_replica_with_the_least_to_do_is_chosen_among_those_that_hold_the_ranges() {
+async fn the_least_loaded_replica_that_holds_the_ranges_is_chosen() {
     let forwarder = Forwarder::new(1 << 20, None);
     assert_eq!(picked(&forwarder, &[]), None);
     let member = ReplicaInfo { is_member: true, ..info(1, &[]) };
@@ -41,7 +41,7 @@ async fn the_replica_with_the_least_to_do_is_chosen_among_those_that_hold_the_ra
 }
 
 #[tokio::test]
-async fn equal_replicas_take_turns_and_those_that_stay_keep_their_connections() {
+async fn equal_replicas_take_turns_and_connections_survive_updates() {
     let forwarder = Forwarder::new(1 << 20, None);
     forwarder.update(vec![info(1, &[]), info(2, &[]), info(3, &[])]);
     let mut chosen: Vec<_> = (0..3).filter_map(|_| picked(&forwarder, &[])).collect();
@@ -57,7 +57,7 @@ async fn equal_replicas_take_turns_and_those_that_stay_keep_their_connections() 
 }
 
 #[tokio::test]
-async fn a_replica_that_cannot_be_reached_is_left_until_it_is_heard_of_again() {
+async fn an_unreachable_replica_is_marked_not_ready() {
     let forwarder = Forwarder::new(1 << 20, None);
     forwarder.update(vec![ReplicaInfo { url: "http://127.0.0.1:1".into(), ..info(1, &[]) }]);
     let mut request = Request::new(Body::from(framed(&Bytes::new())));
@@ -69,7 +69,7 @@ async fn a_replica_that_cannot_be_reached_is_left_until_it_is_heard_of_again() {
 }
 
 #[test]
-fn only_what_a_replica_says_of_itself_is_asked_elsewhere() {
+fn only_replica_specific_errors_are_retried_elsewhere() {
     let headers = |code: &'static str, text: &'static str| {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-status", HeaderValue::from_static(code));
@@ -84,7 +84,7 @@ fn only_what_a_replica_says_of_itself_is_asked_elsewhere() {
 }
 
 #[test]
-fn headers_of_the_connection_stay_behind() {
+fn connection_headers_are_not_forwarded() {
     let mut headers = HeaderMap::new();
     for (name, value) in [("host", "h"), ("hasleader", "true"), ("grpc-timeout", "5S"), ("te", "x"), ("token", "t")] {
         headers.insert(name, HeaderValue::from_static(value));

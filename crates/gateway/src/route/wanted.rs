@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_only_txn_needs_all_that_it_looks_at_and_a_write_nothing() {
+    fn a_read_only_txn_needs_all_its_ranges_and_a_write_needs_none() {
         let range = |key: &'static str| pb::RequestOp {
             request: Some(Request::RequestRange(pb::RangeRequest { key: key.into(), ..Default::default() })),
         };

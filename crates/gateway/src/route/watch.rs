@@ -367,8 +367,9 @@ impl WatchBody {
     }
 
     fn response(&mut self, at: usize, message: &Bytes) -> Result<(), End> {
-        let head = ResponseHead::parse(message)
-            .ok_or_else(|| (Code::Internal as i32, "tailwater: the replica sent what is no response".to_owned()))?;
+        let head = ResponseHead::parse(message).ok_or_else(|| {
+            (Code::Internal as i32, "tailwater: the replica sent a malformed watch response".to_owned())
+        })?;
         if head.is_progress_of_all() {
             self.progress_of(at, &head, message);
             return Ok(());
@@ -396,14 +397,17 @@ impl WatchBody {
     fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), End> {
         let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
         let Some(Pending { wanted, used }) = pending else {
-            return Err((Code::Internal as i32, "tailwater: the replica answered what nobody asked".to_owned()));
+            return Err((
+                Code::Internal as i32,
+                "tailwater: the replica sent an unexpected watch create response".to_owned(),
+            ));
         };
         if head.is_canceled {
             self.emit(message, head, head.watch_id);
             return Ok(());
         }
         let Some(used) = used.filter(|used| *used == head.watch_id) else {
-            return Err((Code::Internal as i32, "tailwater: the replica gave another watch id".to_owned()));
+            return Err((Code::Internal as i32, "tailwater: the replica returned an unexpected watch id".to_owned()));
         };
         let watch_id = if wanted == 0 { self.assign_id() } else { wanted };
         self.watches.insert(watch_id, (at, used));

@@ -52,7 +52,7 @@ pub(super) fn check_names(auth: &Auth) -> Result<(), Fault> {
     let begin = String::from_utf8_lossy(&name[..SHOWN_BYTES]);
     let text = format!(
         "tailwater: a snapshot can't hold the {kind} whose name begins with {begin:?}: it has {} bytes, \
-         and {NAME_BYTES_MAX} is the most; delete the {kind}",
+         and {NAME_BYTES_MAX} is the maximum; delete the {kind}",
         name.len()
     );
     Err(Fault::Other(Code::FailedPrecondition, text))
@@ -102,11 +102,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_no_snapshot_can_hold_is_shown_with_its_remedy() {
+    fn an_overlong_name_is_reported_with_a_fix() {
         let role = |bytes| authpb::Role { name: vec![b'r'; bytes], ..Default::default() };
         let auth = |bytes| Auth { roles: vec![role(3), role(bytes)], ..Auth::default() };
         assert_eq!(check_names(&auth(NAME_BYTES_MAX)), Ok(()));
         let fault = check_names(&auth(NAME_BYTES_MAX + 1)).expect_err("too long");
-        assert!(fault.status().1.ends_with("32768 is the most; delete the role"), "{fault:?}");
+        assert!(fault.status().1.ends_with("32768 is the maximum; delete the role"), "{fault:?}");
     }
 }

@@ -95,7 +95,7 @@ fn errors_of_the_planes_map_to_their_entry() {
 }
 
 #[test]
-fn a_txn_that_is_too_deep_for_the_decoder_is_refused_like_any_too_deep_one() {
+fn the_decoder_recursion_limit_is_reported_as_the_txn_depth_limit() {
     let nested = (1..52).fold(pb::TxnRequest::default(), |inner, _| {
         let request = Some(pb::request_op::Request::RequestTxn(inner));
         pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() }

@@ -60,7 +60,7 @@ async fn stalled(streams: u32, window: u32, socket: usize) -> (DuplexStream, Tes
 }
 
 #[tokio::test]
-async fn whoever_waits_does_so_once() {
+async fn a_blocked_stream_joins_the_wait_list_only_once() {
     let mut cx = Context::from_waker(Waker::noop());
     // Either the connection's window is exhausted or the socket is full.
     for (window, socket) in [(0, 1 << 20), (1 << 30, 1 << 12)] {

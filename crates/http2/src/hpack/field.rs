@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_has_no_other_fields() {
+    fn invalid_request_fields_are_malformed() {
         for (name, value) in [
             (":status", "200"),
             (":protocol", "websocket"),

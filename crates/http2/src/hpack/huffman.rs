@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_examples_of_the_standard() {
+    fn decodes_the_rfc_examples() {
         assert_eq!(
             decoded(&[0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff]).unwrap(),
             "www.example.com"
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_comes_back() {
+    fn every_byte_value_round_trips() {
         let all: Vec<u8> = (0..=255).chain((0..=255).rev()).collect();
         let mut out = Vec::new();
         decode(&packed(all.iter().map(|byte| u16::from(*byte))), &mut out).unwrap();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_encoder_writes_is_refused() {
+    fn invalid_codes_and_padding_are_rejected() {
         for coded in [&packed([END])[..], &[0xff, 0xff], &[0xff, 0xff, 0xff, 0xff, 0xff], &[0x64, 0x02, 0xff], &[0x00]]
         {
             assert!(decoded(coded).is_err(), "{coded:x?}");

@@ -62,7 +62,7 @@ impl<R: ReadAt> BoltFile<R> {
 
     fn check_bucket(&self, bucket: Bucket, depth: usize, seen: &mut PageSet) -> Result<(), ReadError> {
         if depth == BUCKET_DEPTH_MAX {
-            return Err(ReadError::Page { page: self.meta.root, what: "has buckets that lie too deep" });
+            return Err(ReadError::Page { page: self.meta.root, what: "has buckets that are nested too deeply" });
         }
         let mut rows = Rows::tracked(self, bucket);
         loop {
@@ -111,7 +111,7 @@ impl<R: ReadAt> BoltFile<R> {
             (at, left) = (8, u64_at(&number, 0));
         }
         if left > (room - at) / 8 {
-            return Err(wrong("is a freelist that ends behind its pages"));
+            return Err(wrong("is a freelist that extends past its pages"));
         }
         while left > 0 {
             self.source.read_exact_at(&mut number, from + at)?;

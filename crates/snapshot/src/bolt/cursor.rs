@@ -161,7 +161,7 @@ impl<'f, R: ReadAt> Rows<'f, R> {
                     page.first_chunk::<HEADER_BYTES>().ok_or(wrong("is an inline bucket that is too short"))?;
                 let header = Header::decode(header).ok_or(wrong("is of no known kind"))?;
                 if header.kind != Kind::Leaf {
-                    return Err(wrong("is an inline bucket that is no leaf"));
+                    return Err(wrong("is an inline bucket that is not a leaf"));
                 }
                 (header, None, page.len() as u64, page)
             }
@@ -210,7 +210,7 @@ impl Node {
         let key_at = self.data_at(self.index, element.offset, element.key_bytes)?;
         let value_at = key_at + u64::from(element.key_bytes);
         if u64::from(element.value_bytes) > self.bytes - value_at {
-            return Err(self.wrong("has a value that ends behind the page"));
+            return Err(self.wrong("has a value that extends past the end of the page"));
         }
         let value_bytes = element.value_bytes as usize;
         if value_bytes > file.limits.value_bytes_max {
@@ -284,7 +284,7 @@ impl Node {
             return Err(self.wrong("has overlapping keys and values"));
         }
         if at + u64::from(key_bytes) > self.bytes {
-            return Err(self.wrong("has a key that ends behind the page"));
+            return Err(self.wrong("has a key that extends past the end of the page"));
         }
         Ok(at)
     }

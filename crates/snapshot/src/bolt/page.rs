@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_meta_of_etcd_is_read_and_written_alike() {
+    fn a_meta_written_by_etcd_round_trips() {
         // The first meta of a file that etcd 3.6.16 wrote.
         let bytes: [u8; META_BYTES] = [
             0xed, 0xda, 0x0c, 0xed, 0x02, 0, 0, 0, 0, 0x10, 0, 0, 0, 0, 0, 0, 0x02, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,

@@ -23,7 +23,7 @@ pub enum ReadError {
     #[error("not a bbolt database: neither meta page is valid")]
     NoMeta,
     /// The file is shorter than its meta says.
-    #[error("the database has {bytes} bytes, its meta asks for {expected}")]
+    #[error("the database has {bytes} bytes, but its meta page specifies {expected}")]
     Truncated {
         /// The actual size in bytes.
         bytes: u64,
@@ -157,7 +157,7 @@ impl<R: ReadAt> BoltFile<R> {
             return Err(wrong("says that it is another page"));
         }
         if u64::from(header.overflow) >= self.meta.pages - id.0 {
-            return Err(wrong("goes on behind the end of the database"));
+            return Err(wrong("extends past the end of the database"));
         }
         Ok(header)
     }

@@ -92,7 +92,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_written_is_read(content in content()) {
+    fn contents_round_trip(content in content()) {
         let file = encode(&content).expect("rows in order");
         prop_assert_eq!(decode(&file, Limits::default()).expect("a sound file"), content.clone());
         // Read row by row instead of page by page.
@@ -183,7 +183,7 @@ fn an_empty_file_has_an_empty_root() {
 }
 
 #[test]
-fn the_valid_meta_with_the_higher_transaction_counts() {
+fn the_newest_valid_meta_is_used() {
     let mut file = encode(&numbered(10, 10)).expect("rows in order");
     // With both metas valid, the newer one wins. Then corrupt each in turn.
     let open = |file: &[u8]| BoltFile::open(file.to_vec(), Limits::default()).map(|file| file.meta.transaction);
@@ -199,7 +199,7 @@ fn the_valid_meta_with_the_higher_transaction_counts() {
 }
 
 #[test]
-fn a_file_that_is_cut_off_is_told_apart() {
+fn a_truncated_file_is_detected() {
     let file = encode(&numbered(1000, 100)).expect("rows in order");
     let cut = &file[..file.len() - 1];
     assert!(matches!(BoltFile::open(cut, Limits::default()), Err(ReadError::Truncated { .. })));
@@ -231,7 +231,7 @@ fn a_page_that_two_parents_share_is_found() {
 }
 
 #[test]
-fn rows_other_than_planned_are_refused_before_more_bytes_leave() {
+fn rows_that_differ_from_the_plan_are_rejected() {
     let mut planner = BoltPlanner::default();
     planner.bucket(b"b").expect("a new bucket");
     planner.put(b"k", 10).expect("a first row");
@@ -249,7 +249,7 @@ fn rows_other_than_planned_are_refused_before_more_bytes_leave() {
 }
 
 #[test]
-fn rows_that_bbolt_would_not_take_are_refused() {
+fn rows_that_are_invalid_in_bbolt_are_rejected() {
     let mut planner = BoltPlanner::default();
     planner.bucket(b"b").expect("a new bucket");
     assert!(matches!(planner.put(b"", 1), Err(WriteError::KeyLength { bytes: 0 })));

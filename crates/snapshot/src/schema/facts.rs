@@ -274,14 +274,14 @@ mod tests {
     }
 
     #[test]
-    fn facts_come_back_from_their_rows() {
+    fn facts_round_trip_through_rows() {
         for facts in [sample(), Facts::default()] {
             assert_eq!(read(&facts.rows()), Ok(facts));
         }
     }
 
     #[test]
-    fn rows_are_etcds() {
+    fn rows_match_etcds_encoding() {
         // As etcd 3.6.16 wrote them.
         let rows = sample().rows();
         assert_eq!(rows[bucket::AUTH][AUTH_REVISION], b"\0\0\0\0\0\0\0\x07");
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_rows_are_named() {
+    fn errors_name_the_bucket_of_a_corrupt_row() {
         for (bucket, key, value) in [
             (bucket::META, CONSISTENT_INDEX, b"123".as_slice()),
             (bucket::META, FINISHED_COMPACTION, b"123"),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_rows_are_passed_over() {
+    fn unknown_rows_are_ignored() {
         let mut reader = FactsReader::default();
         for bucket in [bucket::META, bucket::CLUSTER, bucket::AUTH] {
             reader.row(bucket, b"of a later version", b"?").expect("it is passed over");

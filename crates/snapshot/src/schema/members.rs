@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_byte_for_byte_that_of_etcd() {
+    fn json_matches_etcd_byte_for_byte() {
         // As etcd 3.6.16 wrote them.
         let learner = r#"{"id":3681714486350284038,"peerURLs":["http://127.0.0.1:9999"],"isLearner":true}"#;
         let member = r#"{"id":7383792418829112008,"peerURLs":["http://127.0.0.1:42380"],"name":"default","clientURLs":["http://127.0.0.1:42379"]}"#;

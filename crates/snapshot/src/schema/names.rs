@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_keeps_a_role_whose_name_is_no_text() {
+    fn a_user_keeps_a_role_whose_name_is_not_utf8() {
         let stored =
             StoredUser { name: b"a".to_vec(), roles: vec![b"\xffA".to_vec(), b"b".to_vec()], ..Default::default() };
         let user = user(&stored.encode_to_vec()).expect("readable");

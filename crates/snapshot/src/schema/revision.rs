@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn row_keys_are_etcds() {
+    fn row_keys_match_etcds_encoding() {
         let key = RowKey { revision: RowRevision { main: 0x20, sub: 3 }, is_tombstone: true };
         assert_eq!(key.encode().as_slice(), b"\0\0\0\0\0\0\0\x20_\0\0\0\0\0\0\0\x03t");
         let plain = RowKey { is_tombstone: false, ..key };
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_revision_is_refused() {
+    fn malformed_row_keys_are_rejected() {
         for wrong in [
             b"".as_slice(),
             b"\0\0\0\0\0\0\0\x20_\0\0\0\0\0\0\0\x03x",

@@ -103,7 +103,7 @@ fn with_etcd(test: &str, run: impl FnOnce(&Tools, &Path) -> anyhow::Result<()>) 
 }
 
 #[test]
-fn a_snapshot_of_etcd_goes_through_our_reader_and_writer_and_back() -> anyhow::Result<()> {
+fn an_etcd_snapshot_round_trips_through_our_reader_and_writer() -> anyhow::Result<()> {
     with_etcd("snapshots of a real etcd", |tools, dir| {
         let (theirs, ours) = (dir.join("theirs.db"), dir.join("ours.db"));
         let keys = if tools::is_acceptance() { 100_000 } else { 2_000 };
@@ -191,7 +191,7 @@ fn flipped_bytes_are_survived(mut database: Vec<u8>) {
 }
 
 #[test]
-fn an_empty_store_is_a_snapshot_too() -> anyhow::Result<()> {
+fn etcd_restores_the_snapshot_of_an_empty_store() -> anyhow::Result<()> {
     with_etcd("a snapshot of an empty store", |tools, dir| {
         let facts =
             Facts { term: 1, consistent_index: 1, storage_version: Some("3.6.0".to_owned()), ..Facts::default() };

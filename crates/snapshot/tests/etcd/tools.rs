@@ -137,7 +137,7 @@ impl Etcd {
         let child = Command::new(&tools.etcd)
             .args([OsStr::new("--data-dir"), data_dir.as_os_str()])
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
-            // A restored member has the default's peer URL; nobody dials it.
+            // A restored member advertises the default peer URL, which is never dialed.
             .args(["--listen-peer-urls", &peer_url, "--logger", "zap", "--log-outputs", "stderr"])
             .args(["--unsafe-no-fsync", "--auth-token", "simple"])
             .stdin(Stdio::null())

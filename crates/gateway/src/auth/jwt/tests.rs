@@ -21,7 +21,7 @@ fn caller(user: &str, auth_revision: u64) -> Option<Caller> {
 }
 
 #[test]
-fn each_method_signs_what_its_public_key_knows() {
+fn tokens_of_each_method_verify_with_the_public_key() {
     let rsa =
         ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"].map(|method| (method, key!("rsa.pem"), key!("rsa.pub")));
     let others = [
@@ -48,7 +48,7 @@ fn each_method_signs_what_its_public_key_knows() {
 }
 
 #[test]
-fn a_shared_secret_signs_and_knows() {
+fn a_shared_secret_signs_and_verifies() {
     for method in ["HS256", "HS384", "HS512"] {
         let tokens = tokens(method, Some(b"secret".to_vec()), None);
         let token = tokens.assign("u", 1, NOW).expect("signed");
@@ -59,7 +59,7 @@ fn a_shared_secret_signs_and_knows() {
 
 /// Guards against algorithm confusion, where a token chooses how it is verified.
 #[test]
-fn the_method_is_what_was_agreed_on() {
+fn only_the_configured_signing_method_is_accepted() {
     let rsa = tokens("RS256", None, key!("rsa.pub"));
     let public = keys::public_key(&keys::pem_block(&key!("rsa.pub").expect("there")).expect("PEM").1).expect("a key");
     for secret in [public, key!("rsa.pub").expect("there")] {
@@ -79,7 +79,7 @@ fn the_method_is_what_was_agreed_on() {
 }
 
 #[test]
-fn what_others_claim_is_read_as_etcd_reads_it() {
+fn claims_from_other_issuers_are_parsed_as_in_etcd() {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, b"secret");
     let tokens = tokens("HS256", Some(b"secret".to_vec()), None);
     let found = |claims: &str| {
@@ -103,22 +103,24 @@ fn what_others_claim_is_read_as_etcd_reads_it() {
 }
 
 #[test]
-fn a_public_key_may_stand_in_a_certificate() {
+fn the_public_key_may_come_from_a_certificate() {
     let token = tokens("RS256", key!("rsa.pem"), key!("rsa.crt")).assign("u", 3, NOW).expect("signed");
     let verifier = tokens("RS256", None, key!("rsa.crt"));
     assert_eq!(verifier.caller(&token, NOW).map(|caller| caller.user), Some("u".to_owned()));
 }
 
 #[test]
-fn keys_that_cannot_be_used_are_named() {
+fn unusable_keys_are_reported() {
     let refused = |method, private, public| JwtTokens::new(&config(method, private, public)).err().expect("refused");
     assert_eq!(refused("RS256", None, None), "missing key data");
     assert_eq!(refused("HS256", None, key!("rsa.pub")), "a priv-key is needed");
     assert!(refused("ES512", key!("p256.pem"), None).starts_with("sign-method \"ES512\" is none of RS256"));
     assert_eq!(refused("ES256", key!("p256.pem"), key!("p384.pub")), "public and private keys don't match");
-    assert_eq!(refused("RS256", Some(b"x".to_vec()), None), "the priv-key is no PEM file");
-    assert_eq!(refused("RS256", None, Some(b"x".to_vec())), "the pub-key is no PEM file");
-    assert!(refused("RS256", key!("p256.pem"), None).starts_with("the priv-key is no RSA key"));
-    assert!(refused("ES384", key!("p256.pem"), None).starts_with("the priv-key is none of the method's curve"));
-    assert!(refused("EdDSA", key!("rsa.pem"), None).starts_with("the priv-key is no Ed25519 key"));
+    assert_eq!(refused("RS256", Some(b"x".to_vec()), None), "the priv-key is not a PEM file");
+    assert_eq!(refused("RS256", None, Some(b"x".to_vec())), "the pub-key is not a PEM file");
+    assert!(refused("RS256", key!("p256.pem"), None).starts_with("the priv-key is not an RSA key"));
+    assert!(
+        refused("ES384", key!("p256.pem"), None).starts_with("the priv-key doesn't match the signing method's curve")
+    );
+    assert!(refused("EdDSA", key!("rsa.pem"), None).starts_with("the priv-key is not an Ed25519 key"));
 }

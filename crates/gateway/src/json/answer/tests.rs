@@ -52,7 +52,7 @@ fn key_values(count: usize, value_bytes: usize) -> Vec<mvccpb::KeyValue> {
 }
 
 #[tokio::test]
-async fn a_list_is_read_as_its_client_takes_it() {
+async fn a_list_is_converted_only_as_fast_as_the_client_reads() {
     let list = pb::RangeResponse { kvs: key_values(1000, 10_000), count: 1000, ..Default::default() };
     let taken = Arc::new(AtomicUsize::new(0));
     let counted = taken.clone();
@@ -76,7 +76,7 @@ async fn a_list_is_read_as_its_client_takes_it() {
 }
 
 #[tokio::test]
-async fn an_answer_that_fails_is_refused_or_broken_off() {
+async fn a_failed_response_gets_an_error_status_or_is_aborted() {
     for (count, length) in [(1, Some(10)), (100, None)] {
         let list = pb::RangeResponse { kvs: key_values(count, 10_000), ..Default::default() };
         let frames = |code| futures_util::stream::iter(cut(&list, 10_000, code));
@@ -98,7 +98,7 @@ async fn an_answer_that_fails_is_refused_or_broken_off() {
 
 /// A watch's sender waits until its previous pieces have been consumed.
 #[tokio::test]
-async fn each_line_comes_at_once_and_whole() {
+async fn each_line_is_sent_immediately_in_one_piece() {
     let response = |value_bytes| pb::WatchResponse {
         events: vec![mvccpb::Event { kv: key_values(1, value_bytes).pop(), ..Default::default() }],
         ..Default::default()

@@ -54,7 +54,7 @@ fn written(path: &str, message: &[u8], piece_bytes: usize, room: Room) -> Result
 }
 
 #[test]
-fn text_is_what_the_descriptors_say_however_the_bytes_are_cut() {
+fn output_matches_the_reference_serializer_for_any_input_split() {
     let pool = DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("descriptors");
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(true);
     let mut rng = StdRng::seed_from_u64(7);
@@ -80,7 +80,7 @@ fn text_is_what_the_descriptors_say_however_the_bytes_are_cut() {
 }
 
 #[test]
-fn an_item_is_cut_only_where_there_is_no_more_room() {
+fn an_item_is_only_split_at_the_output_limit() {
     let kv = |value: usize| tailwater_api::mvccpb::KeyValue { value: vec![7; value].into(), ..Default::default() };
     let answer = pb::RangeResponse { kvs: vec![kv(300), kv(3), kv(30)], count: 3, ..Default::default() };
     let mut message = Bytes::from(answer.encode_to_vec());
@@ -103,7 +103,7 @@ fn an_item_is_cut_only_where_there_is_no_more_room() {
 }
 
 #[test]
-fn what_is_no_answer_is_refused() {
+fn malformed_responses_are_rejected() {
     let path = "/etcdserverpb.KV/Range";
     let whole = Room { at_item: usize::MAX, anywhere: usize::MAX };
     for (message, what) in [

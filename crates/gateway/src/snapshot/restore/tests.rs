@@ -89,7 +89,7 @@ fn a_history_without_a_compaction_is_kept_whole() {
 }
 
 #[test]
-fn below_a_compaction_the_newest_stays_and_its_own_record_is_watched() {
+fn live_keys_and_the_record_at_the_compacted_revision_are_kept() {
     // The file also contains superseded and deleted rows that etcd hasn't removed yet.
     let rows: &[Row] = &[
         ((2, 0), "a", true),
@@ -117,7 +117,7 @@ fn a_compacted_revision_without_a_record_is_the_fold_point() {
 }
 
 #[test]
-fn a_hole_above_the_compaction_is_told_and_cut() {
+fn a_gap_above_the_compaction_is_reported_and_compacted() {
     let rows: &[Row] = &[((2, 0), "a", true), ((3, 0), "b", true), ((8, 0), "c", true), ((9, 0), "d", true)];
     let (restored, found, _) = restored(&file(rows, 9, &[], &compacted_at(2)), 0).expect("restored");
     assert_eq!((numbers(&restored), restored.cut), ((9, 7, 7), Some(Revision(7))));
@@ -136,7 +136,7 @@ fn a_raised_revision_is_compacted() {
 }
 
 #[test]
-fn a_file_that_was_raised_before_is_restored_again() {
+fn a_file_with_a_bumped_revision_can_be_restored() {
     // etcdutl writes an empty row at the raised revision and compacts there.
     let (restored, found, _) =
         restored(&file(&[((5, 0), "a", true)], 500, &[], &Facts::default()), 0).expect("restored");
