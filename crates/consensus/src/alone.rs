@@ -35,7 +35,7 @@ pub(crate) fn go_on_alone(
     let skips = config.skip_unreadable_entries;
     replay(machine, events, &view, recovered.last_index, skips)?;
     if !machine.group().members.iter().any(|member| member.id == config.member_id) {
-        return Err(StartError::Config("there is no group here that could go on alone".to_owned()));
+        return Err(StartError::Config("--force-new-cluster found no cluster data for this member".to_owned()));
     }
     let last_term = view.term(recovered.last_index).map_err(raft_log_error)?;
     let term = next_term(recovered.hard_state.term.max(last_term), now, chosen.seed);

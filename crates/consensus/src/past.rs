@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_member_fits_to_any_past() {
+    fn an_empty_member_is_compatible_with_any_past() {
         let restored = |committed| Past { restored: Bytes::from_static(b"backup"), ..past(committed, 7) };
         assert!(!differs(&past(0, 0)) && past(0, 0).difference(&[], &restored(30)).is_none());
         assert!(differs(&restored(0)) && differs(&restored(30)), "only one of them began with a backup");

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_more_needs_a_quorum_that_has_been_there_for_a_while() {
+    fn adding_a_member_needs_a_quorum_with_stable_connections() {
         let three = &[(1, "a"), (2, "b"), (3, "c")][..];
         let five = &[(1, "a"), (2, "b"), (3, "c"), (4, "d"), (5, "e")][..];
         for is_learner in [false, true] {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn one_less_needs_a_quorum_of_those_that_stay() {
+    fn removing_a_member_needs_a_quorum_of_the_remaining_voters() {
         let three = &[(1, "a"), (2, "b"), (3, "c")][..];
         let remove = |id| Change::Remove(MemberId(id));
         assert_eq!(judge(remove(3), three, &[(2, 5), (3, 5)]), "allowed");

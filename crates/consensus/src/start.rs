@@ -255,7 +255,7 @@ fn check_nobody_leads(
     };
     let leader = members.iter().find(|member| member.id == leader).map_or(format!("{:x}", leader.0), name);
     Err(StartError::Config(format!(
-        "{} at {} has a leader, {leader}, so the cluster lives: start this member without --force-new-cluster",
+        "{} at {} has a leader, {leader}, so the cluster is still running: start this member without --force-new-cluster",
         name(&member),
         member.peer_urls.join(",")
     )))
@@ -302,7 +302,7 @@ impl SourceReady {
             return Err(StartError::Removed);
         }
         let reason = self.consensus.shared.end.borrow().clone().flatten();
-        Err(StartError::Config(reason.unwrap_or_else(|| "no leader founded the group's history in time".to_owned())))
+        Err(StartError::Config(reason.unwrap_or_else(|| "timed out waiting for the cluster's first leader".to_owned())))
     }
 
     /// Returns the source if it is ready.

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_tell_no_secret_and_every_node_finds_the_same() {
+    fn marks_reveal_no_secret_and_match_on_every_node() {
         let whole = facts("the secret", "$2a$04$hash", 0);
         let marked = Auth::without_secrets(&whole);
         let text = format!("{marked:?}");

@@ -65,7 +65,7 @@ fn a_right_to_one_key_is_none_to_what_follows() {
 }
 
 #[test]
-fn who_is_not_known_may_nothing() {
+fn unknown_callers_have_no_permissions() {
     let mut auth = auth(&[permission(Type::Read, b"a", b"")]);
     let nobody = Caller::default();
     let stranger = caller("stranger");
@@ -120,7 +120,7 @@ proptest! {
 
 /// Cached permissions are shared with the previous state, but must not outlive their role.
 #[test]
-fn a_state_that_follows_has_the_rights_of_its_own_roles() {
+fn permissions_follow_role_changes_in_newer_states() {
     let mut first = auth(&[permission(Type::Read, b"a", b""), permission(Type::Read, b"b", b"")]);
     let may = |auth: &Auth, key: &[u8]| auth.check_range(&caller("u"), Right::Read, key, b"").is_ok();
     assert!(may(&first, b"a") && may(&first, b"b"));

@@ -76,7 +76,7 @@ fn refusal(step: Step) -> String {
 }
 
 #[test]
-fn members_write_their_disks_down_and_begin_when_all_hold_the_same() {
+fn founders_persist_their_list_and_start_once_all_agree() {
     let mut core = empty(0);
     core.hear(&urls(1), Word::Waiting(standing(1, Vec::new())), START);
     assert!(matches!(core.next(START), Step::Wait(Waits::Silent { members, .. }) if members == "c=http://c:2380"));
@@ -92,7 +92,7 @@ fn members_write_their_disks_down_and_begin_when_all_hold_the_same() {
 
 /// The member was killed some time after it reported that it was empty.
 #[test]
-fn a_member_that_was_killed_meanwhile_goes_on_with_the_others() {
+fn a_member_killed_during_founding_resumes_with_the_others() {
     let mut core = empty(0);
     core.hear(&urls(1), Word::Waiting(standing(1, founders())), START);
     assert_eq!(core.next(START), Step::Hold(founders()));
@@ -112,7 +112,7 @@ fn a_founder_that_has_published_itself_does_not_begin_again() {
 }
 
 #[test]
-fn a_member_that_shall_join_nobody_is_refused_at_once() {
+fn joining_without_other_members_is_refused_immediately() {
     let own = Own { name: "a".into(), peer_urls: urls(0), client_urls: Vec::new(), data_dir: "/data".into() };
     let identity = Identity { member_id: 1, cluster_id: CLUSTER };
     let founding = Founding { members: vec![member(0, false)], identity, joins: true };
@@ -133,7 +133,7 @@ fn a_disk_that_was_lost_while_the_cluster_was_founded_needs_an_operator() {
 }
 
 #[test]
-fn members_with_other_flags_are_named() {
+fn members_with_mismatched_flags_are_reported() {
     let mut core = empty(0);
     core.hear(&urls(1), Word::Waiting(standing(2, Vec::new())), START);
     core.hear(&urls(2), Word::Waiting(Standing { cluster_id: 7, ..standing(2, Vec::new()) }), START);
@@ -195,7 +195,7 @@ fn an_added_member_joins_whatever_its_flags_say() {
 
 /// A two-member cell can't elect a leader until the second member joins.
 #[test]
-fn a_second_member_joins_a_group_that_has_no_leader_without_it() {
+fn a_second_member_joins_a_cell_that_has_no_leader_without_it() {
     let mut core = core(2, true, Told::default());
     let added = Member { id: MemberId(77), name: String::new(), ..member(2, false) };
     hear(&mut core, 0, running(0, None, vec![member(0, true), added]), START);
@@ -223,7 +223,7 @@ fn a_stranger_is_told_to_be_added_first() {
 
 /// Older members start raft without polling, and report neither their founders nor whether they have caught up.
 #[test]
-fn members_of_an_older_version_are_joined_in_founding_a_group() {
+fn a_cell_can_be_founded_with_members_of_an_older_version() {
     let older = |slot, ready| {
         let mut running = running(slot, None, (0..3).map(|slot| member(slot, false)).collect());
         (running.is_caught_up, running.group.has_history) = (None, ready);
@@ -276,7 +276,7 @@ impl Disk {
 
 /// Members act on stale responses in any order and are killed and restarted, while addresses switch between disks.
 #[test]
-fn no_two_lists_of_founders_are_started_by_a_majority_each() {
+fn at_most_one_list_of_founders_starts_with_a_majority() {
     let (mut seed, mut founded) = (0x9e37_79b9_7f4a_7c15_u64, 0);
     let mut random = move |below: usize| {
         seed ^= seed << 13;

@@ -252,7 +252,7 @@ fn a_target_without_an_order_sorts_only_the_lowest_keys() {
 }
 
 #[test]
-fn compaction_bounds_are_etcds() {
+fn compaction_bounds_match_etcd() {
     let mut world = World::new();
     for _ in 0..4 {
         world.put("a", "1");
@@ -293,7 +293,7 @@ fn revoking_deletes_attached_keys_in_order_in_one_revision() {
 }
 
 #[test]
-fn keys_come_to_a_lease_and_leave_it_as_in_etcd() {
+fn keys_are_attached_to_and_detached_from_leases_as_in_etcd() {
     let mut world = World::new();
     let grant = |id, ttl| Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl });
     for id in [1, 2] {

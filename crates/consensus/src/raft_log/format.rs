@@ -6,11 +6,11 @@ use raft::eraftpb::{Entry, HardState};
 pub(super) const MAGIC: &[u8; 8] = b"TWRFTLOG";
 /// The version this code writes and reads.
 pub(super) const VERSION: u32 = 1;
-/// Bytes of a segment's header.
+/// The size of a segment header in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 108;
-/// Bytes of a record's header.
+/// The size of a record header in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 12;
-/// Bytes of a whole sync mark.
+/// The size of a sync mark in bytes, including its header.
 pub(super) const MARK_BYTES: usize = RECORD_HEADER_BYTES + 8;
 /// A batch larger than this is split into several records.
 pub(super) const PAYLOAD_BYTES_SOFT_MAX: usize = 16 << 20;

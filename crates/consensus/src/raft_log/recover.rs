@@ -134,9 +134,9 @@ fn find_loss(
     if let Some(synced) = synced.filter(|synced| sequence < synced.sequence || is_shorter(synced)) {
         let reason = damage.unwrap_or_else(|| match segment.filter(|_| sequence == synced.sequence) {
             Some(Segment { name, .. }) => {
-                format!("{name} ends at byte {end}, but the file synced says that {} bytes were synced", synced.bytes)
+                format!("{name} ends at byte {end}, but the file `synced` says that {} bytes were synced", synced.bytes)
             }
-            None => format!("the file synced names segment {:016x}, which isn't there", synced.sequence),
+            None => format!("the file `synced` names segment {:016x}, which isn't there", synced.sequence),
         });
         return Some(Lost { last_index: Some(synced.last.index), commit: synced.commit, reason });
     }
@@ -144,7 +144,7 @@ fn find_loss(
         return Some(Lost { last_index: None, commit: 0, reason });
     }
     let Promised { last_index, commit } = doubt?;
-    let reason = "the file cut says so".to_owned();
+    let reason = "recorded in the file `cut`".to_owned();
     let last_index = (last_index != u64::MAX).then_some(last_index);
     last_index.is_none_or(|last| last > shared.last.index).then_some(Lost { last_index, commit, reason })
 }

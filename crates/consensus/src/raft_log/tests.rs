@@ -232,7 +232,7 @@ fn trimming_removes_whole_segments_and_remembers_the_term_below() {
 }
 
 #[test]
-fn a_crash_while_a_later_trim_is_on_its_way_leaves_what_is_above_the_first() {
+fn a_crash_between_two_trims_keeps_entries_above_the_first() {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = open(&disk).unwrap();
     for first in (1..=191).step_by(10) {
@@ -250,7 +250,7 @@ fn a_crash_while_a_later_trim_is_on_its_way_leaves_what_is_above_the_first() {
 }
 
 #[test]
-fn an_empty_log_goes_on_where_it_was_trimmed() {
+fn an_empty_log_continues_at_its_trim_point() {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = open(&disk).unwrap();
     put(&mut log, &entries(1..=50, 4), None);
@@ -264,7 +264,7 @@ fn an_empty_log_goes_on_where_it_was_trimmed() {
 }
 
 #[test]
-fn a_snapshot_drops_all_entries_and_the_log_goes_on_above_it() {
+fn a_snapshot_drops_all_entries_and_the_log_continues_after_it() {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = open(&disk).unwrap();
     for first in (1..=91).step_by(10) {
@@ -316,7 +316,7 @@ fn a_batch_larger_than_a_record_is_split_and_read_back() {
 }
 
 #[test]
-fn the_format_is_what_the_golden_file_holds() {
+fn the_format_matches_the_golden_file() {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = RaftLog::open(Arc::new(disk.clone()), RaftLogConfig { salt: 0x5a17, ..small() }).unwrap();
     put(&mut log, &entries(1..=7, 1), Some(&hard(1, 0)));
@@ -336,7 +336,7 @@ fn the_format_is_what_the_golden_file_holds() {
 }
 
 #[test]
-fn a_file_handle_reads_on_after_its_name_is_gone() {
+fn an_open_file_stays_readable_after_it_is_removed() {
     let disk = SimDisk::new(SyncMode::Honest);
     let file = disk.create("a").unwrap();
     file.write_at(0, b"abc").unwrap();
@@ -351,7 +351,7 @@ fn len(file: &Arc<dyn DiskFile>) -> u64 {
 }
 
 #[test]
-fn the_index_below_some_bytes_leaves_at_least_so_many() {
+fn index_below_keeps_at_least_the_requested_bytes() {
     let disk = SimDisk::new(SyncMode::Honest);
     let config = RaftLogConfig { segment_bytes: 1 << 20, ..small() };
     let (mut log, _) = RaftLog::open(Arc::new(disk), config).unwrap();

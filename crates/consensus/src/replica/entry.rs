@@ -70,7 +70,7 @@ fn each_command(entry: &Entry) -> Result<Vec<ReadCommand>, MachineError> {
             Ok(batch.commands.into_iter().map(deep_command).collect())
         }
         EntryType::EntryConfChange => Ok(vec![write::Command::decode(entry.context.as_slice())]),
-        EntryType::EntryConfChangeV2 => Err(unreadable(entry, &"it changes the group in a way that is not used")),
+        EntryType::EntryConfChangeV2 => Err(unreadable(entry, &"it is an unsupported kind of membership change")),
     }
 }
 

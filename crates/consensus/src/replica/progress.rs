@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_is_woken_or_sees_it_by_itself() {
+    fn a_waiter_is_woken_or_sees_the_progress_itself() {
         let progress = Progress::new(3);
         assert!(progress.raise(4), "at first it is awaited");
         assert!(!progress.set_awaited(false, 4));

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_sleeps_is_woken_by_an_item_and_by_the_end() {
+    fn a_sleeping_receiver_wakes_on_send_and_on_disconnect() {
         let (sender, receiver) = queue(2);
         let taker = std::thread::spawn(move || {
             let mut taken = Vec::new();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_refuses_and_one_without_a_receiver_ends() {
+    fn sending_fails_when_the_queue_is_full_or_has_no_receiver() {
         let (sender, receiver) = queue(1);
         assert!(sender.try_send(1).is_ok());
         assert!(matches!(sender.try_send(2), Err(TrySendError::Full(2))));

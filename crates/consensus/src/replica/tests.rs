@@ -173,7 +173,7 @@ fn a_lease_expires_with_its_keys_unless_it_is_kept_alive() {
 }
 
 #[test]
-fn compaction_is_folded_also_after_a_restart() {
+fn compaction_is_folded_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = runtime();
     let compact = |revision, physical| Command::Compact(pb::CompactionRequest { revision, physical });
@@ -198,7 +198,7 @@ fn compaction_is_folded_also_after_a_restart() {
 }
 
 #[test]
-fn a_compaction_at_no_revision_is_refused_and_harms_nobody() {
+fn a_compaction_at_an_invalid_revision_is_safely_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, _source) = start(config(dir.path()));
     runtime().block_on(async {
@@ -271,7 +271,7 @@ fn a_queued_proposal_that_timed_out_is_not_proposed() {
 }
 
 #[test]
-fn while_apply_is_behind_ticks_go_on_and_nothing_is_proposed() {
+fn while_apply_lags_ticks_continue_and_nothing_is_proposed() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(config(dir.path()));
     let runtime = runtime();
@@ -297,7 +297,7 @@ fn while_apply_is_behind_ticks_go_on_and_nothing_is_proposed() {
 }
 
 #[test]
-fn nobody_waits_for_a_replica_that_has_stopped() {
+fn stopping_a_replica_releases_all_waiting_callers() {
     let dir = tempfile::tempdir().unwrap();
     let slow = ConsensusConfig { sync_delay: Duration::from_millis(300), ..config(dir.path()) };
     let (consensus, _source) = start(slow);
@@ -322,7 +322,7 @@ fn nobody_waits_for_a_replica_that_has_stopped() {
 }
 
 #[test]
-fn a_leader_that_is_gone_is_told_without_an_entry() {
+fn leader_loss_is_published_without_an_entry() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(config(dir.path()));
     runtime().block_on(consensus.propose(put("a", 0))).unwrap();

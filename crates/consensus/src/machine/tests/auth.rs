@@ -132,7 +132,7 @@ fn users_and_roles_change_by_etcds_rules() {
 }
 
 #[test]
-fn a_deleted_role_leaves_its_users() {
+fn a_deleted_role_is_revoked_from_its_users() {
     let mut world = World::with_auth();
     world.by("u", Command::Put(put("a1", "1"))).unwrap();
     world.run(delete_role("r")).unwrap();
@@ -210,7 +210,7 @@ fn every_branch_of_a_txn_counts() {
 }
 
 #[test]
-fn a_lease_belongs_to_who_may_write_its_keys() {
+fn using_a_lease_needs_permission_for_all_its_keys() {
     let mut world = World::with_auth();
     let grant_lease = |id| Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 });
     let leased = |key, lease| Command::Put(pb::PutRequest { lease, ..put(key, "1") });
@@ -235,7 +235,7 @@ fn a_lease_belongs_to_who_may_write_its_keys() {
 }
 
 #[test]
-fn only_root_manages() {
+fn only_root_may_run_admin_commands() {
     let mut world = World::with_auth();
     let alarm = |action| Command::Alarm(pb::AlarmRequest { action, member_id: 7, alarm: 1 });
     for command in [
@@ -261,7 +261,7 @@ fn only_root_manages() {
 }
 
 #[test]
-fn readers_are_told_once_per_batch() {
+fn auth_state_is_published_once_per_batch() {
     let mut world = World::with_auth();
     world.run(add_user("v")).unwrap();
     let [Fact::Auth(facts)] = world.last.facts.as_slice() else { panic!("{:?}", world.last.facts) };

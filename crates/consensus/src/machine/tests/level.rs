@@ -25,7 +25,7 @@ fn load(rows: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Machine, StorageError> {
 }
 
 #[test]
-fn the_level_rises_by_one_and_once() {
+fn the_level_rises_by_one_and_ignores_duplicates() {
     let mut world = World::new();
     for (proposed, level) in [(1, 1), (2, 2), (2, 2), (1, 2)] {
         world.run(raise(proposed)).unwrap();
@@ -89,7 +89,7 @@ fn releases_without_levels_find_the_level_and_cannot_read_it() {
 }
 
 #[test]
-fn the_state_of_a_newer_release_is_refused_with_the_way_out() {
+fn state_from_a_newer_release_is_refused_with_a_remedy() {
     let mut world = World::new();
     world.run(raise(2)).unwrap();
     world.memory.state.insert(encode::LEVEL.to_vec(), encode::level(FORMAT_LEVEL + 1));

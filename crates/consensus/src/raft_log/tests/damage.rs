@@ -26,7 +26,7 @@ fn files(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn a_flipped_bit_at_any_byte_is_named_or_touches_nothing_that_was_synced() {
+fn a_flipped_bit_at_any_byte_is_reported_or_harmless() {
     let (disk, held) = killed();
     let files = files(&disk);
     assert!(files.len() >= 2, "the test wants a sealed segment");
@@ -220,7 +220,7 @@ fn garbage_never_panics() {
 }
 
 #[test]
-fn a_cut_is_remembered_until_it_is_settled_wherever_power_goes() {
+fn a_cut_is_remembered_across_power_losses_until_it_is_settled() {
     let (disk, _) = killed();
     let (name, bytes) = files(&disk).pop().unwrap();
     let file = disk.open(&name).unwrap();
@@ -248,7 +248,7 @@ fn a_cut_is_remembered_until_it_is_settled_wherever_power_goes() {
 }
 
 #[test]
-fn a_doubt_names_what_is_committed_until_the_log_has_it() {
+fn a_lost_commit_index_is_reported_until_the_log_reaches_it() {
     let (disk, _) = killed();
     let (mut log, recovered) = open(&disk).unwrap();
     let last = recovered.last_index;

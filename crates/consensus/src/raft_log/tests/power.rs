@@ -115,7 +115,7 @@ fn failures(mode: SyncMode, cuts: u64) -> Vec<String> {
 }
 
 #[test]
-fn two_hundred_cuts_of_power_lose_nothing_synced_and_stop_no_start() {
+fn two_hundred_power_cuts_lose_no_synced_data_and_the_log_reopens() {
     let failures = failures(SyncMode::Honest, 200);
     assert!(failures.is_empty(), "{failures:#?}");
 }
@@ -189,7 +189,7 @@ fn the_unsynced_tail_may_end_at_every_byte() {
 
 /// Linux marks the pages of a failed sync as clean. Only the next power loss reveals that they were never written.
 #[test]
-fn what_a_failed_sync_has_not_written_is_durable_after_the_next_start() {
+fn data_from_a_failed_sync_is_durable_after_the_next_start() {
     for seed in 0..20 {
         let disk = SimDisk::new(SyncMode::Honest);
         let (mut log, _) = open_as(&disk, seed).unwrap();
@@ -209,7 +209,7 @@ fn what_a_failed_sync_has_not_written_is_durable_after_the_next_start() {
 }
 
 #[test]
-fn only_a_log_that_was_closed_goes_on_in_the_same_file() {
+fn only_a_cleanly_closed_log_continues_in_the_same_file() {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = open(&disk).unwrap();
     put(&mut log, &entries(1..=5, 1), None);
@@ -227,7 +227,7 @@ fn only_a_log_that_was_closed_goes_on_in_the_same_file() {
 }
 
 #[test]
-fn room_made_ahead_is_no_tail() {
+fn preallocated_space_is_not_a_torn_tail() {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = open_with_room(&disk).unwrap();
     put(&mut log, &entries(1..=3, 1), Some(&hard(1, 2)));

@@ -59,7 +59,7 @@ impl ReplicaCore {
             leader_term = others,
             committed,
             "this member refuses its leader, which has another entry where one is committed here: a disk was put back to \
-             an earlier state, and the group went on from there; this member keeps its data and doesn't take part"
+             an earlier state, and the cluster continued from there; this member keeps its data and doesn't take part"
         );
         self.refused_leader = Some(leader);
         self.refused_heard = true;

@@ -136,7 +136,7 @@ impl ReplicaCore {
             tracing::warn!(
                 to = format!("{follower:x}"),
                 applied = own,
-                "this leader applies nothing more, and a follower that does takes over"
+                "this leader has stopped applying entries, and hands over to a follower"
             );
             self.pace.stuck = None;
             self.move_leader(MemberId(follower));

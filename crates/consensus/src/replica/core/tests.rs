@@ -182,7 +182,7 @@ fn data(command: &'static [u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_change_of_the_group_takes_effect_once_it_is_noted_that_it_is_committed() {
+fn a_membership_change_takes_effect_once_its_commit_is_durable() {
     let mut group = Group::new();
     group.node(1).propose(b"before");
     group.settle();
@@ -229,7 +229,7 @@ fn the_only_voter_that_is_left_leads_and_commits_what_is_synced() {
 }
 
 #[test]
-fn a_leader_with_a_learner_does_not_answer_reads_by_what_it_has_applied() {
+fn a_leader_with_a_learner_must_confirm_reads() {
     let mut group = Group::new();
     let core = &mut group.node(1).core;
     let mut reconfigure = |learners: &[u64]| {
@@ -246,7 +246,7 @@ fn a_leader_with_a_learner_does_not_answer_reads_by_what_it_has_applied() {
 
 /// A campaign's vote requests were lost, so the old leader doesn't know the new term.
 #[test]
-fn who_refuses_a_vote_in_an_earlier_term_still_tells_what_is_committed() {
+fn a_vote_rejection_from_an_earlier_term_still_advances_the_commit_index() {
     let mut group = Group::new();
     let own_term = group.nodes[0].core.standing().term.0;
     group.node(1).propose(b"a");
@@ -290,7 +290,7 @@ fn an_append_without_the_term_of_the_entry_before_is_ignored() {
 }
 
 #[test]
-fn what_raft_does_not_know_to_be_applied_is_not_trimmed() {
+fn entries_above_the_applied_index_are_not_trimmed() {
     let mut group = Group::new();
     group.node(2).applies = false;
     group.node(1).propose(b"a");
@@ -305,7 +305,7 @@ fn what_raft_does_not_know_to_be_applied_is_not_trimmed() {
 }
 
 #[test]
-fn what_one_proposes_all_apply_in_order() {
+fn all_members_apply_proposals_in_order() {
     let mut group = Group::new();
     for command in [b"a", b"b", b"c"] {
         group.node(1).propose(command);
@@ -318,7 +318,7 @@ fn what_one_proposes_all_apply_in_order() {
 }
 
 #[test]
-fn where_commands_wait_the_next_append_tells_what_is_committed() {
+fn with_queued_commands_the_next_append_carries_the_commit_index() {
     for (waiting, empty_appends) in [(None, 2), (Some(b"b"), 0)] {
         let mut group = Group::new();
         group.node(1).propose(b"a");
@@ -366,7 +366,7 @@ fn a_confirmed_read_is_answered_once_applied_even_when_leadership_is_lost_meanwh
 }
 
 #[test]
-fn what_was_queued_for_a_lost_leadership_is_never_proposed() {
+fn commands_queued_on_a_deposed_leader_are_never_proposed() {
     let mut group = Group::new();
     group.node(1).connected = false;
     group.ticks(40);
@@ -454,7 +454,7 @@ fn a_member_in_doubt_gets_back_what_it_had_acknowledged_and_lost() {
 }
 
 #[test]
-fn a_member_in_doubt_lets_nobody_win_by_its_vote() {
+fn a_member_in_doubt_does_not_vote() {
     let mut group = Group::new();
     group.node(1).propose(b"a");
     group.settle();

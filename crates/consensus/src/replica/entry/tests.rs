@@ -51,7 +51,7 @@ fn the_deepest_txn_passes_every_decoder_on_its_way() {
 }
 
 #[test]
-fn what_a_member_could_not_read_back_is_noticed() {
+fn undecodable_commands_are_detected() {
     for (levels, readable) in [(1, true), (49, true), (50, false), (200, false)] {
         assert_eq!(is_readable(&command(levels)), readable, "{levels} levels");
     }

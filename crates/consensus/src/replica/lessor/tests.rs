@@ -48,7 +48,7 @@ fn an_expiry_that_was_lost_is_proposed_again() {
 }
 
 #[test]
-fn a_waiting_keepalive_goes_before_expiry_also_when_the_lease_is_new() {
+fn a_pending_keepalive_blocks_expiry_even_for_a_new_lease() {
     let mut lessor = Lessor::new(100);
     lessor.promote(10);
     // The lease is granted between two keepalives. When the first ends, the second must still protect the lease.
@@ -122,7 +122,7 @@ fn long_leases_are_checkpointed_every_five_minutes_and_a_new_leader_starts_from_
 }
 
 #[test]
-fn a_renewal_takes_the_checkpoint_back() {
+fn a_renewal_clears_the_checkpoint() {
     let mut lessor = leading(1000);
     pass(&mut lessor, 3000);
     assert_eq!(lessor.take_checkpoints(), [(A, 700)]);
@@ -137,7 +137,7 @@ fn a_renewal_takes_the_checkpoint_back() {
 }
 
 #[test]
-fn what_is_proposed_at_once_is_bounded_and_goes_on_with_the_next_tick() {
+fn expiries_and_checkpoints_are_proposed_in_bounded_batches() {
     let mut lessor = leading(1);
     for id in 2..=1200 {
         lessor.apply(LeaseChange::Granted(LeaseId(id), 1));
@@ -156,7 +156,7 @@ fn what_is_proposed_at_once_is_bounded_and_goes_on_with_the_next_tick() {
 }
 
 #[test]
-fn a_keepalive_that_never_ends_keeps_its_lease_no_longer_than_it_could_renew_it() {
+fn a_stalled_keepalive_protects_its_lease_only_until_it_times_out() {
     let mut lessor = leading(1);
     lessor.announce(A, PATIENCE);
     pass(&mut lessor, PATIENCE - 1);
@@ -168,7 +168,7 @@ fn a_keepalive_that_never_ends_keeps_its_lease_no_longer_than_it_could_renew_it(
 }
 
 #[test]
-fn leases_are_listed_by_expiry_and_equal_ones_as_they_were_granted_or_renewed() {
+fn leases_are_listed_by_expiry_then_by_grant_or_renewal_order() {
     let mut lessor = Lessor::new(100);
     let ids = |lessor: &Lessor| lessor.ids().iter().map(|id| id.0).collect::<Vec<_>>();
     for (id, ttl) in [(7, 60), (3, 60), (9, 5), (5, 60), (1, 60)] {

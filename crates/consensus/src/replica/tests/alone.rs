@@ -10,7 +10,7 @@ use super::*;
 /// The leader of a two-member cell removes itself while both members write and sync. Then the remaining member loses
 /// power.
 #[test]
-fn the_last_voter_goes_on_with_all_that_was_answered() {
+fn the_last_voter_keeps_all_acknowledged_writes() {
     let all: Vec<_> = (1..=2).map(member).collect();
     for seed in 0..50 {
         let mut rng = StdRng::seed_from_u64(seed);

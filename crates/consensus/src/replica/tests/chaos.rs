@@ -290,14 +290,14 @@ fn run(changes: bool) -> [usize; 4] {
 }
 
 #[test]
-fn what_was_answered_is_there_once_on_all() {
+fn acknowledged_writes_are_applied_exactly_once_on_all_members() {
     let [answered, installed, ..] = run(false);
     // A single seed may not exercise much.
     assert!(answered > 20 && installed > 0 || std::env::var("SEED").is_ok(), "too little happened");
 }
 
 #[test]
-fn what_was_answered_outlives_the_members_that_come_and_go() {
+fn acknowledged_writes_survive_membership_changes() {
     let [answered, _, changed, grown] = run(true);
     assert!(answered > 20 && changed > 5 && grown > 0 || std::env::var("SEED").is_ok(), "too little happened");
 }

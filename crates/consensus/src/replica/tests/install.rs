@@ -63,7 +63,7 @@ fn a_follower_far_behind_is_told_to_copy_the_state() {
 }
 
 #[test]
-fn a_copied_state_is_taken_over_and_the_log_goes_on_above_it() {
+fn a_copied_state_is_installed_and_the_log_continues_after_it() {
     let (mut cluster, leader, behind) = far_behind();
     let before = cluster.node(behind).tail().end();
     let installed = install(&mut cluster, leader, behind);
@@ -88,7 +88,7 @@ fn a_copied_state_is_taken_over_and_the_log_goes_on_above_it() {
 }
 
 #[test]
-fn a_state_that_is_not_ahead_is_not_taken_over() {
+fn a_state_that_is_not_ahead_is_not_installed() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");
@@ -124,7 +124,7 @@ fn a_crash_after_the_switch_starts_at_the_copied_state() {
 }
 
 #[test]
-fn an_election_timeout_while_a_state_is_taken_over_is_waited_out() {
+fn a_member_does_not_campaign_during_an_install() {
     let (mut cluster, leader, behind) = far_behind();
     let installed = install(&mut cluster, leader, behind);
     cluster.node(behind).apply();
@@ -141,7 +141,7 @@ fn an_election_timeout_while_a_state_is_taken_over_is_waited_out() {
 }
 
 #[test]
-fn raft_takes_a_state_over_only_with_a_leader() {
+fn raft_accepts_an_installed_state_only_with_a_leader() {
     let (mut cluster, leader, behind) = far_behind();
     cluster.cut_off(behind, true);
     cluster.ticks(30);
@@ -157,7 +157,7 @@ fn raft_takes_a_state_over_only_with_a_leader() {
 }
 
 #[test]
-fn a_state_is_taken_over_while_all_threads_run() {
+fn a_state_is_installed_while_all_threads_run() {
     let wire = Direct::default();
     let dirs: Vec<_> = (1..=3).map(|_| tempfile::tempdir().unwrap()).collect();
     let start_one = |id: usize| {

@@ -80,7 +80,7 @@ fn a_member_that_was_away_may_still_return_to_an_older_program() {
 }
 
 #[test]
-fn a_learner_counts_before_it_was_ever_heard() {
+fn a_learner_that_never_connected_holds_back_the_level() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let add = write::MemberAdd {
@@ -105,7 +105,7 @@ fn elect(cluster: &mut Cluster) {
 }
 
 #[test]
-fn every_member_has_the_same_terms_and_refuses_readers_of_other_ones_below_its_log() {
+fn members_share_a_term_table_and_reject_mismatched_cursors_after_a_trim() {
     let mut cluster = Cluster::empty();
     cluster.raft_log_bytes = 64 << 10;
     for id in 1..=3 {

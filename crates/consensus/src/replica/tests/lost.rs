@@ -20,7 +20,7 @@ fn files(disk: &SimDisk) -> Vec<(String, Option<Vec<u8>>)> {
 }
 
 #[test]
-fn a_member_alone_refuses_a_log_without_its_end_until_somebody_accepts_the_loss() {
+fn a_lone_member_refuses_a_truncated_log_until_the_loss_is_accepted() {
     let mut cluster = Cluster::new(1);
     cluster.leader();
     fill(&mut cluster, 1);
@@ -52,7 +52,7 @@ fn a_member_alone_refuses_a_log_without_its_end_until_somebody_accepts_the_loss(
 }
 
 #[test]
-fn a_member_alone_starts_when_its_state_has_what_its_log_lost() {
+fn a_lone_member_starts_if_its_state_covers_the_lost_entries() {
     let mut cluster = Cluster::new(1);
     cluster.leader();
     fill(&mut cluster, 1);
@@ -75,7 +75,7 @@ fn a_member_alone_starts_when_its_state_has_what_its_log_lost() {
 }
 
 #[test]
-fn a_member_alone_does_not_begin_anew_when_the_whole_log_is_gone() {
+fn a_lone_member_refuses_to_start_without_its_log() {
     let mut cluster = Cluster::new(1);
     cluster.leader();
     cluster.node(1).upkeep();
@@ -92,7 +92,7 @@ fn a_member_alone_does_not_begin_anew_when_the_whole_log_is_gone() {
 
 /// This holds even if the member's log ends before its applied position.
 #[test]
-fn a_member_of_a_group_gets_back_what_its_log_lost_and_votes_only_then() {
+fn a_member_recovers_lost_entries_from_its_cell_before_it_votes() {
     for is_flushed in [false, true] {
         let mut cluster = Cluster::new(3);
         let leader = cluster.leader();
@@ -123,7 +123,7 @@ fn a_member_of_a_group_gets_back_what_its_log_lost_and_votes_only_then() {
 }
 
 #[test]
-fn nobody_leads_without_a_committed_entry_that_all_who_had_it_have_lost() {
+fn no_leader_is_elected_while_every_copy_of_a_committed_entry_is_lost() {
     let mut cluster = Cluster::empty();
     cluster.strict = false;
     (1..=3).for_each(|id| cluster.start(id, &all(3), |_| {}));

@@ -58,7 +58,7 @@ fn three_members_found_one_history_and_apply_the_same() {
 }
 
 #[test]
-fn a_follower_sends_proposals_and_barriers_to_the_leader() {
+fn a_follower_rejects_proposals_and_barriers() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
@@ -68,7 +68,7 @@ fn a_follower_sends_proposals_and_barriers_to_the_leader() {
 }
 
 #[test]
-fn the_loss_of_a_leader_loses_nothing_that_was_answered() {
+fn acknowledged_writes_survive_the_loss_of_a_leader() {
     let mut cluster = Cluster::new(3);
     let old = cluster.leader();
     cluster.put(old, "a");
@@ -93,7 +93,7 @@ fn the_loss_of_a_leader_loses_nothing_that_was_answered() {
 }
 
 #[test]
-fn what_waits_for_a_leader_is_never_proposed_once_another_leads() {
+fn commands_waiting_for_a_leader_are_rejected_once_another_member_leads() {
     let mut cluster = Cluster::new(3);
     let mut held = cluster.propose(1, put("held", 0));
     // There is no leader yet, and member 1 must not win.
@@ -108,7 +108,7 @@ fn what_waits_for_a_leader_is_never_proposed_once_another_leads() {
 }
 
 #[test]
-fn a_leader_that_hears_nobody_gives_way_though_it_is_heard() {
+fn a_leader_that_can_send_but_not_receive_steps_down() {
     let mut cluster = Cluster::new(3);
     let old = cluster.leader();
     let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
@@ -201,7 +201,7 @@ fn a_learner_joins_from_the_log_is_promoted_and_votes() {
 }
 
 #[test]
-fn who_votes_alone_answers_barriers_by_itself() {
+fn a_lone_member_answers_barriers_immediately() {
     let mut cluster = Cluster::new(1);
     assert_eq!(cluster.leader(), 1);
     cluster.put(1, "a");
@@ -239,7 +239,7 @@ fn who_votes_alone_answers_barriers_by_itself() {
 }
 
 #[test]
-fn changes_are_refused_by_the_rules_and_the_group_goes_on() {
+fn invalid_membership_changes_are_rejected_and_the_cell_keeps_working() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let refusal = |answer: Result<Answer, ProposeError>| match answer {
@@ -267,7 +267,7 @@ fn changes_are_refused_by_the_rules_and_the_group_goes_on() {
 }
 
 #[test]
-fn a_group_has_as_many_learners_as_its_leader_allows() {
+fn the_leader_sets_the_learner_limit() {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         cluster.start(id, &all(3), |config| config.learners_max = 2);
@@ -330,7 +330,7 @@ fn a_removed_follower_stops_with_the_reason_and_never_returns() {
 }
 
 #[test]
-fn a_removed_member_stays_until_another_one_is_known_to_do_without_it() {
+fn a_removed_member_runs_until_a_peer_confirms_the_removal() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let leaving = leader % 3 + 1;
@@ -356,7 +356,7 @@ fn a_removed_member_stays_until_another_one_is_known_to_do_without_it() {
 }
 
 #[test]
-fn a_learner_that_was_away_when_it_was_removed_learns_it() {
+fn a_learner_removed_while_offline_finds_out() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     assert_eq!(ids(cluster.ask(leader, add(4, true))).len(), 4);
@@ -385,7 +385,7 @@ fn a_leader_can_remove_itself() {
 }
 
 #[test]
-fn a_member_whose_disk_fails_stops_and_the_others_go_on() {
+fn a_member_whose_disk_fails_stops_and_the_others_continue() {
     let mut cluster = Cluster::new(3);
     let old = cluster.leader();
     cluster.put(old, "a");
@@ -429,7 +429,7 @@ fn a_member_that_lost_its_data_stops_rather_than_vote() {
 }
 
 #[test]
-fn a_restart_does_not_give_a_vote_to_a_member_whose_disk_was_put_back() {
+fn a_rolled_back_member_stays_in_doubt_across_a_restart() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");
@@ -496,7 +496,7 @@ fn all_members_are_replaced_one_by_one_while_messages_are_shuffled() {
 }
 
 #[test]
-fn a_member_that_was_away_while_all_others_were_replaced_finds_the_group() {
+fn a_member_rejoins_after_all_others_were_replaced() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     let away = leader % 3 + 1;
@@ -528,7 +528,7 @@ fn a_member_that_was_away_while_all_others_were_replaced_finds_the_group() {
 }
 
 #[test]
-fn a_member_that_was_cut_keeps_its_vote_until_a_leader_has_vouched_for_it() {
+fn a_member_with_a_torn_log_does_not_vote_until_a_leader_updates_it() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");
@@ -559,7 +559,7 @@ fn a_member_that_was_cut_keeps_its_vote_until_a_leader_has_vouched_for_it() {
 }
 
 #[test]
-fn a_group_of_which_all_were_cut_elects_once_all_are_there() {
+fn a_cell_with_all_logs_torn_elects_a_leader_once_all_members_are_up() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");
@@ -580,7 +580,7 @@ fn a_group_of_which_all_were_cut_elects_once_all_are_there() {
 }
 
 #[test]
-fn a_member_in_doubt_that_knows_only_voters_that_left_votes_for_who_is_there() {
+fn a_member_in_doubt_votes_for_a_new_member_after_all_known_voters_left() {
     let loose = |config: &mut ConsensusConfig| config.strict_reconfig_check = false;
     let mut cluster = Cluster::empty();
     (1..=3).for_each(|id| cluster.start(id, &all(3), loose));
@@ -607,7 +607,7 @@ fn a_member_in_doubt_that_knows_only_voters_that_left_votes_for_who_is_there() {
 }
 
 #[test]
-fn one_member_of_a_lost_group_goes_on_alone_with_what_it_has() {
+fn one_member_of_a_lost_cell_continues_alone_with_its_data() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");
@@ -633,11 +633,11 @@ fn one_member_of_a_lost_group_goes_on_alone_with_what_it_has() {
     assert_eq!((end.history, end.revision), (forced.history, Revision(4)));
     let mut empty = Cluster::empty();
     let refused = empty.try_start(1, &initial, |config| config.force_new_cluster = true);
-    assert!(refused.unwrap_err().to_string().contains("no group"));
+    assert!(refused.unwrap_err().to_string().contains("no cluster data"));
 }
 
 #[test]
-fn members_that_were_left_behind_go_on_by_themselves() {
+fn members_that_were_left_behind_continue_on_their_own() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");
@@ -664,7 +664,7 @@ fn members_that_were_left_behind_go_on_by_themselves() {
 }
 
 #[test]
-fn who_goes_on_alone_keeps_what_it_acknowledged_and_never_knew_to_be_committed() {
+fn force_new_cluster_keeps_entries_not_known_to_be_committed() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
     cluster.put(leader, "a");

@@ -12,7 +12,7 @@ fn follow(cluster: &mut Cluster, member: u64, cursor: Cursor) -> Result<usize, T
 }
 
 #[test]
-fn a_reader_is_refused_after_all_disks_were_put_back() {
+fn a_reader_is_refused_after_all_disks_were_rolled_back() {
     // Cover members that end up behind the reader as well as ahead of it.
     for writes in [0, 5, 30] {
         let all: Vec<_> = (1..=3).map(member).collect();
@@ -44,7 +44,7 @@ fn a_reader_is_refused_after_all_disks_were_put_back() {
 }
 
 #[test]
-fn a_healthy_group_refuses_no_reader() {
+fn a_healthy_cell_accepts_every_reader() {
     let all: Vec<_> = (1..=3).map(member).collect();
     let mut cluster = Cluster::new(3);
     let (mut seen, mut told) = (Vec::new(), Vec::new());
@@ -94,7 +94,7 @@ fn with_older_disks() -> (Cluster, Vec<Member>, Vec<SimDisk>) {
 /// Two members' disks are rolled back. Before its first step, each gets a report from the third member, which has the
 /// newest writes, and then from the other.
 #[test]
-fn a_member_heeds_all_that_it_has_heard_at_once() {
+fn a_member_uses_all_reports_that_arrive_before_its_next_step() {
     let (mut cluster, all, disks) = with_older_disks();
     let kept = cluster.node(3).tail().end().revision;
     (1..=3).for_each(|id| cluster.stop(id));

@@ -5,7 +5,7 @@ use raft::eraftpb::MessageType;
 use super::*;
 
 #[test]
-fn a_member_whose_disk_was_put_back_gets_what_it_lacks_before_it_votes() {
+fn a_rolled_back_member_catches_up_before_it_votes() {
     let mut group = Group::new();
     group.node(1).propose(b"a");
     group.settle();
@@ -31,7 +31,7 @@ fn a_member_whose_disk_was_put_back_gets_what_it_lacks_before_it_votes() {
 }
 
 #[test]
-fn a_member_takes_no_entry_for_committed_that_its_leader_has_replaced() {
+fn a_member_never_commits_an_entry_that_its_leader_replaced() {
     let mut group = Group::new();
     group.node(1).core.move_leader(MemberId(3));
     group.settle();
@@ -94,7 +94,7 @@ fn a_member_that_restarts_in_doubt_still_knows_what_is_committed() {
 
 /// Raft would count the response as acknowledging the leader's own entries up to that index.
 #[test]
-fn a_leader_counts_no_answer_of_a_member_that_has_committed_more_than_the_leader_has() {
+fn a_leader_ignores_responses_from_a_member_that_has_committed_more() {
     let mut group = Group::new();
     let term = group.nodes[0].core.standing().term.0;
     let answer = |kind, index, commit| {
@@ -127,7 +127,7 @@ fn a_leader_counts_no_answer_of_a_member_that_has_committed_more_than_the_leader
 }
 
 #[test]
-fn a_restart_remembers_what_is_committed_and_that_costs_no_sync() {
+fn the_commit_index_survives_a_restart_without_extra_syncs() {
     let mut group = Group::new();
     group.node(1).propose(b"a");
     group.settle();

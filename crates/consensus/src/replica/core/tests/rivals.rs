@@ -12,7 +12,7 @@ impl Group {
 }
 
 #[test]
-fn what_one_member_remembers_cannot_be_outvoted() {
+fn committed_entries_on_one_member_cannot_be_outvoted() {
     for seed in 0..10 {
         let mut group = Group::new();
         group.node(1).propose(b"a");
@@ -39,7 +39,7 @@ fn what_one_member_remembers_cannot_be_outvoted() {
 }
 
 #[test]
-fn a_group_elects_a_leader_whatever_its_members_have_told() {
+fn reported_commit_indexes_never_block_an_election_in_a_healthy_cell() {
     let mut group = Group::new();
     for round in 0..20 {
         let leader = group.leader().unwrap();

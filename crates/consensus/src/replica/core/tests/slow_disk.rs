@@ -121,7 +121,7 @@ fn a_leader_with_a_slow_disk_hands_over_to_a_healthy_member() {
 /// A membership change waits until its commit index is durable, and so do later commands. So no follower has more
 /// entries than the leader.
 #[test]
-fn a_leader_whose_disk_hangs_at_a_change_of_the_group_hands_over() {
+fn a_leader_whose_disk_hangs_on_a_membership_change_hands_over() {
     let mut slow = Slow::new();
     slow.hangs_at = |append| append.sync && append.entries.is_empty();
     let mut change = raft::eraftpb::ConfChange { node_id: 4, ..Default::default() };
@@ -171,7 +171,7 @@ fn a_leader_stays_while_nobody_applies_anything() {
 
 /// The log thread's queue is bounded, and the replica thread waits when it is full.
 #[test]
-fn answers_do_not_pile_up_in_front_of_a_disk_that_hangs() {
+fn responses_do_not_pile_up_while_a_disk_hangs() {
     let mut slow = Slow::new();
     slow.delays[1] = 10_000;
     assert!(slow.write(5));

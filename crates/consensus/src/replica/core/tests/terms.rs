@@ -28,7 +28,7 @@ impl Group {
 }
 
 #[test]
-fn a_group_whose_disks_were_put_back_uses_no_term_again() {
+fn a_rolled_back_cell_never_reuses_a_term() {
     let mut group = Group::new();
     group.node(1).propose(b"a");
     group.settle();
@@ -55,7 +55,7 @@ fn a_term_says_when_its_leader_was_elected() {
 }
 
 #[test]
-fn a_member_that_was_asked_to_lead_takes_a_term_of_its_own() {
+fn a_leadership_transfer_uses_a_unique_term() {
     let mut group = Group::new();
     let before = group.nodes[0].core.standing().term.0;
     group.nodes.iter_mut().for_each(|node| node.core.set_now(NOW));
@@ -86,7 +86,7 @@ fn the_only_voter_takes_a_new_term_too() {
 }
 
 #[test]
-fn a_clock_that_is_wrong_stops_no_election() {
+fn a_wrong_clock_does_not_block_elections() {
     // The clock was once set to the year 2100.
     let late = next_term(5, 4_102_444_800, 1);
     assert!(late >> 20 >= 4_102_444_800 && late < 1 << 53, "{late}");
