@@ -1,4 +1,4 @@
-//! A server for one test, and short calls to it.
+//! Starts a server for one test, and provides helpers for calling it.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// How long anything that must come may take.
+/// Timeout for anything that is expected to happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-/// How long silence must last to count.
+/// How long to wait before concluding that nothing arrives.
 pub(crate) const SILENCE: Duration = Duration::from_millis(400);
 
 /// A server with its clients.
@@ -28,18 +28,18 @@ pub(crate) struct Api {
     pub(crate) channel: Channel,
 }
 
-/// A connection of its own.
+/// Returns a new connection.
 pub(crate) fn channel(url: &str) -> Channel {
     RawClient::new(url).unwrap().channel()
 }
 
-/// Whether the full counts are asked for.
+/// Whether to run the tests at full size.
 pub(crate) fn full() -> bool {
     ["API_FULL", "ACCEPTANCE"].iter().any(|name| std::env::var(name).is_ok_and(|value| value == "1"))
 }
 
 impl Api {
-    /// Starts the server of `test`; none when it cannot run here, which has been said then.
+    /// Starts the server for `test`. If that isn't possible here, reports the test as skipped and returns `None`.
     pub(crate) async fn start(test: &str, flags: &[&str]) -> Option<Self> {
         if let Ok(url) = std::env::var("API_ENDPOINT") {
             return Some(Self::of(url, None));
@@ -91,7 +91,7 @@ impl Api {
     }
 }
 
-/// The end of the range of keys that begin with `prefix`, whose last byte is below 0xff.
+/// Returns the range end for `prefix`. The last byte of `prefix` must be below 0xff.
 pub(crate) fn prefix_end(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().unwrap() += 1;
@@ -115,7 +115,7 @@ pub(crate) struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream with its first watch, and takes the created answer.
+    /// Opens a stream, creates its first watch, and waits for the `created` response.
     pub(crate) async fn open(channel: Channel, create: pb::WatchCreateRequest) -> (Self, pb::WatchResponse) {
         let (requests, bodies) = mpsc::channel(64);
         let first = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -138,12 +138,12 @@ impl WatchStream {
         answer.expect("no answer on the watch stream").unwrap().expect("the watch stream ended")
     }
 
-    /// The next answer, if one comes soon.
+    /// Returns the next response, if one arrives within a short time.
     pub(crate) async fn next_soon(&mut self) -> Option<pb::WatchResponse> {
         tokio::time::timeout(SILENCE, self.answers.message()).await.ok().map(|answer| answer.unwrap().unwrap())
     }
 
-    /// Events up to and with `revision`.
+    /// Collects events up to and including `revision`.
     pub(crate) async fn events_to(&mut self, revision: i64) -> Vec<Event> {
         let mut events: Vec<Event> = Vec::new();
         while events.last().is_none_or(|event| revision_of(event) < revision) {
@@ -154,13 +154,13 @@ impl WatchStream {
         events
     }
 
-    /// Says that no more requests come. The answers go on.
+    /// Closes the request side of the stream. Responses keep arriving.
     pub(crate) fn half_close(&mut self) {
         self.requests = None;
     }
 }
 
-/// The revision that made `event`.
+/// The revision of `event`.
 pub(crate) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }

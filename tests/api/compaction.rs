@@ -1,4 +1,4 @@
-//! Compaction against deletes, watches and leases.
+//! Compaction racing with deletes, watches and leases.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tailwater_api::etcdserverpb as pb;
 
 use crate::client::{Api, WatchStream, full, revision_of, watch_prefix};
 
-/// A delete at the compacted revision is still delivered to a watch from there, and the key stays deleted.
+/// A watch that starts at the compacted revision still gets a delete at that revision, and the key stays deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_18089_19179_18667_compaction_racing_a_delete() {
     let Some(api) = Api::start("etcd_18089", &[]).await else { return };
@@ -32,7 +32,7 @@ async fn etcd_18089_19179_18667_compaction_racing_a_delete() {
     }
 }
 
-/// Keys of an expired lease are deleted in order and in one revision, also when compactions run beside it.
+/// The keys of an expired lease are deleted in order and in one revision, even during compactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_expiry_deletes_in_order_around_compaction() {
     let Some(api) = Api::start("lease_expiry", &[]).await else { return };

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{Api, WatchStream, full, watch_prefix};
 
-/// Watch streams that deliver much must not keep other calls of their connection waiting.
+/// Busy watch streams must not starve other calls on the same connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_15402_large_watch_streams_leave_room_for_unary_calls() {
     let Some(api) = Api::start("etcd_15402", &[]).await else { return };

@@ -1,4 +1,4 @@
-//! Requests to a process without a store that need one.
+//! Requests that need a store, sent to a node that has none.
 
 use std::process::Command;
 
@@ -12,10 +12,10 @@ use tailwater_tests::{Kind, left_out, program};
 
 use crate::client::channel;
 
-/// A fanout behind a relay hands out a member's snapshot and hash, and serves locks and JSON itself. On several threads,
-/// since the links of the cluster run in this process: waiting for curl must not stop them.
+/// A fanout that follows a relay forwards a member's snapshot and hash, and serves locks and JSON itself. The test is
+/// multi-threaded because the cluster's proxies run in this process, and waiting for curl must not block them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fanout_answers_what_needs_a_store() {
+async fn a_fanout_serves_requests_that_need_a_store() {
     if let Err(error) = program(Kind::Tailwater) {
         return left_out("maintenance of a fanout", &format!("{error:#}"));
     }

@@ -1,4 +1,4 @@
-//! The API as JSON: the same requests to an etcd and to this server, by curl, and what comes back compared.
+//! The JSON API: curl sends the same requests to etcd and Tailwater, and the responses are compared.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use tailwater_tests::{Kind, Options, Server, free_port, left_out, program};
 
 use crate::client::{Api, PATIENCE};
 
-/// Requests in order, each with its body; of a stream what comes within a second is taken.
+/// The path and body of each request, in order. Endless streams are read for one second.
 const REQUESTS: &[(&str, &str)] = &[
     ("kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#),
     ("kv/put", r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#),
@@ -54,7 +54,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("maintenance/downgrade", r#"{"action":"VALIDATE","version":"3.5"}"#),
     ("maintenance/downgrade", r#"{"action":"VALIDATE","version":"3.4.0"}"#),
     ("maintenance/downgrade", r#"{"action":"VALIDATE","version":"x"}"#),
-    // None begins: an etcd alone ends a downgrade by itself, at any moment.
+    // Don't start a real downgrade: a single-member etcd would finish it at an unpredictable time.
     ("maintenance/downgrade", r#"{"action":"ENABLE","version":"3.4.0"}"#),
     ("maintenance/downgrade", r#"{"action":"CANCEL"}"#),
     ("maintenance/status", ""),
@@ -81,7 +81,7 @@ const REQUESTS: &[(&str, &str)] = &[
     ("kv/range", r#"{"key":"Zm9v"}"#),
 ];
 
-/// Numbers that are a server's own affair.
+/// Numeric fields that may differ between servers.
 const OWN: &[&str] = &[
     "cluster_id",
     "member_id",
@@ -94,7 +94,7 @@ const OWN: &[&str] = &[
     "raftAppliedIndex",
 ];
 
-/// Answers that never end are read for a second. All others may take longer on a busy machine: passwords are slow to hash.
+/// Reads endless responses for one second. Others get more time, because password hashing is slow on a busy machine.
 fn curl(url: &str, arguments: &[&str]) -> String {
     let is_endless = ["/watch", "/observe"].iter().any(|path| url.ends_with(path));
     let seconds = if is_endless { "1" } else { "30" };
@@ -102,7 +102,7 @@ fn curl(url: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Status, the headers that say something, and the body with what is the server's own taken out.
+/// Returns the status, the relevant headers, and the body with server-specific values masked.
 fn comparable(answer: &str) -> (String, Vec<String>, String) {
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
     let mut lines = head.lines();
@@ -125,7 +125,7 @@ fn comparable(answer: &str) -> (String, Vec<String>, String) {
     (status, headers, without_blanks(&body))
 }
 
-/// etcd's library puts blanks after commas and colons, or none, as its build decides.
+/// Whether etcd's JSON library puts spaces after commas and colons depends on the build.
 fn without_blanks(json: &str) -> String {
     let (mut out, mut is_quoted, mut is_escaped) = (String::new(), false, false);
     for letter in json.chars() {
@@ -139,7 +139,7 @@ fn without_blanks(json: &str) -> String {
 }
 
 #[tokio::test]
-async fn json_is_what_an_etcd_says() {
+async fn json_responses_match_etcd() {
     let test = "JSON beside etcd";
     if Command::new("curl").arg("--version").output().is_err() {
         return left_out(test, "no curl on PATH");
@@ -164,7 +164,7 @@ async fn json_is_what_an_etcd_says() {
         let answer = |server: &Server| comparable(&curl(&format!("{}/v3/kv/range", server.url()), arguments));
         assert_eq!(answer(&ours), answer(&etcd), "{arguments:?}");
     }
-    // The old name of the same.
+    // The legacy prefix for the same API.
     let beta = |server: &Server| comparable(&curl(&format!("{}/v3beta/auth/user/list", server.url()), &["-d", "{}"]));
     assert_eq!(beta(&ours), beta(&etcd));
     with_token(&ours, &etcd);
@@ -176,7 +176,7 @@ fn etcds_version(url: &str) -> String {
     rest.split('"').next().unwrap().to_owned()
 }
 
-/// Root logs in, and its token is what opens the rest.
+/// Logs in as root, then compares the responses for a valid and an invalid token.
 fn with_token(ours: &Server, etcd: &Server) {
     let told = |server: &Server| {
         let login =
@@ -190,9 +190,9 @@ fn with_token(ours: &Server, etcd: &Server) {
     assert_eq!(told(ours), told(etcd));
 }
 
-/// Answers to web pages and strange host names.
+/// CORS and the host whitelist behave as in etcd.
 #[tokio::test]
-async fn pages_and_hosts_are_let_in_as_told() {
+async fn cors_and_the_host_whitelist_match_etcd() {
     let test = "CORS and hosts";
     if Command::new("curl").arg("--version").output().is_err() {
         return left_out(test, "no curl on PATH");
@@ -224,7 +224,7 @@ async fn pages_and_hosts_are_let_in_as_told() {
 
 /// gRPC on one port, everything else on another.
 #[tokio::test]
-async fn grpc_and_the_rest_may_have_their_own_ports() {
+async fn grpc_and_http_can_use_separate_ports() {
     if let Err(error) = program(Kind::Tailwater) {
         return left_out("ports apart", &format!("{error:#}"));
     }
@@ -238,7 +238,7 @@ async fn grpc_and_the_rest_may_have_their_own_ports() {
     assert!(range.starts_with("HTTP/1.1 200"), "{range}");
 }
 
-/// An answer over HTTP/1.1, of which each chunk can be seen.
+/// An HTTP/1.1 response that is read chunk by chunk.
 struct Chunks(BufReader<TcpStream>);
 
 impl Chunks {
@@ -257,7 +257,7 @@ impl Chunks {
         Self(answer)
     }
 
-    /// The next chunk, which is empty at the end.
+    /// Returns the next chunk. An empty chunk ends the response.
     fn next(&mut self) -> Vec<u8> {
         let mut size = String::new();
         self.0.read_line(&mut size).expect("a chunk in time");
@@ -268,8 +268,8 @@ impl Chunks {
         chunk
     }
 
-    /// The next line, which must be one chunk, and the length of the text at `path` in it. etcd gives the end of a line a
-    /// chunk of its own.
+    /// Reads the next line, which must be a single chunk, and returns the length of the string at `path`. etcd sends
+    /// the newline as a separate chunk.
     fn line(&mut self, path: &str) -> Option<usize> {
         let chunk = self.next();
         if chunk.last() != Some(&b'\n') {
@@ -280,9 +280,9 @@ impl Chunks {
     }
 }
 
-/// Clients take each chunk for an event, or wait for the end of the line.
+/// Some clients treat each chunk as an event, while others wait for the newline.
 #[tokio::test]
-async fn an_event_of_any_size_comes_at_once_in_a_chunk_of_its_own() {
+async fn an_event_of_any_size_arrives_immediately_as_one_chunk() {
     let Some(api) = Api::start("JSON watches", &[]).await else { return };
     let mut watch = Chunks::of(&api.url, "watch", r#"{"create_request":{"key":"aw==","range_end":"bA=="}}"#);
     assert_eq!(watch.line("/result/events"), None);
@@ -299,7 +299,7 @@ async fn an_event_of_any_size_comes_at_once_in_a_chunk_of_its_own() {
     }
 }
 
-/// A list is written while its client takes it, and is the same list.
+/// A large list is streamed as the client reads it, and arrives intact.
 #[tokio::test]
 async fn a_large_list_ends_with_its_last_chunk() {
     let Some(api) = Api::start("JSON lists", &[]).await else { return };

@@ -20,7 +20,7 @@ fn triple(writer: usize, round: usize) -> pb::TxnRequest {
     pb::TxnRequest { success: (0..3).map(put).collect(), ..Default::default() }
 }
 
-/// Lists, then watches from the next revision until `last`; checks that the two make the final state, in order.
+/// Lists, then watches from the next revision until `last`. Applying the events to the list must give the final state.
 async fn read_exactly_once(url: String, mut last: tokio::sync::watch::Receiver<i64>) {
     let connection = channel(&url);
     let mut kv = pb::kv_client::KvClient::new(connection.clone());
@@ -78,7 +78,7 @@ async fn list_then_watch_sees_each_change_exactly_once() {
     }
 }
 
-/// Many lists of everything at once must not cost many times the data.
+/// Concurrent full lists must not use many times the size of the data in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_12342_concurrent_full_lists_take_bounded_memory() {
     let Some(api) = Api::start("etcd_12342", &[]).await else { return };
@@ -94,7 +94,7 @@ async fn etcd_12342_concurrent_full_lists_take_bounded_memory() {
             loop {
                 match kv.range(range.clone()).await {
                     Ok(list) => return list.into_inner(),
-                    // What all lists may hold is used up: the bound that this is about.
+                    // The memory budget for lists is exhausted. This is the limit under test.
                     Err(status) if status.message() == "etcdserver: too many requests" => {
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
@@ -108,7 +108,7 @@ async fn etcd_12342_concurrent_full_lists_take_bounded_memory() {
         assert_eq!((list.kvs.len(), list.count, list.more), (keys, i64::try_from(keys).unwrap(), false));
     }
     if let Some(server) = &api.server {
-        // etcd builds every answer whole; the bound is what this project promises.
+        // Only Tailwater promises this bound. etcd builds each complete response in memory.
         let bound = 512 << 20;
         let resident = server.resident_bytes().unwrap();
         assert!(server.kind() == tailwater_tests::Kind::Etcd || resident < bound, "{resident} bytes resident");

@@ -28,9 +28,9 @@ async fn grant(api: &Api, id: i64) -> i64 {
     api.lease.clone().lease_grant(grant).await.unwrap().into_inner().id
 }
 
-/// Those who wait get the lock in the order in which they came, and each holds a key under its lease.
+/// Waiters get the lock in arrival order, and each has a key attached to its lease.
 #[tokio::test]
-async fn a_lock_goes_from_one_to_the_next() {
+async fn waiters_get_a_lock_in_order() {
     let Some(api) = Api::start("locks", &[]).await else { return };
     let mut client = LockClient::new(api.channel.clone());
     for id in [0xa, 0xb, 0xc] {
@@ -38,7 +38,7 @@ async fn a_lock_goes_from_one_to_the_next() {
     }
     let first = client.lock(lock("door", 0xa)).await.unwrap().into_inner();
     assert_eq!(first.key, b"door/a");
-    // Who holds it already has it.
+    // Locking again with the holder's lease succeeds immediately.
     let again = client.lock(lock("door", 0xa)).await.unwrap().into_inner();
     assert_eq!(again.key, first.key);
     let mut waiting = Vec::new();
@@ -54,16 +54,16 @@ async fn a_lock_goes_from_one_to_the_next() {
     assert_eq!(second.key, b"door/b");
     tokio::time::sleep(SILENCE).await;
     assert!(!waiting[0].is_finished());
-    // The end of a lease unlocks as well.
+    // Revoking the lease also releases the lock.
     api.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id: 0xb }).await.unwrap();
     let third = tokio::time::timeout(PATIENCE, waiting.remove(0)).await.unwrap().unwrap().unwrap();
     assert_eq!(third.key, b"door/c");
     assert_eq!(third.header.unwrap().revision, api.list("door/").await.header.unwrap().revision);
 }
 
-/// A waiter that leaves removes its key. One whose lease ends meanwhile is told so.
+/// The key of a waiter that gives up is removed. A waiter whose lease ends gets an error.
 #[tokio::test]
-async fn who_waits_no_longer_leaves_the_queue() {
+async fn a_waiter_that_gives_up_leaves_the_queue() {
     let Some(api) = Api::start("locks that are not waited for", &[]).await else { return };
     let mut client = LockClient::new(api.channel.clone());
     for id in [0xa, 0xb, 0xc] {
@@ -89,7 +89,7 @@ async fn who_waits_no_longer_leaves_the_queue() {
     assert_eq!((refused.code(), refused.message()), (Code::Unknown, "mutex: session is expired"));
 }
 
-/// Without a lease the server grants one; a lease that is not there is refused.
+/// If the request has no lease, the server grants one. An unknown lease is rejected.
 #[tokio::test]
 async fn a_lock_needs_a_lease() {
     let Some(api) = Api::start("leases of locks", &[]).await else { return };
@@ -104,7 +104,7 @@ async fn a_lock_needs_a_lease() {
     assert_eq!(told.granted_ttl, 60);
 }
 
-/// A leader proclaims until it resigns; the next in the queue follows, and an observer sees each value.
+/// A leader can proclaim until it resigns. Then the next candidate takes over. An observer sees every value.
 #[tokio::test]
 async fn leaders_follow_each_other_and_are_observed() {
     let Some(api) = Api::start("elections", &[]).await else { return };
@@ -129,7 +129,7 @@ async fn leaders_follow_each_other_and_are_observed() {
     client.proclaim(proclaim(&first, "one and a half")).await.unwrap();
     let leads = client.leader(election()).await.unwrap().into_inner().kv.unwrap();
     assert_eq!((&leads.key[..], &leads.value[..]), (&b"office/a"[..], &b"one and a half"[..]));
-    // A campaign of who leads already is a proclamation.
+    // A campaign by the current leader acts as a proclamation.
     let again = client.campaign(campaign("one again", 0xa)).await.unwrap().into_inner().leader.unwrap();
     assert_eq!(again, first);
     assert!(!second.is_finished());
@@ -138,7 +138,7 @@ async fn leaders_follow_each_other_and_are_observed() {
     assert_eq!(second.key, b"office/b");
     let late = client.proclaim(proclaim(&first, "late")).await.unwrap_err();
     assert_eq!((late.code(), late.message()), (Code::Unknown, "election: not leader"));
-    // Who has nothing any more gives nothing up.
+    // Resigning a second time has no effect.
     client.resign(ResignRequest { leader: Some(first) }).await.unwrap();
     let mut values = Vec::new();
     while values.len() < 4 {
@@ -156,7 +156,7 @@ async fn leaders_follow_each_other_and_are_observed() {
 
 /// A candidate that leaves before it is elected is not elected later.
 #[tokio::test]
-async fn who_campaigns_no_longer_leaves_the_queue() {
+async fn a_candidate_that_gives_up_leaves_the_queue() {
     let Some(api) = Api::start("campaigns that are not waited for", &[]).await else { return };
     let mut client = ElectionClient::new(api.channel.clone());
     for id in [0xa, 0xb] {

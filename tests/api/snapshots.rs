@@ -1,7 +1,7 @@
-//! Snapshots between this server and etcd, in both directions, by both sets of tools.
+//! Exchanges snapshots between Tailwater and etcd in both directions, with the tools of both.
 //!
-//! What is compared is everything that a client can see: keys, every event since the compaction with what was before it,
-//! older states, leases with their keys, users and roles. `API_FULL=1` takes 100,000 keys.
+//! The tests compare everything that a client can see: keys, all events since the last compaction with their `prev_kv`,
+//! older revisions, leases with their keys, users and roles. `API_FULL=1` uses 100,000 keys.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,10 +22,10 @@ use tonic::transport::Channel;
 
 use crate::client::{PATIENCE, WatchStream, channel, full};
 
-/// Puts in one txn.
+/// Number of puts per transaction.
 const BATCH: usize = 100;
 
-/// A server of either kind, or none when a program is missing.
+/// Starts a server of either kind. Returns `None` if a required program is missing.
 async fn server(test: &str, kind: Kind) -> Option<Server> {
     for missing in [program(Kind::Tailwater), program(Kind::Etcd), tool("etcdutl")] {
         if let Err(error) = missing {
@@ -40,7 +40,7 @@ fn options() -> Options {
     Options { flags: Vec::new(), etcd_flags: vec!["--unsafe-no-fsync".into()] }
 }
 
-/// Keys with history: each put twice, some deleted, some made again, some under a lease; compacted halfway.
+/// Writes keys with history and compacts halfway through. Each key is put twice. Some are deleted, recreated or leased.
 async fn fill(url: &str) -> i64 {
     let keys = if full() { 100_000 } else { 3000 };
     let (mut kv, mut lease) = (KvClient::new(channel(url)), LeaseClient::new(channel(url)));
@@ -74,7 +74,7 @@ async fn fill(url: &str) -> i64 {
     revision
 }
 
-/// All that a client can see.
+/// Everything that a client can see.
 #[derive(Debug, PartialEq)]
 struct View {
     revision: i64,
@@ -97,7 +97,7 @@ async fn view(url: &str, from: i64, older: i64) -> View {
     View { revision, keys: now.kvs, older, events: events(channel, from, revision).await, leases }
 }
 
-/// Every event of these revisions, with what was before it.
+/// Returns all events in the revision range, with `prev_kv`.
 async fn events(channel: Channel, from: i64, to: i64) -> Vec<Event> {
     let create = pb::WatchCreateRequest {
         key: vec![0].into(),
@@ -138,7 +138,7 @@ fn run(program: &Path, arguments: &[&str]) -> String {
     out.into_owned()
 }
 
-/// `snapshot save` by the tool of either server.
+/// Runs `snapshot save` with the tool of either server.
 fn save(by: Kind, url: &str, file: &Path) {
     let program = match by {
         Kind::Tailwater => program(Kind::Tailwater).unwrap(),
@@ -147,7 +147,7 @@ fn save(by: Kind, url: &str, file: &Path) {
     run(&program, &["snapshot", "save", "--endpoints", url, file.to_str().unwrap()]);
 }
 
-/// `snapshot restore` by the tool that belongs to the server, and the server on what that made.
+/// Runs `snapshot restore` with the server's own tool, then starts the server on the result.
 async fn restored(kind: Kind, file: &Path, flags: &[&str]) -> Server {
     let prepare = |data: &Path, peer: &str| {
         let program = if kind == Kind::Etcd { tool("etcdutl")? } else { program(Kind::Tailwater)? };
@@ -161,16 +161,16 @@ async fn restored(kind: Kind, file: &Path, flags: &[&str]) -> Server {
     Server::start_on(kind, &options(), prepare).await.unwrap()
 }
 
-/// The same keys, history and leases go to an etcd, from there to a tailwater, and are the same at each place.
+/// Both etcd and Tailwater restore a Tailwater snapshot with the same keys, history and leases.
 #[tokio::test]
-async fn a_snapshot_of_a_tailwater_is_restored_by_both() {
+async fn both_servers_restore_a_tailwater_snapshot() {
     let Some(origin) = server("snapshot to etcd", Kind::Tailwater).await else { return };
     there_and_back(origin).await;
 }
 
-/// The other way round.
+/// Both etcd and Tailwater restore an etcd snapshot with the same keys, history and leases.
 #[tokio::test]
-async fn a_snapshot_of_an_etcd_is_restored_by_both() {
+async fn both_servers_restore_an_etcd_snapshot() {
     let Some(origin) = server("snapshot from etcd", Kind::Etcd).await else { return };
     there_and_back(origin).await;
 }
@@ -194,7 +194,7 @@ async fn there_and_back(origin: Server) {
     for (kind, file) in [(Kind::Etcd, &first), (Kind::Tailwater, &second)] {
         let copy = restored(kind, file, &[]).await;
         assert_eq!(view(copy.url(), oldest, oldest + 5).await, wanted, "restored by {kind:?}");
-        // It goes on where the original was.
+        // The copy continues from the original's revision.
         let mut kv = KvClient::new(channel(copy.url()));
         let put = pb::PutRequest { key: b"after".to_vec().into(), ..Default::default() };
         let revision = kv.put(put).await.unwrap().into_inner().header.unwrap().revision;
@@ -202,7 +202,7 @@ async fn there_and_back(origin: Server) {
     }
 }
 
-/// The compacted revision: the lowest at which a read is answered.
+/// Finds the compacted revision, which is the lowest readable one.
 async fn oldest_readable(url: &str, guess: i64) -> i64 {
     let mut kv = KvClient::new(channel(url));
     let (mut low, mut high) = (1, guess.max(2) * 2);
@@ -218,7 +218,7 @@ async fn oldest_readable(url: &str, guess: i64) -> i64 {
     low
 }
 
-/// A raised revision is compacted: whoever watched the lost group learns that it is another.
+/// A bumped revision is marked as compacted, so watchers of the lost cluster learn that they can't resume.
 #[tokio::test]
 async fn a_raised_revision_is_compacted_on_both() {
     let Some(origin) = server("raised revision", Kind::Tailwater).await else { return };
@@ -248,7 +248,7 @@ async fn a_raised_revision_is_compacted_on_both() {
     }
 }
 
-/// The answers that root gets.
+/// Logs in as root and returns the auth revision.
 async fn auth_revision(url: &str) -> u64 {
     let mut auth = AuthClient::new(channel(url));
     let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
@@ -258,9 +258,9 @@ async fn auth_revision(url: &str) -> u64 {
     auth.auth_status(request).await.unwrap().into_inner().auth_revision
 }
 
-/// Users, roles and whether they matter.
+/// A snapshot preserves users, roles and whether auth is enabled.
 #[tokio::test]
-async fn users_and_roles_go_along() {
+async fn a_snapshot_preserves_users_and_roles() {
     for kind in [Kind::Tailwater, Kind::Etcd] {
         let Some(origin) = server("auth in snapshots", kind).await else { return };
         let mut auth = AuthClient::new(channel(origin.url()));
@@ -306,9 +306,9 @@ async fn users_and_roles_go_along() {
     }
 }
 
-/// The data directory of an etcd that was stopped.
+/// Tailwater can restore from the data directory of a stopped etcd.
 #[tokio::test]
-async fn an_etcds_data_directory_is_restored() {
+async fn an_etcd_data_directory_can_be_restored() {
     let Some(mut origin) = server("restore of a data directory", Kind::Etcd).await else { return };
     let last = fill(origin.url()).await;
     let oldest = oldest_readable(origin.url(), last / 2).await;
@@ -320,16 +320,16 @@ async fn an_etcds_data_directory_is_restored() {
         .unwrap();
     let refused = String::from_utf8_lossy(&in_use.stderr).into_owned();
     assert!(!in_use.status.success() && refused.contains("is used by another process"), "{refused}");
-    // Its database is written behind its log, by a tenth of a second.
+    // etcd's database lags its log by up to 100 ms.
     tokio::time::sleep(Duration::from_secs(1)).await;
     origin.kill().unwrap();
     let copy = restored(Kind::Tailwater, &origin.data(), &[]).await;
     assert_eq!(view(copy.url(), oldest, oldest + 5).await, wanted);
 }
 
-/// A snapshot shows one revision while writes go on, and its messages are those of etcd.
+/// A snapshot taken under writes captures a single revision, and its messages have etcd's format.
 #[tokio::test]
-async fn a_snapshot_is_of_one_revision_while_writes_go_on() {
+async fn a_snapshot_under_writes_captures_one_revision() {
     let Some(origin) = server("snapshot under load", Kind::Tailwater).await else { return };
     fill(origin.url()).await;
     let url = origin.url().to_owned();
@@ -372,7 +372,7 @@ async fn a_snapshot_is_of_one_revision_while_writes_go_on() {
     writer.abort();
 }
 
-/// A server's snapshot with one key of this value.
+/// Saves a snapshot that holds one key with `value`.
 async fn small(value: &str, file: &Path) {
     let origin = Server::start(Kind::Tailwater, &options()).await.unwrap();
     let put = pb::PutRequest { key: b"k".to_vec().into(), value: value.to_owned().into(), ..Default::default() };
@@ -385,9 +385,9 @@ async fn hash(url: &str) -> (u32, i64) {
     (hash.hash, hash.hash_revision)
 }
 
-/// Members that are restored from one file are a group, which takes in members that begin with nothing.
+/// Members restored from the same file form a cluster that new, empty members can join.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_is_restored_and_grows() {
+async fn a_restored_cluster_accepts_a_new_member() {
     if let Err(error) = program(Kind::Tailwater) {
         return left_out("restored group", &format!("{error:#}"));
     }
@@ -405,12 +405,12 @@ async fn a_group_is_restored_and_grows() {
     let get = pb::RangeRequest { key: b"k".to_vec().into(), ..Default::default() };
     let found = KvClient::new(channel(cluster.url(1))).range(get).await.unwrap().into_inner();
     assert_eq!((found.header.unwrap().revision, &found.kvs[0].value[..]), (2, &b"v"[..]));
-    // One of them goes for good, and another comes with nothing: the log does not reach back to what was restored.
+    // Replace one member with an empty one. The raft log doesn't contain the restored data.
     let mut members = ClusterClient::new(channel(cluster.url(1)));
     let all = members.member_list(pb::MemberListRequest::default()).await.unwrap().into_inner().members;
     let gone = all.iter().find(|member| member.name == "m0").unwrap().id;
     cluster.kill(0).unwrap();
-    // It may have led.
+    // The killed member may have been the leader.
     while let Err(refused) = members.member_remove(pb::MemberRemoveRequest { id: gone }).await {
         if refused.message() == "etcdserver: member not found" {
             break;
@@ -420,7 +420,7 @@ async fn a_group_is_restored_and_grows() {
     }
     let url = cluster.replace(0).await.unwrap();
     let add = pb::MemberAddRequest { peer_ur_ls: vec![url], ..Default::default() };
-    // Before a member may be added, a quorum must have been connected for as long as etcd asks for.
+    // As in etcd, a quorum must have been connected for some time before a member can be added.
     let deadline = Instant::now() + Duration::from_secs(30);
     while let Err(refused) = members.member_add(add.clone()).await {
         assert_eq!(refused.message(), "etcdserver: unhealthy cluster");
@@ -434,9 +434,9 @@ async fn a_group_is_restored_and_grows() {
     cluster.finish();
 }
 
-/// Members that were restored from different files have nothing to do with each other.
+/// Members restored from different files must not form a cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_begin_with_different_files_refuse_each_other() {
+async fn members_restored_from_different_files_reject_each_other() {
     if let Err(error) = program(Kind::Tailwater) {
         return left_out("members of different files", &format!("{error:#}"));
     }
@@ -453,7 +453,7 @@ async fn members_that_begin_with_different_files_refuse_each_other() {
         assert!(begin.elapsed() < PATIENCE, "they don't notice");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // They had time for some elections.
+    // Allow time for several elections.
     tokio::time::sleep(Duration::from_secs(3)).await;
     for slot in 0..2 {
         let answer = tokio::time::timeout(Duration::from_secs(1), own_value(cluster.url(slot))).await;
@@ -462,14 +462,14 @@ async fn members_that_begin_with_different_files_refuse_each_other() {
     cluster.finish();
 }
 
-/// A value as this member has it, without asking a leader.
+/// Reads the member's local value, without asking the leader.
 async fn own_value(url: &str) -> Result<Vec<u8>, tonic::Status> {
     let get = pb::RangeRequest { key: b"k".to_vec().into(), serializable: true, ..Default::default() };
     let found = KvClient::new(channel(url)).range(get).await?.into_inner();
     Ok(found.kvs.first().map(|pair| pair.value.to_vec()).unwrap_or_default())
 }
 
-/// Reads a page of a node until it is as wanted.
+/// Polls a node's HTTP page until `is_wanted` accepts it.
 async fn page(url: &str, path: &str, is_wanted: impl Fn(&str) -> bool) {
     let begin = Instant::now();
     loop {
@@ -482,7 +482,7 @@ async fn page(url: &str, path: &str, is_wanted: impl Fn(&str) -> bool) {
     }
 }
 
-/// Waits until a node names just one node that doesn't take part because of its data, and its metric counts one.
+/// Waits until a node's status and metrics report exactly one node as turned away because of its data.
 async fn names_turned_away(url: &str, name: &str, kind: &str) {
     let is_named = |text: &str| {
         let status: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
@@ -498,7 +498,7 @@ async fn names_turned_away(url: &str, name: &str, kind: &str) {
     page(url, "/metrics", |text| text.contains(&metric)).await;
 }
 
-/// Two of three members are restored from a backup, and the third one goes on with its newer data.
+/// Two of three members are restored from a backup, while the third keeps running with its newer data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_a_restore_forgot_stands_aside_until_the_others_are_gone() {
     if let Err(error) = program(Kind::Tailwater) {
@@ -539,7 +539,7 @@ async fn a_member_that_a_restore_forgot_stands_aside_until_the_others_are_gone()
         names_turned_away(cluster.url(slot), "m0", "other_data").await;
     }
     names_turned_away(cluster.url(fanout), "f3", "other_history").await;
-    // After a restart it says the same, though it can't join.
+    // After a restart, the member reports the same reason, even though it can't join.
     cluster.kill(0).unwrap();
     cluster.launch(0).unwrap();
     let begin = Instant::now();
@@ -552,7 +552,7 @@ async fn a_member_that_a_restore_forgot_stands_aside_until_the_others_are_gone()
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     names_turned_away(cluster.url(0), "m0", "other_data").await;
-    // Nothing was written down: whoever is left can be looked at.
+    // Standing aside isn't persisted, so the member's data is readable again once the others are gone.
     [1, 2].into_iter().for_each(|slot| cluster.kill(slot).unwrap());
     let begin = Instant::now();
     while own_value(cluster.url(0)).await.ok().as_deref() != Some(b"newer") {

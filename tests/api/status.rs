@@ -1,11 +1,11 @@
-//! A member's own words about itself.
+//! The Status call.
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::client::Api;
 
-/// Status is never behind what the same client was told before, and what is applied was committed.
+/// Status reflects the client's earlier writes, and the applied index never exceeds the committed index.
 #[tokio::test]
 async fn status_follows_writes() {
     let Some(api) = Api::start("status", &[]).await else { return };

@@ -1,4 +1,4 @@
-//! Watch streams: progress, futures, and what ends them.
+//! Watch streams: progress notifications, future revisions and cancellation.
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
@@ -9,7 +9,7 @@ fn progress() -> RequestUnion {
     RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
 }
 
-/// A progress answer never comes before the events that it covers.
+/// A progress notification never arrives before the events that it covers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_15220_and_13766_progress_only_when_synced() {
     let Some(api) = Api::start("etcd_15220", &["--watch-progress-notify-interval=100ms"]).await else { return };
@@ -33,7 +33,7 @@ async fn etcd_15220_and_13766_progress_only_when_synced() {
             assert_eq!(revision_of(event), seen + 1, "a gap or a duplicate");
             seen = revision_of(event);
         }
-        // A request that is not answered while the watcher catches up is lost: ask again, among writes.
+        // A progress request may be dropped while the watcher catches up, so retry it between writes.
         if !answered {
             live = api.put("p/live", "v").await;
             stream.send(progress()).await;
@@ -41,7 +41,7 @@ async fn etcd_15220_and_13766_progress_only_when_synced() {
     }
 }
 
-/// Where replay meets what is live, nothing comes twice.
+/// No event is duplicated when a watcher switches from replay to live events.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_17247_no_duplicate_where_replay_meets_live() {
     let Some(api) = Api::start("etcd_17247", &[]).await else { return };
@@ -56,8 +56,8 @@ async fn etcd_17247_no_duplicate_where_replay_meets_live() {
         }
     });
     let mut readers = Vec::new();
-    // All share a connection, and this client's HTTP/2 gives one up that holds too many small unread messages: so they
-    // are few, and read at once.
+    // The streams share a connection, which the client's HTTP/2 library closes if too many small messages are unread.
+    // So open only a few streams and read them immediately.
     while !writer.is_finished() && readers.len() < 24 {
         let (mut stream, _) = WatchStream::open(api.channel.clone(), watch_prefix("d/", first)).await;
         readers.push(tokio::spawn(async move { stream.events_to(last).await }));
@@ -70,7 +70,7 @@ async fn etcd_17247_no_duplicate_where_replay_meets_live() {
     }
 }
 
-/// A watch of the future gets nothing before its revision, and progress does not speak for it.
+/// A watch that starts at a future revision gets neither events nor progress notifications before that revision.
 #[tokio::test]
 async fn etcd_20221_future_watch_begins_at_its_revision() {
     let Some(api) = Api::start("etcd_20221", &[]).await else { return };

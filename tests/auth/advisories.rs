@@ -1,4 +1,4 @@
-//! Cases from etcd's security advisories on auth; those on TLS are tested with TLS.
+//! Cases from etcd's security advisories about auth. The TLS tests cover the advisories about TLS.
 
 use bytes::Bytes;
 use prost::Message;
@@ -8,7 +8,7 @@ use tailwater_tests::{Kind, Options, RawClient, Server};
 
 use crate::client::{Verdict, add_user, enable, login, manage, op, password, put, range, servers, verdict, watch};
 
-/// CVE-2026-33343: operations of a nested txn passed unchecked.
+/// CVE-2026-33343: operations in a nested transaction skipped the permission check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nested_txns_need_the_same_rights() {
     let (cluster, clients) = servers().await;
@@ -38,9 +38,10 @@ async fn nested_txns_need_the_same_rights() {
     cluster.finish();
 }
 
-/// CVE-2026-33413: methods that asked nobody who they were. The table has them all; these are the ones of the advisory.
+/// CVE-2026-33413: some methods didn't require authentication. This tests the methods in the advisory, and `table.rs`
+/// tests all methods.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_gets_nothing() {
+async fn anonymous_callers_are_rejected() {
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
     for client in &clients {
@@ -61,9 +62,9 @@ async fn nobody_gets_nothing() {
     cluster.finish();
 }
 
-/// GHSA-xg4h-6gfc-h4m8: the right to one key let a watch from that key to the end through.
+/// GHSA-xg4h-6gfc-h4m8: permission for one key allowed a watch on all keys from that key onward.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_right_to_one_key_is_none_to_what_follows() {
+async fn permission_for_one_key_does_not_cover_later_keys() {
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
     let root = login(&clients[0], "root").await;
@@ -86,9 +87,9 @@ async fn a_right_to_one_key_is_none_to_what_follows() {
     cluster.finish();
 }
 
-/// CVE-2021-28235: a password could be read in a debug page. Here neither a log at its loudest nor any file shows one.
+/// CVE-2021-28235: a debug page exposed a password. No password may appear in the debug log or in any data file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn passwords_are_nowhere() {
+async fn passwords_never_appear_in_logs_or_files() {
     let home = tempfile::tempdir().unwrap();
     let data = home.path().join("data");
     let flags = vec![
@@ -122,7 +123,7 @@ async fn passwords_are_nowhere() {
         }
     }
     let holds = |bytes: &[u8], text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
-    // So that the search is known to look at the right files: "$2a$04$" as it stands in the raft log.
+    // Confirm that the right files are searched: this is "$2a$04$" as encoded in the raft log.
     assert!(files.iter().any(|file| holds(file, "JDJhJDA0J")), "hashes are stored");
     for user in ["root", "right", "late", "changed", "mistaken"] {
         assert!(!files.iter().any(|file| holds(file, &password(user))), "the password of {user} is somewhere");

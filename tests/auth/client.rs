@@ -1,4 +1,4 @@
-//! Servers with auth on, and callers of them.
+//! Servers and client helpers for the auth tests.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tailwater_tests::{Failure, Kind, RawClient};
 
-/// A stream that says nothing for so long has taken its request.
+/// A stream that stays silent for this long is assumed to have accepted its request.
 const SILENCE: Duration = Duration::from_secs(3);
-/// Far beyond what an answer takes on a busy machine.
+/// Much longer than a response takes on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One member and one fanout behind it. Cheap hashes: it is not bcrypt that is tested.
+/// Starts one member and one fanout. The bcrypt cost is low because hashing isn't under test.
 pub(crate) async fn servers() -> (Cluster, [RawClient; 2]) {
     let mut setup = Setup::new(Kind::Tailwater, 1);
     setup.flags.push("--bcrypt-cost=4".into());
@@ -31,7 +31,7 @@ pub(crate) async fn ask<A: Message + Default>(client: &RawClient, path: &str, re
     A::decode(answer.unwrap_or_else(|failure| panic!("{path}: {failure:?}"))).unwrap()
 }
 
-/// The same of the Auth service, whose answers tell nothing but success.
+/// Makes a call to the Auth service that must succeed, and discards the response.
 pub(crate) async fn manage(client: &RawClient, method: &str, request: impl Message) {
     let path = format!("/etcdserverpb.Auth/{method}");
     client.unary(&path, request.encode_to_vec().into()).await.unwrap_or_else(|failure| panic!("{path}: {failure:?}"));
@@ -50,7 +50,7 @@ pub(crate) async fn add_user(client: &RawClient, name: &str) {
     manage(client, "UserAdd", pb::AuthUserAddRequest { name, password, ..Default::default() }).await;
 }
 
-/// A role that permits everything with these ranges.
+/// Adds a role with read and write permission for `ranges`.
 pub(crate) async fn add_role(client: &RawClient, name: &str, ranges: &[(&str, &str)]) {
     manage(client, "RoleAdd", pb::AuthRoleAddRequest { name: name.into() }).await;
     for (key, end) in ranges {
@@ -61,19 +61,19 @@ pub(crate) async fn add_role(client: &RawClient, name: &str, ranges: &[(&str, &s
     }
 }
 
-/// A user's name and password.
+/// Returns the password of `user`.
 pub(crate) fn password(user: &str) -> String {
     format!("{user}'s word")
 }
 
-/// The client as this user.
+/// Returns a client that is logged in as `user`.
 pub(crate) async fn login(client: &RawClient, user: &str) -> RawClient {
     let request = pb::AuthenticateRequest { name: user.into(), password: password(user) };
     let answer: pb::AuthenticateResponse = ask(client, "/etcdserverpb.Auth/Authenticate", request).await;
     client.with_token(&answer.token).unwrap()
 }
 
-/// Turns auth on: `right` may do everything with what begins with `a`, `wrong` with what begins with `z`.
+/// Enables auth. The user `right` has full access to the prefix `a`, and the user `wrong` to the prefix `z`.
 pub(crate) async fn enable(client: &RawClient) {
     for user in ["root", "right", "wrong"] {
         add_user(client, user).await;
@@ -104,18 +104,18 @@ pub(crate) fn op(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The verdict of auth on a call. If the call passes, its own outcome doesn't matter here.
+/// The result of a call's auth check. A call that passes the check may still fail for other reasons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Passes,
     /// No credentials.
     Empty,
     Denied,
-    /// The token is none.
+    /// The token is invalid.
     Token,
-    /// An election's observer is told of any failure only that it is over, as in etcd.
+    /// An Observe stream closed early. As in etcd, observers get this error for any failure.
     Closed,
-    /// The method is not there in this version.
+    /// This version doesn't serve the method.
     Unserved,
 }
 
@@ -131,7 +131,7 @@ impl Verdict {
         }
     }
 
-    /// Inside a watch stream etcd writes what Go prints of an error.
+    /// On a watch stream, etcd sends the error as Go formats it.
     fn of_watch(response: &pb::WatchResponse) -> Self {
         match response.cancel_reason.as_str() {
             "rpc error: code = InvalidArgument desc = etcdserver: user name is empty" => Self::Empty,
@@ -143,7 +143,7 @@ impl Verdict {
     }
 }
 
-/// Calls any method with one request, and hears the first answer.
+/// Sends one request to any method and classifies the first response.
 pub(crate) async fn verdict(client: &RawClient, path: &str, body: Bytes) -> Verdict {
     let requests = futures_util::stream::iter([body]).chain(futures_util::stream::pending());
     let is_single = !path.ends_with("/Watch") && !path.ends_with("KeepAlive");

@@ -1,4 +1,4 @@
-//! Every method × every kind of caller.
+//! Calls every method as every kind of caller.
 
 use bytes::Bytes;
 use prost::Message;
@@ -13,13 +13,13 @@ use crate::client::{
 const LEASE: i64 = 77;
 const CANCEL: i32 = pb::downgrade_request::DowngradeAction::Cancel as i32;
 
-/// The callers that may call a method.
+/// What a caller needs in order to call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     Nothing,
-    /// Being somebody.
+    /// A login as any user.
     User,
-    /// The rights of the user `right`, or being that user.
+    /// The permissions or the identity of the user `right`.
     Rights,
     Root,
 }
@@ -28,7 +28,7 @@ fn row(path: &'static str, needs: Needs, request: &impl Message) -> (&'static st
     (path, needs, request.encode_to_vec().into())
 }
 
-/// One request for each method that has rules of its own; for what takes several kinds of request, several.
+/// Returns one request per method, or several if the method's rules depend on the request.
 fn rows() -> Vec<(&'static str, Needs, Bytes)> {
     use Needs::{Nothing, Rights, Root, User};
     let serializable = pb::RangeRequest { serializable: true, ..range("a", "b") };
@@ -122,12 +122,12 @@ fn rows() -> Vec<(&'static str, Needs, Bytes)> {
         row("/v3lockpb.Lock/Unlock", Rights, &lock::UnlockRequest { key: "a-l/1".into() }),
         row("/grpc.health.v1.Health/Check", Nothing, &pb::StatusRequest {}),
         row("/grpc.health.v1.Health/Watch", Nothing, &pb::StatusRequest {}),
-        // The last: root's call ends auth.
+        // This must be last, because root's call disables auth.
         row("/etcdserverpb.Auth/AuthDisable", Root, &pb::AuthDisableRequest {}),
     ]
 }
 
-/// Neither gains a method alone.
+/// Every method in the proto files must have a row.
 #[test]
 fn the_table_names_every_method() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
@@ -147,14 +147,14 @@ fn the_table_names_every_method() {
 enum Who {
     /// No token.
     Nobody,
-    /// A token that nobody made.
+    /// A token that no server issued.
     Forged,
-    /// A user without rights to what is asked for.
+    /// A user without permission for the requested keys.
     Wrong,
     Right,
-    /// The user `right` after its role was taken, on the same connection with the same token.
+    /// The user `right` after its role was revoked, with the same connection and token.
     Revoked,
-    /// The same after the user was deleted.
+    /// The user `right` after it was deleted, with the same connection and token.
     Deleted,
     Root,
 }
@@ -166,16 +166,16 @@ fn expected(who: Who, needs: Needs, path: &str) -> Verdict {
         (Who::Nobody, _) => Verdict::Empty,
         (Who::Forged | Who::Deleted, _) => Verdict::Token,
         (_, Needs::User) | (Who::Right, Needs::Rights) => Verdict::Passes,
-        // Who one is stays when what one may is gone.
+        // A user without permissions can still look itself up.
         (Who::Revoked, Needs::Rights) if is_own_user => Verdict::Passes,
         (Who::Wrong | Who::Right | Who::Revoked, _) => Verdict::Denied,
     }
 }
 
-/// A lease with a key of `right`, and nothing that depends on what was called before.
+/// Sets up a lease with a key that `right` may access, regardless of earlier calls.
 async fn prepare(root: &RawClient) {
     let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 600 };
-    // It may be there.
+    // The lease may already exist.
     drop(root.unary("/etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec().into()).await);
     let leased = pb::PutRequest { lease: LEASE, ..put("a1") };
     let _: pb::PutResponse = ask(root, "/etcdserverpb.KV/Put", leased).await;
@@ -219,17 +219,17 @@ async fn every_method_for_every_caller() {
         wrong.extend(check(server, Who::Revoked, &right).await);
         manage(&root, "UserDelete", pb::AuthUserDeleteRequest { name: "right".into() }).await;
         wrong.extend(check(server, Who::Deleted, &right).await);
-        // For the next server.
+        // Recreate the user for the next server.
         crate::client::add_user(&root, "right").await;
         manage(&root, "UserGrantRole", grant_role("right", "right")).await;
         wrong.extend(check(server, Who::Root, &root).await);
-        // Nobody needs anything now.
+        // Auth is now disabled.
         let status: pb::AuthStatusResponse =
             ask(client, "/etcdserverpb.Auth/AuthStatus", pb::AuthStatusRequest {}).await;
         assert!(!status.enabled);
         let _: pb::PutResponse = ask(client, "/etcdserverpb.KV/Put", put("b")).await;
         manage(client, "AuthEnable", pb::AuthEnableRequest {}).await;
-        // The token of before is of another time.
+        // Tokens from before auth was disabled are no longer valid.
         let stale = root.unary("/etcdserverpb.KV/Put", put("b").encode_to_vec().into()).await.unwrap_err();
         assert_eq!(stale.message, "etcdserver: invalid auth token");
     }

@@ -20,12 +20,12 @@ async fn put_by(client: &RawClient) -> Verdict {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_counts_on_every_process_and_after_a_restart() {
+async fn a_token_works_on_every_node_and_after_a_restart() {
     let (mut cluster, [member, fanout]) = servers().await;
     let off = (9, "etcdserver: authentication is not enabled".to_owned());
     assert_eq!(login_failure(&member, "root", "x").await, off);
     enable(&member).await;
-    // Known at the fanout as soon as it was done at the member.
+    // The fanout knows the users as soon as the member has acknowledged them.
     let by_fanout = login(&fanout, "right").await;
     let by_member = login(&member, "right").await;
     for (from, to) in [(&by_fanout, &member), (&by_member, &fanout)] {
@@ -45,7 +45,7 @@ async fn a_login_counts_on_every_process_and_after_a_restart() {
     let begun = Instant::now();
     let body = || put("a1").encode_to_vec().into();
     while let Err(failure) = restarted.unary("/etcdserverpb.KV/Put", body()).await {
-        // Not there yet, or without a leader.
+        // The member is still starting, or has no leader.
         assert_eq!(failure.code, 14, "{failure:?}");
         assert!(begun.elapsed() < PATIENCE, "{failure:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -54,7 +54,7 @@ async fn a_login_counts_on_every_process_and_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_password_ends_what_the_old_one_opened() {
+async fn changing_a_password_invalidates_tokens() {
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
     for client in &clients {
@@ -77,17 +77,17 @@ async fn a_new_password_ends_what_the_old_one_opened() {
             ..Default::default()
         };
         manage(&root, "UserChangePassword", back).await;
-        // The same password again is another hash.
+        // Restoring the old password produces a new hash.
         assert_eq!(put_by(&right).await, Verdict::Token);
         assert_eq!(put_by(&login(client, "right").await).await, Verdict::Passes);
     }
     cluster.finish();
 }
 
-/// Clients may send a hash instead of a password, and the same one again.
+/// Clients may send a hash instead of a password, and may send the same hash twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_hash_again_ends_tokens_too() {
-    // Of "p".
+async fn setting_the_same_hash_again_invalidates_tokens() {
+    // The hash of "p".
     const HASH: &str = "JDJiJDA0JGhXNlp0S01nb2RNb2dCcUVwcnZNak9HTFo3eWNUVjFuZC9QRnBET3h2eVZnNzBoeEgweW0y";
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
@@ -129,9 +129,9 @@ async fn a_user_without_a_password_cannot_log_in() {
     cluster.finish();
 }
 
-/// Both have the same key, so each knows the tokens that the other signs.
+/// Both servers have the same key, so each accepts the tokens that the other signs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_json_web_token_is_one_for_etcd_too() {
+async fn json_web_tokens_are_interchangeable_with_etcd() {
     if let Err(error) = program(Kind::Etcd) {
         left_out("json web tokens", &format!("{error:#}"));
         return;
@@ -145,7 +145,7 @@ async fn a_json_web_token_is_one_for_etcd_too() {
     let clients = [&etcd, &tailwater].map(|server| RawClient::new(server.url()).unwrap());
     let mut logged_in = Vec::new();
     for client in &clients {
-        // The same changes, so that the token names the same auth revision.
+        // Make the same changes on both, so that the tokens carry the same auth revision.
         enable(client).await;
         logged_in.push([login(client, "right").await, login(client, "root").await]);
     }

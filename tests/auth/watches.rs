@@ -1,4 +1,4 @@
-//! Watches under auth that changes.
+//! How auth changes affect open watches.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -11,7 +11,7 @@ use tonic::Streaming;
 
 use crate::client::{PATIENCE, add_role, ask, enable, grant_role, login, manage, put, revoke_role, servers, watch};
 
-/// A watch stream with these watchers.
+/// Opens a stream and creates `watches` on it.
 async fn open(client: &RawClient, watches: Vec<pb::WatchRequest>) -> (mpsc::Sender<Bytes>, Streaming<Bytes>) {
     let (sender, requests) = mpsc::channel(watches.len());
     for watch in &watches {
@@ -43,7 +43,7 @@ const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: perm
 const EMPTY: &str = "rpc error: code = InvalidArgument desc = etcdserver: user name is empty";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_sees_nothing_after_its_right_is_gone() {
+async fn a_watch_sees_nothing_after_its_permission_is_revoked() {
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
     let root = login(&clients[0], "root").await;
@@ -55,7 +55,7 @@ async fn a_watch_sees_nothing_after_its_right_is_gone() {
         let (_sender, mut stream) = open(&right, vec![watch("a", "b"), watch("x", "y")]).await;
         put_by(&root, "a1").await;
         assert_eq!(keys(&next(&mut stream).await), [b"a1"]);
-        // A change that takes nothing changes nothing.
+        // Changes that don't reduce this user's permissions leave the watches open.
         manage(&root, "UserGrantRole", grant_role("wrong", "right")).await;
         manage(&root, "UserRevokeRole", revoke_role("wrong", "right")).await;
         put_by(&root, "x1").await;
@@ -73,7 +73,7 @@ async fn a_watch_sees_nothing_after_its_right_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_of_nobody_ends_when_auth_comes() {
+async fn enabling_auth_cancels_anonymous_watches() {
     let (cluster, clients) = servers().await;
     let mut streams = Vec::new();
     for client in &clients {

@@ -1,4 +1,7 @@
-//! `tailwater bench` as its users run it: what it prints, and that its validator can tell right from wrong.
+//! Runs every workload of `tailwater bench` against Tailwater and etcd, and checks the output.
+//!
+//! The benchmark's validator must also detect each fault that a proxy plants: a stale read, and an event that is
+//! dropped, duplicated, reordered or missing its `prev_kv`.
 
 use std::process::Output;
 
@@ -6,7 +9,7 @@ use anyhow::Context;
 use tailwater_tests::proxy::{Deviation, Proxy};
 use tailwater_tests::{Kind, Options, Server, left_out, program};
 
-/// Watchers of few keys with previous versions, and a load that ends soon.
+/// A short workload that watches a few keys with `prev_kv`.
 const WATCH: &[&str] = &[
     "watch",
     "--streams=6",
@@ -17,7 +20,7 @@ const WATCH: &[&str] = &[
     "--rate=200",
     "--seconds=2",
 ];
-/// Reads beside writes of the same key.
+/// Concurrent reads and writes of the same key.
 const RANGE: &[&str] = &["range", "--puts=300", "--clients=4", "--rate=1500", "--seconds=2"];
 
 async fn bench(endpoint: &str, arguments: &[&str]) -> anyhow::Result<Output> {
@@ -36,7 +39,7 @@ fn report(output: &Output) -> anyhow::Result<serde_json::Value> {
     serde_json::from_str(&text).with_context(|| format!("{text} {}", String::from_utf8_lossy(&output.stderr)))
 }
 
-/// A run that must find nothing wrong.
+/// Runs a benchmark that must succeed, and returns its report.
 async fn passes(endpoint: &str, arguments: &[&str]) -> anyhow::Result<serde_json::Value> {
     let output = bench(endpoint, arguments).await?;
     let report = report(&output)?;
@@ -45,7 +48,7 @@ async fn passes(endpoint: &str, arguments: &[&str]) -> anyhow::Result<serde_json
     Ok(report)
 }
 
-/// Ours, and a real etcd where there is one.
+/// Returns Tailwater, plus etcd if it is installed.
 fn kinds(test: &str) -> Vec<Kind> {
     let mut kinds = vec![Kind::Tailwater];
     match program(Kind::Etcd) {
@@ -118,7 +121,7 @@ async fn planted_faults_are_found() -> anyhow::Result<()> {
                 continue;
             }
             anyhow::ensure!(!output.status.success(), "{planted:?} was not found");
-            // A watcher that is one event short also ends the run with that as its reason.
+            // A missing event may instead abort the run with an error and no report.
             if let Ok(report) = report(&output) {
                 anyhow::ensure!(report["violations"].as_u64() > Some(0), "{planted:?}: {report}");
             }
@@ -128,7 +131,7 @@ async fn planted_faults_are_found() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_not_there_is_named() -> anyhow::Result<()> {
+async fn an_unreachable_endpoint_is_named_in_the_error() -> anyhow::Result<()> {
     let output = bench("http://127.0.0.1:1", &["put"]).await?;
     let text = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(!output.status.success() && text.contains("http://127.0.0.1:1 can't be reached"), "{text}");

@@ -1,4 +1,4 @@
-//! Members that come back with other peer addresses, which the group's list doesn't have yet.
+//! Members that restart with peer addresses that aren't in the member list yet.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::membership;
 use crate::run::{Run, amount, turn};
 use crate::workload::Amount;
 
-/// How long writes may take to go on once enough members run again.
+/// Maximum time for writes to resume once a quorum is running again.
 const RESUME_MAX: Duration = Duration::from_secs(20);
 
-/// Two of three members move at once, so that there is no leader until they have found the third. Nobody can change the list
-/// before. Then the third moves, too.
+/// Moves two of three members at once. Until they find the third, there is no leader and the member list can't be
+/// updated. Then moves the third member.
 async fn scenario(setup: Setup, amount: &Amount) -> anyhow::Result<()> {
     let mut run = Run::start(Cluster::start(setup).await?, amount).await?;
     let mut ids = Vec::new();

@@ -1,4 +1,4 @@
-//! A member that was away while much was written and compacted, and is killed while it catches up.
+//! A member misses many writes and compactions, and is then killed repeatedly while it catches up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,14 +17,14 @@ use crate::run::{same_from, scaled, seed, turn};
 use crate::watchers::Stream;
 use crate::workload::ask;
 
-/// Bytes of each value.
+/// Size of each value.
 const VALUE_BYTES: usize = 1 << 10;
 const KEYS: u64 = 1000;
 /// Connections that fill the store.
 const LANES: u64 = 64;
-/// How long a request of the open load may take.
+/// Timeout for a request of the open-loop load.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
-/// Requests of the open load that may be under way; more would only hide that they wait.
+/// Maximum number of open-loop requests in flight. A higher limit would only hide a backlog.
 const UNDER_WAY_MAX: usize = 4096;
 /// How long the member may take to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(300);
@@ -41,7 +41,7 @@ async fn compact(cluster: &Cluster, slot: usize, revision: i64) -> anyhow::Resul
     Ok(())
 }
 
-/// Writes `count` values through `slots`; the last revision and the writes per second.
+/// Writes `count` values through `slots`. Returns the last revision and the writes per second.
 async fn fill(cluster: &Cluster, slots: &[usize], count: u64) -> anyhow::Result<(i64, u64)> {
     let begin = Instant::now();
     let mut lanes = JoinSet::new();
@@ -63,7 +63,7 @@ async fn fill(cluster: &Cluster, slots: &[usize], count: u64) -> anyhow::Result<
     Ok((newest, count * 1000 / milliseconds))
 }
 
-/// Requests that come at a fixed rate, whatever becomes of those before.
+/// Open-loop load: sends requests at a fixed rate without waiting for earlier ones.
 struct OpenLoad {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,
@@ -97,7 +97,7 @@ impl OpenLoad {
         Self { stop, sent, task }
     }
 
-    /// How many requests there were; all were answered.
+    /// Stops the load, checks that all requests succeeded, and returns their number.
     async fn end(self) -> anyhow::Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await??;
@@ -105,7 +105,7 @@ impl OpenLoad {
     }
 }
 
-/// A watch from below the compacted revision must say so, and nothing else.
+/// A watch from below the compacted revision must be canceled with that revision and no events.
 async fn compacted_is_told(cluster: &Cluster, slot: usize, compacted: i64) -> anyhow::Result<()> {
     let create =
         pb::WatchCreateRequest { key: "much/0000".into(), start_revision: compacted - 1, ..Default::default() };
@@ -144,7 +144,7 @@ async fn scenario(cluster: &mut Cluster, random: &mut StdRng) -> anyhow::Result<
         cluster.kill(behind)?;
     }
     cluster.launch(behind)?;
-    // A linearizable read: it has everything that was there when it was asked.
+    // A successful linearizable read proves that the member has caught up.
     while let Err(error) = cluster.wait_until_serving(behind).await {
         anyhow::ensure!(cluster.is_running(behind) && begin.elapsed() < CATCH_UP_MAX, error);
     }
@@ -162,13 +162,16 @@ fn report(line: &str) {
     println!("{line}");
 }
 
+/// The member misses 2,000 writes of 1 KiB (full run: 1,000,000). While it catches up, writes continue at half the fill
+/// rate and none may fail. Afterwards, it must match the others and cancel watches below the compacted revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_catches_up_while_writes_go_on() {
+async fn a_lagging_member_catches_up_under_writes() {
     let Some((_turn, mut setup)) = turn("catch-up", 3).await else { return };
-    // So few that the member needs a snapshot; in the full form etcd's own figures do.
+    // Keep so few entries that the member needs a snapshot. The full run uses etcd's default number of catch-up
+    // entries.
     let entries = scaled(500, 5000);
     setup.etcd_flags = vec![format!("--snapshot-count={entries}"), format!("--snapshot-catchup-entries={entries}")];
-    // In full the log is too short by itself.
+    // The full run writes enough to overflow a raft log of normal size.
     setup.tailwater_flags = vec![format!("--raft-log-bytes={}", scaled(256 << 10, 64 << 20))];
     setup.flags = vec![format!("--quota-backend-bytes={}", 8_i64 << 30)];
     let mut cluster = Cluster::start(setup).await.expect("a cluster");

@@ -1,4 +1,4 @@
-//! Certificates between members that expire while nobody looks.
+//! Peer certificates that expire unnoticed.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -18,7 +18,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// How long a write through one member may be refused.
 const REFUSED_MAX: Duration = Duration::from_secs(20);
 
-/// An authority, and the certificate that all members share.
+/// A certificate authority, and the certificate that all members share.
 struct Certificates {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -34,7 +34,7 @@ impl Certificates {
         Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(params, key) })
     }
 
-    /// Makes a certificate that is valid from a day ago until so many days from now, in the place of the one before.
+    /// Replaces the certificate with one that is valid from yesterday until `days` days from now.
     fn renew(&self, days: u32) -> anyhow::Result<()> {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -72,7 +72,7 @@ async fn write_everywhere(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes another member lead, and returns its slot.
+/// Transfers leadership to another member and returns its slot.
 async fn change_leader(cluster: &mut Cluster) -> anyhow::Result<usize> {
     let begin = tokio::time::Instant::now();
     loop {
@@ -119,11 +119,11 @@ async fn scenario(mut setup: Setup) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_when_the_leader_changes_after_peer_certificates_have_expired() {
-    // Members give up a handshake that takes longer than a second, as it may beside another cluster.
+async fn writes_survive_a_leader_change_after_peer_certificates_expire() {
+    // Run alone: handshakes time out after a second, which can happen while another cluster is running.
     let Some((_turn, setup)) = turn_alone("expired certificates", 3).await else { return };
     if setup.kind == Kind::Etcd {
-        // It reads the time without the C library, which the test replaces.
+        // etcd reads the time without the C library, so its clock can't be faked.
         return;
     }
     if let Err(error) = scenario(setup).await {

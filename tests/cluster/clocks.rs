@@ -1,6 +1,6 @@
-//! Members whose clocks differ by minutes, and are corrected while clients work.
+//! Members whose clocks differ by minutes and are corrected under load.
 //!
-//! The time of day must not matter to clients: writes, leases, watches and tokens go on as if all clocks were right.
+//! Clients must not notice: writes, leases, watches and tokens behave as if all clocks were correct.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -25,16 +25,16 @@ use crate::run::turn;
 
 /// How far each member's clock is ahead, in seconds. A token lives for 300 s.
 const AHEAD: [i64; 3] = [0, 420, -660];
-/// A lease that nobody renews, in seconds.
+/// TTL of the leases that are never renewed, in seconds.
 const TTL_SHORT: i64 = 3;
-/// A lease that is renewed every second.
+/// TTL of the leases that are renewed every second, in seconds.
 const TTL_KEPT: i64 = 5;
-/// The end of a lease may take this long beyond its TTL on a busy machine: far less than the clocks differ by.
+/// How late a lease may expire on a busy machine. This is far less than the clock skew.
 const LATE_MAX: Duration = Duration::from_secs(30);
 /// How long calls may be refused while the leader changes.
 const CHANGE_MAX: Duration = Duration::from_secs(20);
 
-/// Shows a token with each call.
+/// Attaches a token to each call.
 #[derive(Clone, Debug)]
 struct Token(AsciiMetadataValue);
 
@@ -45,7 +45,7 @@ impl Interceptor for Token {
     }
 }
 
-/// A member, as a client reaches it that has logged in.
+/// An authenticated connection to a member.
 type Service = InterceptedService<Channel, Token>;
 
 /// Logs in through a member.
@@ -58,7 +58,7 @@ async fn login(channel: Channel) -> anyhow::Result<Token> {
     Ok(Token(answer.await?.into_inner().token.parse()?))
 }
 
-/// Repeats a call while the leader changes. No other failure is taken.
+/// Retries a call during a leader change. Any other error is returned.
 async fn until_answered<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -> anyhow::Result<T> {
     let begin = Instant::now();
     loop {
@@ -93,7 +93,7 @@ async fn grant(service: &Service, key: &str, ttl: i64) -> anyhow::Result<i64> {
     Ok(granted.id)
 }
 
-/// Renews leases, one after the other, for ever. The test may have been too slow to renew one; no other may end.
+/// Keeps a lease alive forever. It may only expire if the test was too slow to renew it, and is then replaced.
 async fn keep(service: Service, slot: usize) -> anyhow::Result<()> {
     loop {
         let mut renewed = Instant::now();
@@ -124,15 +124,15 @@ fn seconds(ttl: i64) -> Duration {
     Duration::from_secs(ttl.unsigned_abs())
 }
 
-/// The events that a watcher of all keys was sent.
+/// The events that a watcher of all keys received.
 #[derive(Debug, Default)]
 struct Seen {
     revisions: Vec<i64>,
-    /// When it heard that a key was deleted.
+    /// When each key's delete event arrived.
     deleted: BTreeMap<String, Instant>,
 }
 
-/// Watches all keys through a member, for ever.
+/// Watches all keys through a member forever.
 async fn watch(service: Service, seen: Arc<Mutex<Seen>>) -> anyhow::Result<()> {
     let all = vec![0];
     let create = pb::WatchCreateRequest {
@@ -158,13 +158,13 @@ async fn watch(service: Service, seen: Arc<Mutex<Seen>>) -> anyhow::Result<()> {
     anyhow::bail!("the watch ended")
 }
 
-/// Three members with clocks of their own, and clients that have logged in.
+/// Three members with independent clocks, and their logged-in clients.
 struct Scene {
     cluster: Cluster,
     clocks: Vec<WallClock>,
-    /// One of each login.
+    /// The tokens from all logins so far.
     tokens: Vec<Token>,
-    /// The view through each member.
+    /// The events received through each member.
     seen: Vec<Arc<Mutex<Seen>>>,
     /// Watchers, and clients that renew leases. They end only when something fails.
     tasks: JoinSet<anyhow::Result<()>>,
@@ -187,7 +187,7 @@ impl Scene {
         let mut scene = Self { cluster, clocks, tokens: Vec::new(), seen: Vec::new(), tasks: JoinSet::new() };
         scene.login_everywhere().await?;
         for slot in 0..scene.cluster.size() {
-            // Each member is shown the token of another.
+            // Use a token that a different member issued.
             let service = scene.service(slot, (slot + 1) % scene.cluster.size())?;
             scene.tasks.spawn(keep(service.clone(), slot));
             scene.seen.push(Arc::default());
@@ -207,7 +207,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Writes through every member with every token that there is.
+    /// Writes through every member with every token.
     async fn use_all_tokens(&mut self) -> anyhow::Result<()> {
         for slot in 0..self.cluster.size() {
             for token in 0..self.tokens.len() {
@@ -221,7 +221,7 @@ impl Scene {
         }
     }
 
-    /// Makes a member lead. Returns its term.
+    /// Makes member `to` the leader and returns its term.
     async fn move_leader(&self, to: usize) -> anyhow::Result<u64> {
         let services =
             (0..self.cluster.size()).map(|slot| self.service(slot, 0)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -235,13 +235,13 @@ impl Scene {
             }
             anyhow::ensure!(begin.elapsed() < CHANGE_MAX, "member {to} doesn't get to lead");
             for client in &mut clients {
-                // Only the leader takes it, and what came of it shows in who leads.
+                // Only the leader accepts this. The next status call shows whether it worked.
                 client.move_leader(pb::MoveLeaderRequest { target_id }).await.ok();
             }
         }
     }
 
-    /// Lets leases run out that were granted through each member, while the leader's clock is corrected.
+    /// Grants a lease through each member, corrects the leader's clock, and checks that the leases expire on time.
     async fn correct_leader(&self, leader: usize) -> anyhow::Result<()> {
         let mut granted = Vec::new();
         for slot in 0..self.cluster.size() {
@@ -265,7 +265,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Every watcher has been sent each revision once.
+    /// Checks that every watcher received each revision exactly once.
     async fn check_watchers(&self) -> anyhow::Result<()> {
         let read = pb::RangeRequest { key: "a".into(), ..Default::default() };
         let answer = pb::kv_client::KvClient::new(self.service(0, 0)?).range(read).await?.into_inner();
@@ -287,7 +287,7 @@ impl Scene {
     }
 }
 
-/// How far the clock of the member was ahead that was elected in this term. Terms are numbered by it.
+/// Returns how many seconds ahead the clock of the leader of `term` was. Term numbers are derived from that clock.
 fn elected_ahead(term: u64) -> anyhow::Result<i64> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     Ok(i64::try_from(term >> 20)? - i64::try_from(now)?)
@@ -295,7 +295,7 @@ fn elected_ahead(term: u64) -> anyhow::Result<i64> {
 
 async fn scenario(setup: Setup) -> anyhow::Result<()> {
     let mut scene = Scene::new(setup).await?;
-    // First a clock that is ahead and goes back, then one that is behind and goes forward.
+    // First set a fast clock back, then set a slow clock forward.
     for leader in [1, 2] {
         let ahead = elected_ahead(scene.move_leader(leader).await?)?;
         anyhow::ensure!(
@@ -313,10 +313,10 @@ async fn scenario(setup: Setup) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clocks_that_differ_and_are_corrected_disturb_nobody() {
+async fn clock_skew_and_corrections_do_not_affect_clients() {
     let Some((_turn, setup)) = turn("clocks that differ", 3).await else { return };
     if setup.kind == Kind::Etcd {
-        // It reads the time without the C library, which the test replaces.
+        // etcd reads the time without the C library, so its clock can't be faked.
         return;
     }
     if let Err(error) = scenario(setup).await {

@@ -1,4 +1,4 @@
-//! Disks that are full, and disks that keep only what was synced.
+//! Full disks and power cuts.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,19 +13,19 @@ use tailwater_tests::{Cut, Kind, SyncedDisk, left_out};
 use crate::run::{Rounds, Run, amount, scaled, seed, turn};
 use crate::workload::Amount;
 
-/// Size of the small disk in MiB, short and in full: an etcd reserves two write-ahead files of 64 MB on it at once, and
-/// what ten minutes write must fit beside them.
+/// Size of the small disk in MiB, for the short and the full run. It must fit the two 64 MB write-ahead files that etcd
+/// preallocates and, in the full run, ten minutes of writes.
 const DISK_MIB: (usize, usize) = (256, 2048);
 /// Bytes that stay free when the disk is filled up.
 const LEFT_BYTES: u64 = 256 << 10;
-/// How long writes may take to go on without that member.
+/// Maximum time for writes to resume after a fault.
 const RESUME_MAX: Duration = Duration::from_secs(10);
 
-/// A small file system in memory; gone when dropped.
+/// A small tmpfs that is unmounted when dropped.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// None when this process may not mount.
+    /// Returns `None` if this process isn't allowed to mount.
     fn mount(at: &Path) -> Option<Self> {
         let size = format!("size={}m", scaled(DISK_MIB.0, DISK_MIB.1));
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tailwater-test"]).arg(at).output();
@@ -36,7 +36,7 @@ impl SmallDisk {
         self.0.join("filler")
     }
 
-    /// Takes all space but [`LEFT_BYTES`].
+    /// Fills the disk until only [`LEFT_BYTES`] are free.
     fn fill(&self) -> anyhow::Result<()> {
         let chunk = vec![1; 64 << 10];
         let mut file = std::fs::File::create(self.filler())?;
@@ -53,13 +53,13 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: the member may still run.
+        // Unmount lazily, because the member may still be running.
         let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
         debug_assert!(unmounted.is_ok_and(|status| status.success()), "what was mounted can be unmounted");
     }
 }
 
-/// Waits until the member on the full disk has ended, or says that it has no space.
+/// Waits until the member logs that its disk is full. Fails if it exits without doing so.
 async fn notices(cluster: &mut Cluster, slot: usize) -> anyhow::Result<()> {
     let begin = Instant::now();
     loop {
@@ -99,17 +99,18 @@ async fn full(setup: Setup, amount: &Amount) -> anyhow::Result<()> {
     run.end().await
 }
 
+/// The member must log "no space left", and the others must keep accepting writes. Mounting the tmpfs needs root.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_disk_is_full_leaves_the_others_alone() {
+async fn a_full_disk_does_not_affect_other_members() {
     let Some((_turn, setup)) = turn("a full disk", 3).await else { return };
-    // Larger values, so that the rest of the disk is used up soon.
+    // Larger values use up the remaining space quickly.
     let amount = Amount { value_bytes: 4 << 10, ..amount() };
     if let Err(error) = full(setup, &amount).await {
         panic!("SEED={}: {error:?}", amount.seed);
     }
 }
 
-/// Power cuts of all members at once under load, on disks that keep what was synced and perhaps some of the rest.
+/// Cuts power to all members at once under load. The disks keep synced data and a random part of the rest.
 async fn cuts(setup: Setup, rounds: usize, seed: u64, ignore_syncs: bool) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::new(setup).await?;
@@ -142,7 +143,7 @@ async fn cuts(setup: Setup, rounds: usize, seed: u64, ignore_syncs: bool) -> any
 async fn power_cuts(members: usize, ignore_syncs: bool) {
     let Some((_turn, setup)) = turn("power cuts", members).await else { return };
     if setup.kind == Kind::Etcd {
-        // It makes its system calls without the C library, which the layer replaces.
+        // etcd bypasses the C library, so the preloaded library has no effect.
         return;
     }
     let (rounds, seed) = (if ignore_syncs { 1 } else { scaled(3, 100) }, seed());
@@ -154,17 +155,19 @@ async fn power_cuts(members: usize, ignore_syncs: bool) {
     }
 }
 
+/// A single member loses no acknowledged write in 3 power cuts (full run: 100). Skipped on etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn power_cuts_of_one_member_alone_lose_nothing() {
+async fn power_cuts_of_a_single_member_lose_nothing() {
     power_cuts(1, false).await;
 }
 
+/// Three members lose no acknowledged write in 3 simultaneous power cuts (full run: 100). Skipped on etcd.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn power_cuts_of_all_members_lose_nothing() {
     power_cuts(3, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn planted_loss_of_all_that_was_synced_is_found() {
+async fn planted_loss_of_synced_data_is_found() {
     power_cuts(1, true).await;
 }

@@ -1,4 +1,4 @@
-//! Faults under load, each followed by all checks.
+//! Each test injects one kind of fault under load, then runs all checks. "Killed" means SIGKILL.
 
 use std::time::{Duration, Instant};
 
@@ -12,8 +12,8 @@ use crate::membership;
 use crate::run::{Rounds, Run, amount, scaled, seed, turn};
 use crate::workload::ask;
 
-/// How long writes may take to go on while a majority is connected. An election takes one to two seconds at default
-/// ticks, two or three where votes split; the machine may be busy.
+/// Maximum time for writes to resume while a majority is connected. With default timeouts, an election takes one to two
+/// seconds, or two to three after a split vote. The rest allows for a busy machine.
 pub(crate) const RESUME_MAX: Duration = Duration::from_secs(10);
 
 /// Runs `faults` on `members` members under load.
@@ -35,7 +35,7 @@ async fn pause(milliseconds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_alone_is_killed() {
+async fn the_only_member_is_killed() {
     under("one member", 1, async |run| {
         for () in Rounds::new(2) {
             pause(500).await;
@@ -82,7 +82,7 @@ async fn a_follower_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_are_killed_at_once() {
     under("kill all members", 3, async |run| {
-        // Fifty rounds at least in the full form; ten minutes hold more.
+        // The full run should have at least 50 rounds, and more than that fit in ten minutes.
         for () in Rounds::new(2) {
             pause(500).await;
             run.cluster.kill_all()?;
@@ -94,6 +94,7 @@ async fn all_are_killed_at_once() {
     .await;
 }
 
+/// A rolling restart with SIGTERM. Writes must continue while each member is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_restart_one_after_the_other() {
     under("rolling restart", 3, async |run| {
@@ -110,6 +111,7 @@ async fn members_restart_one_after_the_other() {
     .await;
 }
 
+/// The leader's links to both followers are alternately held and cut. The followers must elect a new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_cut_off() {
     under("partition of the leader", 3, async |run| {
@@ -119,7 +121,7 @@ async fn the_leader_is_cut_off() {
             let leader = run.cluster.leader().await?;
             run.cluster.isolate(leader, link);
             another_leads(run, leader).await?;
-            // The last leader's clients still ask it: what they read there must not be stale.
+            // Some clients still use the old leader. Their reads must not be stale.
             run.load.next_write(RESUME_MAX).await?;
             pause(1000).await;
             run.cluster.links().open_all();
@@ -129,6 +131,7 @@ async fn the_leader_is_cut_off() {
     .await;
 }
 
+/// Holds the outbound and then the inbound traffic, first of the leader and then of a follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_are_cut_one_way() {
     under("one-way cuts", 3, async |run| {
@@ -156,10 +159,11 @@ async fn links_are_cut_one_way() {
     .await;
 }
 
+/// The partitioned follower must keep serving serializable reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_is_cut_from_the_leader_but_not_from_its_readers() {
     under("follower cut from the leader", 3, async |run| {
-        // Once from the leader only, so that the other follower still hears it; once from everybody.
+        // Alternate between cutting the follower off from the leader only and from both other members.
         let kinds = [false, true].into_iter().cycle();
         for ((), from_all) in Rounds::new(2).zip(kinds) {
             pause(300).await;
@@ -183,6 +187,7 @@ async fn a_follower_is_cut_from_the_leader_but_not_from_its_readers() {
     .await;
 }
 
+/// Delays, holds and cuts links at random.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_are_slow_and_flap() {
     under("slow links", 3, async |run| {
@@ -205,6 +210,7 @@ async fn links_are_slow_and_flap() {
     .await;
 }
 
+/// Pauses the leader with SIGSTOP for about 3 s (full run: 15 s). The followers must elect a new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_paused() {
     under("SIGSTOP of the leader", 3, async |run| {
@@ -223,11 +229,11 @@ async fn the_leader_is_paused() {
     .await;
 }
 
+/// Removes a member and adds a new one, which joins as `existing`. A removed process must exit by itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_is_replaced() {
     under("replace a member", 3, async |run| {
-        // Alternately one that has died, and one that runs until it learns that it was removed. Every member in turn:
-        // the leader is among them.
+        // Alternate between removing a dead member and a running one. Every member gets a turn, including the leader.
         let turns = [(0, true), (1, false), (2, true), (0, false), (1, true), (2, false)].into_iter().cycle();
         for ((), (slot, dies_first)) in Rounds::new(2).zip(turns) {
             pause(300).await;
@@ -239,6 +245,7 @@ async fn a_member_is_replaced() {
     .await;
 }
 
+/// Random kills, stops, pauses, holds and cuts, some of them overlapping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_happens_at_random() {
     under("random faults", 3, async |run| {
@@ -255,7 +262,7 @@ async fn everything_happens_at_random() {
                 _ => run.cluster.links().set(slot, (slot + 1) % all.len(), Link::Cut),
             }
             pause(random.random_range(0..scaled(1500, 5000))).await;
-            // Else the next fault comes on top of this one, down to no majority.
+            // Without healing, faults accumulate and the cell may lose its majority.
             if untouched.is_empty() || random.random_bool(0.6) {
                 run.cluster.heal().await?;
                 untouched.clone_from(&all);
@@ -267,7 +274,7 @@ async fn everything_happens_at_random() {
     .await;
 }
 
-/// Waits until the others have another leader: the fault has had its effect.
+/// Waits until the other members have elected a new leader, which shows that the fault took effect.
 pub(crate) async fn another_leads(run: &Run, old: usize) -> anyhow::Result<()> {
     let others: Vec<usize> = run.cluster.others(old).collect();
     let begin = Instant::now();
@@ -278,12 +285,12 @@ pub(crate) async fn another_leads(run: &Run, old: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Some slot that does not lead.
+/// Returns the slot of a follower.
 async fn follower(run: &mut Run) -> anyhow::Result<usize> {
     Ok((run.cluster.leader().await? + 1) % run.cluster.size())
 }
 
-/// A member without a quorum still answers these.
+/// Checks that `slot` serves a serializable read, which needs no quorum.
 async fn serializable_read(run: &Run, slot: usize) -> anyhow::Result<()> {
     let read = Action::Read { serializable: true };
     let keys = ["kv/0".to_owned()];

@@ -1,4 +1,4 @@
-//! The requests and answers of clients, and the cluster's content in the end.
+//! The recorded requests and responses of clients, and the cluster's final contents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tailwater_api::mvccpb::{Event, KeyValue};
 pub(crate) struct Clock(Instant);
 
 impl Clock {
-    /// Begins now.
+    /// Starts the clock at zero.
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
@@ -27,17 +27,17 @@ impl Clock {
 pub(crate) enum Action {
     /// Reads one key.
     Read {
-        /// Without a quorum.
+        /// Whether to read without a quorum.
         serializable: bool,
     },
-    /// Writes a value that no other operation writes to all its keys, in one transaction when they are several.
+    /// Writes a unique value to all keys of the operation. Multiple keys are written in one transaction.
     Put {
         /// The value.
         value: String,
     },
-    /// Writes a unique value if the key's mod_revision (0: the key is absent) is as expected; else reads it.
+    /// Writes a unique value if the key has the expected mod_revision. Otherwise reads the key.
     Swap {
-        /// The mod_revision.
+        /// The expected mod_revision. 0 means that the key doesn't exist.
         expected: i64,
         /// The value.
         value: String,
@@ -51,36 +51,36 @@ pub(crate) enum Action {
 pub(crate) struct Version {
     /// The value.
     pub(crate) value: String,
-    /// Its mod_revision.
+    /// The key's mod_revision.
     pub(crate) revision: i64,
 }
 
 impl Version {
-    /// An event in the form in which a server sends it.
+    /// Converts a key-value pair from a server.
     pub(crate) fn of(kv: &KeyValue) -> Self {
         Self { value: text(&kv.value), revision: kv.mod_revision }
     }
 }
 
-/// A server's answer.
+/// A server's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// The revision in the header.
     pub(crate) revision: i64,
     /// Whether something was written.
     pub(crate) wrote: bool,
-    /// The findings of a read, or of a swap that wrote nothing.
+    /// The version that a read or a failed swap returned.
     pub(crate) found: Option<Version>,
 }
 
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// With this answer.
+    /// The operation succeeded.
     Ok(Answer),
-    /// It was refused and has no effect.
+    /// The operation was rejected and had no effect.
     Refused,
-    /// Nobody knows: it may have taken effect, or may yet.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
@@ -90,15 +90,15 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) keys: Vec<String>,
     pub(crate) action: Action,
-    /// When it began, by the run's clock.
+    /// Start time on the run's clock.
     pub(crate) call: u64,
-    /// When its end was known.
+    /// End time on the run's clock.
     pub(crate) end: u64,
     pub(crate) outcome: Outcome,
 }
 
 impl Operation {
-    /// The answer, if there is one.
+    /// The response, if there is one.
     pub(crate) fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
             Outcome::Ok(answer) => Some(answer),
@@ -106,7 +106,7 @@ impl Operation {
         }
     }
 
-    /// The value that it writes, if it writes one.
+    /// The value that the operation writes, if any.
     pub(crate) fn value(&self) -> Option<&str> {
         match &self.action {
             Action::Put { value } | Action::Swap { value, .. } => Some(value),
@@ -114,35 +114,35 @@ impl Operation {
         }
     }
 
-    /// Whether it must see everything that was acknowledged before it began.
+    /// Whether the operation must see every write that was acknowledged before it started.
     pub(crate) fn is_linearizable(&self) -> bool {
         self.action != Action::Read { serializable: true }
     }
 }
 
-/// One answer on a watch stream.
+/// One response on a watch stream.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
-    /// When it came.
+    /// Arrival time on the run's clock.
     pub(crate) at: u64,
     /// The revision in the header.
     pub(crate) revision: i64,
-    /// Its events; none in a progress notification.
+    /// The events. Empty for a progress notification.
     pub(crate) events: Vec<Event>,
 }
 
 /// One stream of a watcher, from its start or resumption to its end.
 #[derive(Clone, Debug)]
 pub(crate) struct Session {
-    /// The slot that served it.
+    /// The slot that served the stream.
     pub(crate) slot: usize,
-    /// The revision that was asked for.
+    /// The requested start revision.
     pub(crate) start: i64,
-    /// The answers after `created`.
+    /// The responses after `created`.
     pub(crate) replies: Vec<Reply>,
 }
 
-/// Everything that one watcher was sent.
+/// Everything that one watcher received.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Watched {
     pub(crate) sessions: Vec<Session>,
@@ -153,16 +153,16 @@ pub(crate) struct Watched {
 pub(crate) struct Record {
     pub(crate) operations: Vec<Operation>,
     pub(crate) watched: Vec<Watched>,
-    /// All events from revision 2 on, with prev_kv, as a member has them in the end.
+    /// All events from revision 2 onward, with prev_kv, read from a member after the run.
     pub(crate) log: Arc<Vec<Event>>,
-    /// The revision in the end.
+    /// The final revision.
     pub(crate) revision: i64,
 }
 
-/// The states of all keys at all revisions, by replay of the log.
+/// The state of every key at every revision, built by replaying the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct States {
-    /// By key: what each revision that touched it left.
+    /// For each key, the revisions that changed it and the resulting versions.
     keys: BTreeMap<String, Vec<(i64, Option<Version>)>>,
 }
 
@@ -196,7 +196,7 @@ pub(crate) fn is_put(event: &Event) -> bool {
     event.r#type == i32::from(tailwater_api::mvccpb::event::EventType::Put)
 }
 
-/// Bytes that are known to be text.
+/// Converts bytes that are known to be text.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -1,4 +1,4 @@
-//! The death of a leader under 200 writers, as clients notice it.
+//! Measures what clients see when the leader is killed under a load of 200 writers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,24 +17,24 @@ use crate::watchers::Stream;
 use crate::workload::ask;
 
 const WRITERS: usize = 200;
-/// A write that takes longer is given up, and the writer goes to another member.
+/// Timeout for a write. After it, the writer switches to another member.
 const WRITE_MAX: Duration = Duration::from_secs(1);
-/// The median over the rounds of the time until writes go on, at default ticks; the three of the short form are few, and
-/// the machine may do other things meanwhile.
+/// Limit on the median time for writes to resume, with default timeouts. The short run has a looser limit, because it
+/// has only three rounds and may share the machine.
 const RESUME_MEDIAN_MAX: Duration = Duration::from_secs(2);
 const RESUME_MEDIAN_MAX_SHORT: Duration = Duration::from_secs(5);
-/// Reads and watches on the other members must not wait for the election, which takes at least a second; what they may
-/// wait for is their share of a busy machine. In the full form that goes for each of them in each round, in the
-/// short form, which runs beside anything, for half of them: if they needed a leader, all would wait.
+/// Maximum wait for reads and watches on the surviving members. This allows for a busy machine, but not for an
+/// election, which takes at least a second. The full run applies it to every probe in every round. The short run may
+/// share the machine, so it checks the median: if readers needed a leader, all of them would wait.
 const PAUSE_MAX: Duration = Duration::from_millis(800);
-/// How long readers are watched before the leader dies.
+/// How long the probes run before the leader is killed.
 const BEFORE: Duration = Duration::from_millis(300);
-/// How long a writer rests after a failure.
+/// How long a writer waits after a failure.
 const AFTER_FAILURE: Duration = Duration::from_millis(100);
-/// How long a reader rests between two reads.
+/// Pause between two reads.
 const REST: Duration = Duration::from_millis(5);
 
-/// When the latest write that was acknowledged began, in nanoseconds of the run's clock.
+/// Start time of the latest acknowledged write, in nanoseconds on the run's clock.
 #[derive(Clone, Default)]
 struct Newest(Arc<AtomicU64>);
 
@@ -54,7 +54,7 @@ async fn write(index: usize, channels: Vec<Channel>, clock: Clock, newest: Newes
     }
 }
 
-/// Somebody who reads again and again, and how long he had to wait at most.
+/// A client that reads in a loop and records its longest wait.
 struct Probe {
     kind: &'static str,
     slot: usize,
@@ -83,7 +83,7 @@ impl Longest {
 }
 
 impl Probe {
-    /// Serializable reads.
+    /// Times serializable reads.
     fn reads(slot: usize, channel: Channel) -> Self {
         let (stop, longest) = (Arc::new(AtomicBool::new(false)), Longest::default());
         let (stopped, noted) = (Arc::clone(&stop), longest.clone());
@@ -100,7 +100,7 @@ impl Probe {
         Self { kind: "serializable reads", slot, longest, stop, task }
     }
 
-    /// New watches from an old revision, until their first event.
+    /// Times how long new watches from an old revision take to get their first event.
     fn watches(slot: usize, channel: Channel) -> Self {
         let (stop, longest) = (Arc::new(AtomicBool::new(false)), Longest::default());
         let (stopped, noted) = (Arc::clone(&stop), longest.clone());
@@ -119,7 +119,7 @@ impl Probe {
         Self { kind: "new watches", slot, longest, stop, task }
     }
 
-    /// One watch that goes on: how long it is silent although it is asked for progress.
+    /// Times progress requests on one long-lived watch.
     async fn progress(slot: usize, channel: Channel) -> anyhow::Result<Self> {
         let (stop, longest) = (Arc::new(AtomicBool::new(false)), Longest::default());
         let (stopped, noted) = (Arc::clone(&stop), longest.clone());
@@ -129,7 +129,7 @@ impl Probe {
             while !stopped.load(Ordering::Relaxed) {
                 let begin = Instant::now();
                 stream.ask_for_progress();
-                // etcd leaves a question unanswered while a watch of the stream catches up: ask again.
+                // etcd ignores a progress request while a watch on the stream is catching up, so retry.
                 let answer = loop {
                     match tokio::time::timeout(REST * 4, stream.answers.message()).await {
                         Ok(answer) => break answer?.context("the watch ended")?,
@@ -154,10 +154,10 @@ impl Probe {
     }
 }
 
-/// The longest waits by kind of reader, of each member and round.
+/// For each kind of probe, the longest wait per member and round.
 type Waits = BTreeMap<&'static str, Vec<Duration>>;
 
-/// Kills the leader; how long no write went through.
+/// Kills the leader and returns how long writes were unavailable.
 async fn round(cluster: &mut Cluster, clock: Clock, newest: &Newest, waits: &mut Waits) -> anyhow::Result<Duration> {
     let leader = cluster.leader().await?;
     let mut probes = Vec::new();
@@ -219,6 +219,8 @@ fn report(line: &str) {
     println!("{line}");
 }
 
+/// Writes must resume within a median of 5 s (full run: 2 s). Serializable reads and watches on the other members may
+/// wait at most 0.8 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_resume_soon_and_readers_notice_nothing() {
     let Some((_turn, setup)) = turn_alone("leader loss", 3).await else { return };

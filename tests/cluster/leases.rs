@@ -1,4 +1,4 @@
-//! Leases that are kept alive over leader changes and pauses, and leases that are not.
+//! Renewal and expiry of leases across leader changes and pauses.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,19 +21,19 @@ use crate::watchers::Stream;
 use crate::workload::ask;
 
 const TTL: Duration = Duration::from_secs(5);
-/// Each lease is kept alive so often, as etcd's client does.
+/// Interval between keepalives for a lease, the same as in etcd's client.
 const KEEP_EVERY: Duration = Duration::from_millis(1667);
-/// An answer that takes longer is not waited for: the keeper goes to another member.
+/// Timeout for a response. After it, the client switches to another member.
 const ANSWER_MAX: Duration = Duration::from_millis(1200);
 /// Leases on one keepalive stream.
 const LEASES_PER_STREAM: usize = 50;
-/// Leases that are granted at a time.
+/// Number of concurrent grants.
 const GRANT_LANES: usize = 32;
-/// An expiry may take this long beyond TTL and election.
+/// Extra time allowed for expiry, on top of the TTL and the election.
 const EXPIRY_GRACE: Duration = Duration::from_secs(2);
-/// The end of all of them at once may take this long beyond that.
+/// Further time allowed when all leases expire at once.
 const LAST_GRACE: Duration = Duration::from_secs(10);
-/// Raft entries that keepalives of all leases may add in three seconds: none are theirs; others may checkpoint leases.
+/// Maximum raft log growth during three seconds of keepalives. Keepalives add no entries, but lease checkpoints may.
 const ENTRIES_MAX: u64 = 20;
 
 type Client = pb::lease_client::LeaseClient<Channel>;
@@ -42,11 +42,11 @@ type Client = pb::lease_client::LeaseClient<Channel>;
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     id: i64,
-    /// Until then it must live: a TTL after the call of the grant or of the last keepalive that was answered.
+    /// Earliest allowed expiry: one TTL after the grant or the last successful keepalive was sent.
     lives_until: u64,
 }
 
-/// All leases by number, as their keepers know them.
+/// All leases by number, updated by the keepalive tasks.
 type Leases = Arc<Mutex<BTreeMap<usize, Lease>>>;
 
 fn nanoseconds(duration: Duration) -> u64 {
@@ -93,7 +93,7 @@ async fn grant_all(
     Ok(leases)
 }
 
-/// Grants leases and has them kept alive by `keepers`, from the first on while the others are granted.
+/// Grants leases in batches. Each batch immediately gets a keepalive task in `keepers`.
 async fn grant_and_keep(
     cluster: &Cluster,
     count: usize,
@@ -116,11 +116,11 @@ fn channels(cluster: &Cluster) -> anyhow::Result<Vec<Channel>> {
     (0..cluster.size()).map(|slot| cluster.channel(slot)).collect()
 }
 
-/// Keeps leases alive for ever, on a stream that goes to the next member when it breaks.
+/// Keeps leases alive forever, switching to the next member whenever the stream breaks.
 async fn keep(numbers: Vec<usize>, mut slot: usize, channels: Vec<Channel>, leases: Leases, clock: Clock) {
     loop {
         let stream = keep_on(&numbers, channels[slot % channels.len()].clone(), &leases, clock);
-        // It ends only when it breaks.
+        // This only returns when the stream breaks.
         drop(stream.await);
         slot += 1;
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -130,7 +130,7 @@ async fn keep(numbers: Vec<usize>, mut slot: usize, channels: Vec<Channel>, leas
 async fn keep_on(numbers: &[usize], channel: Channel, leases: &Leases, clock: Clock) -> anyhow::Result<()> {
     let (requests, bodies) = mpsc::channel(LEASES_PER_STREAM);
     let mut client = Client::new(channel);
-    // A server may answer the stream's begin only after the first question.
+    // A server may not send its response headers until it gets the first request.
     let mut opened = Box::pin(client.lease_keep_alive(ReceiverStream::new(bodies)));
     let mut answers = None;
     loop {
@@ -158,7 +158,7 @@ async fn keep_on(numbers: &[usize], channel: Channel, leases: &Leases, clock: Cl
     }
 }
 
-/// When each key of a lease went, by a watch that goes from member to member.
+/// Records when each leased key was deleted, using a watch that fails over between members.
 #[derive(Clone, Debug, Default)]
 struct Expired {
     gone: Arc<Mutex<BTreeMap<String, u64>>>,
@@ -215,7 +215,7 @@ impl Expired {
     }
 }
 
-/// None of the kept leases is gone, and none of any kind went before its time.
+/// Checks that no lease expired early. With `are_kept`, checks that none expired at all.
 fn none_early(leases: &Mutex<BTreeMap<usize, Lease>>, expired: &Expired, are_kept: bool) -> anyhow::Result<()> {
     for (number, lease) in leases.lock().expect("nobody panics with the lock").iter() {
         let Some(at) = expired.at(*number) else { continue };
@@ -226,7 +226,7 @@ fn none_early(leases: &Mutex<BTreeMap<usize, Lease>>, expired: &Expired, are_kep
     Ok(())
 }
 
-/// Waits until a write goes through.
+/// Waits until a write succeeds.
 async fn wait_for_write(cluster: &Cluster, through: usize) -> anyhow::Result<()> {
     let (action, keys) = (Action::Put { value: String::new() }, ["write".to_owned()]);
     for _ in 0..200 {
@@ -239,14 +239,14 @@ async fn wait_for_write(cluster: &Cluster, through: usize) -> anyhow::Result<()>
     anyhow::bail!("no write goes through")
 }
 
-/// The leader's fate.
+/// How the leader fails.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
     Killed,
     Paused(Duration),
 }
 
-/// Takes the leader away while leases that nobody keeps run out.
+/// Kills or pauses the leader, and checks that unrenewed leases still expire on time.
 async fn lose_leader(
     cluster: &mut Cluster,
     loss: Loss,
@@ -284,8 +284,8 @@ async fn lose_leader(
     Ok(first + count)
 }
 
-/// A new leader of etcd lets no more than 750 leases expire in a second, puts the others off, and ends them a few at a time:
-/// of 10,000 it is only asked that they end.
+/// Extra time for expiry. A new etcd leader expires at most 750 leases per second and postpones the rest. So with
+/// 10,000 leases, etcd only has to expire them eventually.
 fn spread(cluster: &Cluster) -> Duration {
     match cluster.kind() {
         Kind::Etcd => Duration::from_secs(scaled(0, 60)),
@@ -293,9 +293,9 @@ fn spread(cluster: &Cluster) -> Duration {
     }
 }
 
-/// What happens to the leader in one round. An etcd 3.6 that was paused for longer than what leases have left may revoke
-/// them, or say that it has renewed them, although there is another leader: it is paused shortly, and with 10,000
-/// leases, which keep it busy for long, not at all.
+/// The leader faults of one round. If an etcd 3.6 leader is paused for longer than the remaining TTL, it may revoke
+/// leases or claim to renew them although it has been replaced. So etcd is paused only briefly, and not at all with
+/// 10,000 leases, which keep it busy for a long time.
 fn losses(cluster: &Cluster) -> Vec<Loss> {
     let short = Loss::Paused(Duration::from_millis(300));
     match cluster.kind() {
@@ -313,7 +313,7 @@ async fn scenario(cluster: &mut Cluster) -> anyhow::Result<()> {
     tasks.spawn(expired.clone().watch(channels(cluster)?, clock));
 
     keepalives_cost_no_entry(cluster).await?;
-    // Etcd does not get 10,000 keepalives answered in time on two cores while a leader changes; early none may expire.
+    // On two CPU cores, etcd can't renew 10,000 leases in time during a leader change. Even so, none may expire early.
     let none_at_all = cluster.kind() == Kind::Tailwater || !acceptance();
     none_early(&kept, &expired, none_at_all).context("before any fault")?;
     let mut next = kept_count;
@@ -324,12 +324,12 @@ async fn scenario(cluster: &mut Cluster) -> anyhow::Result<()> {
         }
     }
     if cluster.kind() == Kind::Tailwater {
-        // Time that no member saw pass expires nothing; etcd counts it.
+        // Time during which all members are paused doesn't count against leases. In etcd, it does.
         pause_all(cluster, scaled(TTL + Duration::from_secs(1), TTL * 2)).await?;
         tokio::time::sleep(TTL).await;
         none_early(&kept, &expired, true).context("all members were paused")?;
     }
-    // At last nobody keeps them: all must go, or the watch that said "none" sees nothing.
+    // Finally, stop the keepalives. All leases must expire, which also proves that the watch can see expiries.
     tasks.abort_all();
     let mut last = JoinSet::new();
     last.spawn(expired.clone().watch(channels(cluster)?, clock));
@@ -357,8 +357,10 @@ async fn pause_all(cluster: &Cluster, pause: Duration) -> anyhow::Result<()> {
     (0..cluster.size()).try_for_each(|slot| cluster.resume(slot))
 }
 
+/// 500 leases of 5 s (full run: 10,000) must survive a killed leader, a paused leader and a pause of all members.
+/// Unrenewed leases must expire within TTL + election + 2 s, but never early. Keepalives must add no raft entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_live_while_they_are_kept_and_no_longer() {
+async fn leases_expire_only_when_keepalives_stop() {
     let Some((_turn, setup)) = turn("leases", 3).await else { return };
     let mut cluster = Cluster::start(setup).await.expect("a cluster");
     if let Err(error) = scenario(&mut cluster).await {

@@ -1,15 +1,21 @@
-//! Several members under load and faults, seen through the public API only.
+//! Tests several members under load and faults, through the public API only.
 //!
-//! Clients write and read a few keys through all members while processes are killed and paused, links between members
-//! are held or cut, disks get sick, and members are replaced. Everything that clients do and are told is recorded, and
-//! in the end checked: by the oracles in [`oracle`] against the log that the members have, and by [`porcupine`].
+//! Nine clients read (with and without a quorum), put, swap, delete and run two-key transactions on five keys, through
+//! all members. Half of them stay with a member that fails. One watcher per member, and one that roams, resume whenever
+//! their stream breaks. Meanwhile, processes are killed or paused, links are held or cut, disks fail, clocks jump,
+//! addresses change and members are replaced. The links go through proxies; see [`tailwater_tests::cluster::Links`].
 //!
-//! * `CLUSTER_REFERENCE=1` runs the same tests on members of a real etcd (`ETCD`, or `etcd` on PATH): they must pass
-//!   there too.
-//! * `ACCEPTANCE=1` runs the full lengths: ten minutes of each kind of fault (`CLUSTER_MINUTES` changes the ten).
-//! * `SEED=n` repeats the clients' choices, though not the timing.
+//! Every request and response is recorded. At the end, all members must have the same log and HashKV. [`oracle`] checks
+//! the record against that log for these guarantees: *ordered, unique, atomic, reliable, resumable, bookmarkable,
+//! prev_kv, durable, linearizable*. If Go is installed, [`porcupine`] also checks linearizability. The tests in
+//! `selftest` and `planted` show that the checks detect violations.
 //!
-//! The links between members go through proxies; see [`tailwater_tests::cluster::Links`].
+//! * `ACCEPTANCE=1` selects the full run: ten minutes per kind of fault, or `CLUSTER_MINUTES=n`.
+//! * `CLUSTER_REFERENCE=1` runs the tests against etcd (`ETCD`, or `etcd` on PATH), where they must also pass.
+//! * `SEED=n` repeats the clients' choices, but not the timing.
+//!
+//! Two clusters run at a time. A failing test prints the end of each member's log and keeps its temporary directory. If
+//! porcupine rejects a history, it draws that history as an HTML file.
 
 mod addresses;
 mod catch_up;

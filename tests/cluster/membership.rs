@@ -1,4 +1,4 @@
-//! Members that leave and come.
+//! Helpers that add, remove and update members.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,14 @@ use tonic::{Response, Status};
 
 use crate::run::Run;
 
-/// How long a change may be refused until the members have been connected long enough: etcd asks for five seconds.
+/// How long to retry a rejected membership change. etcd requires members to have been connected for five seconds.
 const REFUSED_MAX: Duration = Duration::from_secs(40);
-/// How long a removed member may take until its process ends.
+/// Maximum time for a removed member to exit.
 const ENDS_MAX: Duration = Duration::from_secs(20);
 
 type Client = pb::cluster_client::ClusterClient<Channel>;
 
-/// Removes the member in `slot`, which is killed before or learns of it by itself, and puts another one in its place.
+/// Replaces the member in `slot`. With `dies_first`, it is killed before its removal. Otherwise it must exit by itself.
 pub(crate) async fn replace(run: &mut Run, slot: usize, dies_first: bool) -> anyhow::Result<()> {
     let id = id(&run.cluster, slot).await?;
     let helper = (slot + 1) % run.cluster.size();
@@ -63,7 +63,7 @@ async fn add(cluster: &Cluster, through: usize, url: &str) -> anyhow::Result<()>
     until_accepted(cluster, through, add, done).await
 }
 
-/// Tells the group where a member is, as `member update` does.
+/// Updates a member's peer URL, like `member update`.
 pub(crate) async fn update(cluster: &Cluster, through: usize, id: u64, url: &str) -> anyhow::Result<()> {
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![url.to_owned()] };
     let update = async |mut client: Client| client.member_update(request.clone()).await;
@@ -72,7 +72,7 @@ pub(crate) async fn update(cluster: &Cluster, through: usize, id: u64, url: &str
     until_accepted(cluster, through, update, done).await
 }
 
-/// Repeats `change` until it is accepted, or has been done by an attempt whose answer was lost.
+/// Retries `change` until it succeeds, or until the member list shows that an earlier attempt took effect.
 async fn until_accepted<T>(
     cluster: &Cluster,
     through: usize,

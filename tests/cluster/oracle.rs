@@ -1,4 +1,4 @@
-//! The rules for a record, each under the name of the guarantee that it checks.
+//! Checks a recorded run. Each violation is reported with the name of the guarantee that it breaks.
 
 mod operations;
 mod watch;
@@ -12,10 +12,10 @@ use crate::history::{Record, States, Version, is_put, kv, text};
 pub(crate) use operations::{claimed, operations};
 pub(crate) use watch::watched;
 
-/// Checks everything but linearizability by the outside checker.
+/// Runs all checks except porcupine's.
 ///
 /// # Errors
-/// The first violation; it begins with the guarantee's name.
+/// The first violation. The message starts with the guarantee's name.
 pub(crate) fn check(record: &Record) -> anyhow::Result<()> {
     log(&record.log, record.revision)?;
     operations(record)?;
@@ -25,7 +25,7 @@ pub(crate) fn check(record: &Record) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The log itself: no revision is missing, each event says truthfully what it changed.
+/// Checks the log itself: no revision is missing, and each event is consistent with the key's previous state.
 pub(crate) fn log(log: &[Event], revision: i64) -> anyhow::Result<()> {
     let mut last = 1;
     let mut in_revision: Vec<&[u8]> = Vec::new();
@@ -57,7 +57,7 @@ pub(crate) fn log(log: &[Event], revision: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Describes `key` at `revision`, for an error's text.
+/// Returns the version of `key` at `revision`.
 fn state(states: &States, key: &str, revision: i64) -> Option<Version> {
     states.at(key, revision).cloned()
 }

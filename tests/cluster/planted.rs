@@ -1,4 +1,4 @@
-//! Real clusters that do wrong, or seem to: the checks of a whole run find it.
+//! Makes real clusters misbehave, or appear to, and verifies that the checks notice.
 
 use std::time::Duration;
 
@@ -34,10 +34,10 @@ async fn a_disk_that_goes_back_in_time_is_found() {
     assert!(named.iter().any(|guarantee| text.contains(guarantee)), "found, but as what? {text}");
 }
 
-/// How often a cluster is cut: a busy machine may leave too few reads in one cut to tell.
+/// Maximum number of attempts. On a busy machine, one partition may produce too few reads to show staleness.
 const ATTEMPTS: usize = 8;
 
-/// Serializable reads of a member that is cut off are stale. Taken for linearizable ones they must not pass.
+/// Serializable reads from a partitioned member are stale. Relabelled as linearizable, they must fail the checks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_reads_of_a_member_that_is_cut_off_are_found() {
     for _ in 0..ATTEMPTS {
@@ -54,7 +54,7 @@ async fn cut_off_reads_are_found(mut run: Run) -> bool {
     run.cluster.keep_nothing();
     let leader = run.cluster.leader().await.expect("a leader");
     let follower = (leader + 1) % run.cluster.size();
-    // Both of its links from it stay open, so that it does not know for a while.
+    // The follower's outbound links stay open, so it takes a while to notice the partition.
     run.cluster.set_inbound(follower, Link::Held);
     pause(4000).await;
     let (mut record, _cluster, checker) = run.record().await.expect("it recovers");

@@ -1,9 +1,9 @@
-//! Linearizability by a checker that nobody here wrote (`checker/` around porcupine).
+//! Checks linearizability with porcupine, a third-party checker wrapped by `checker/`.
 //!
-//! Operations whose outcome nobody knows are decided by the log: an unknown write that is in it took place at that
-//! revision, between its call and the first moment at which somebody was told of that revision or a later one;
-//! one that is not in it never did. That keeps the search small and gives nothing away, because the log is complete
-//! and is compared with the acknowledged operations by the [oracles](crate::oracle).
+//! The log resolves writes with an unknown outcome. If such a write is in the log, it happened between its call and the
+//! first time that any client saw its revision or a later one. Otherwise it never happened. This keeps the search small
+//! without weakening the check, because the log is complete and the [oracles](crate::oracle) compare it with the
+//! acknowledged operations.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -48,16 +48,16 @@ struct Found {
 pub(crate) struct Checker(PathBuf);
 
 impl Checker {
-    /// Builds it; none when Go is not installed.
+    /// Builds the checker. Returns `None` if Go isn't installed.
     ///
     /// # Errors
-    /// When it does not build.
+    /// When the build fails.
     pub(crate) fn build() -> anyhow::Result<Option<Self>> {
         if Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
             return Ok(None);
         }
         let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("linearizability-checker");
-        // Once in this process: others may be running it already.
+        // Build only once per process, because other tests may already be running the checker.
         let mut is_built = BUILT.lock().expect("nobody panics with the lock");
         if *is_built {
             return Ok(Some(Self(program)));
@@ -76,7 +76,7 @@ impl Checker {
     /// Checks `record`.
     ///
     /// # Errors
-    /// When it is not linearizable, or the checker did not find out.
+    /// When the history isn't linearizable, or the checker can't decide.
     pub(crate) fn check(&self, record: &Record) -> anyhow::Result<()> {
         let lines = serde_json::to_vec(&lines(record))?;
         let picture =
@@ -99,7 +99,7 @@ impl Checker {
     }
 }
 
-/// The history as the checker wants it.
+/// Converts the history to the checker's input format.
 fn lines(record: &Record) -> Vec<Line> {
     let known = Known::of(record);
     let mut lines = Vec::new();
@@ -140,8 +140,8 @@ fn each_key(operation: &Operation, answer: &Answer, end: u64) -> impl Iterator<I
     })
 }
 
-/// Deletes in the log that nobody was told of. They carry no value, so which unknown delete was done is open: each may
-/// have begun as early as the first of them.
+/// Returns the deletes in the log that were never acknowledged. Deletes have no unique value, so they can't be matched
+/// to requests. Each gets the start time of the first unknown delete of its key.
 fn unknown_deletes(record: &Record, known: &Known) -> Vec<Line> {
     let claimed = claimed(record);
     let mut begun: BTreeMap<&str, &Operation> = BTreeMap::new();
@@ -163,13 +163,13 @@ fn unknown_deletes(record: &Record, known: &Known) -> Vec<Line> {
     lines
 }
 
-/// The log's and all answers' evidence about writes of unknown outcome.
+/// Evidence from the log and the responses about writes with an unknown outcome.
 struct Known {
-    /// Value to revision.
+    /// The revision that wrote each value.
     written: BTreeMap<String, i64>,
-    /// By revision: when somebody was first told of it or of a later one.
+    /// For each revision, the first time that a client saw it or a later one.
     told: BTreeMap<i64, u64>,
-    /// After everything.
+    /// A time later than every entry in `told`.
     end: u64,
 }
 

@@ -17,15 +17,15 @@ use crate::porcupine::Checker;
 use crate::watchers::{Watchers, read_log};
 use crate::workload::{Amount, Workload};
 
-/// Clusters that run at a time: most of them mostly wait, but on a loaded machine members lose their leader by itself.
+/// Number of clusters that run concurrently. They are mostly idle, but an overloaded machine causes spurious elections.
 const CLUSTERS: u32 = 2;
 static TURNS: Semaphore = Semaphore::const_new(CLUSTERS as usize);
-/// After so long without a write there is none left.
+/// If the revision doesn't change for this long, no writes are assumed to be in flight.
 const SILENCE: Duration = Duration::from_millis(300);
-/// How long a watcher may take to the end of the log after the last fault.
+/// Maximum time for a watcher to reach the end of the log after the last fault.
 const WATCHERS_SECONDS_MAX: u64 = 30;
 
-/// Whether the full lengths are asked for.
+/// Whether this is a full run (`ACCEPTANCE=1`).
 pub(crate) fn acceptance() -> bool {
     std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
 }
@@ -35,18 +35,19 @@ pub(crate) fn seed() -> u64 {
     std::env::var("SEED").ok().and_then(|value| value.parse().ok()).unwrap_or_else(rand::random)
 }
 
-/// Which server the clusters are made of.
+/// The server program that the clusters run.
 pub(crate) fn kind() -> Kind {
     let reference = std::env::var("CLUSTER_REFERENCE").is_ok_and(|value| value == "1");
     if reference { Kind::Etcd } else { Kind::Tailwater }
 }
 
-/// The right to run a cluster, and the setup to start it with; none when this can't run here, which has been said then.
+/// Waits for a permit to run a cluster, and returns it with a setup. If the test can't run here, reports it as skipped
+/// and returns `None`.
 pub(crate) async fn turn(test: &str, members: usize) -> Option<(SemaphorePermit<'static>, Setup)> {
     share(test, members, 1).await
 }
 
-/// Like [`turn`], while no other cluster runs: the test measures.
+/// Like [`turn`], but excludes all other clusters. For tests that depend on timing.
 pub(crate) async fn turn_alone(test: &str, members: usize) -> Option<(SemaphorePermit<'static>, Setup)> {
     share(test, members, CLUSTERS).await
 }
@@ -64,7 +65,7 @@ async fn share(test: &str, members: usize, turns: u32) -> Option<(SemaphorePermi
     Some((turns, Setup::new(kind(), members)))
 }
 
-/// Faults go on for a number of rounds, or with ACCEPTANCE=1 for ten minutes.
+/// Yields a fixed number of fault rounds, or ten minutes of them with `ACCEPTANCE=1`.
 #[derive(Debug)]
 pub(crate) struct Rounds {
     left: usize,
@@ -72,7 +73,7 @@ pub(crate) struct Rounds {
 }
 
 impl Rounds {
-    /// `short` rounds in the short form.
+    /// `short` is the number of rounds in a short run.
     pub(crate) fn new(short: usize) -> Self {
         let minutes = std::env::var("CLUSTER_MINUTES").ok().and_then(|value| value.parse::<u64>().ok()).unwrap_or(10);
         Self { left: short, until: acceptance().then(|| Instant::now() + Duration::from_secs(minutes * 60)) }
@@ -91,12 +92,12 @@ impl Iterator for Rounds {
     }
 }
 
-/// `short`, or with ACCEPTANCE=1 `full`.
+/// Returns `full` with `ACCEPTANCE=1`, and `short` otherwise.
 pub(crate) fn scaled<T>(short: T, full: T) -> T {
     if acceptance() { full } else { short }
 }
 
-/// How much the load does.
+/// The default workload settings.
 pub(crate) fn amount() -> Amount {
     Amount {
         clients: 9,
@@ -117,7 +118,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Starts `cluster`'s load.
+    /// Starts the workload and the watchers on `cluster`.
     pub(crate) async fn start(cluster: Cluster, amount: &Amount) -> anyhow::Result<Self> {
         let checker = Checker::build()?;
         let clock = Clock::start();
@@ -128,7 +129,7 @@ impl Run {
         Ok(run)
     }
 
-    /// Heals everything, ends the load and checks what was seen.
+    /// Clears all faults, stops the load and checks the recorded history.
     ///
     /// # Errors
     /// The first violation.
@@ -143,13 +144,13 @@ impl Run {
         Ok(())
     }
 
-    /// Heals everything and ends the load; what was seen.
+    /// Clears all faults, stops the load and returns the recorded history.
     ///
     /// # Errors
     /// When the cluster does not recover, or its members differ.
     pub(crate) async fn record(mut self) -> anyhow::Result<(Record, Cluster, Option<Checker>)> {
         self.cluster.heal().await?;
-        // Writes go on after the last fault.
+        // Writes must resume after the last fault.
         self.load.next_write(Duration::from_secs(20)).await?;
         let operations = self.load.end().await?;
         let revision = last_revision(&self.cluster).await?;
@@ -172,7 +173,7 @@ fn summary(record: &Record) {
     );
 }
 
-/// The revision after all writes, also after those that a client has given up and that were still on their way.
+/// Returns the final revision, after waiting for any timed-out writes that are still in flight.
 async fn last_revision(cluster: &Cluster) -> anyhow::Result<i64> {
     let mut kv = pb::kv_client::KvClient::new(cluster.channel(0)?);
     let mut last = 0;
@@ -188,7 +189,7 @@ async fn last_revision(cluster: &Cluster) -> anyhow::Result<i64> {
     }
 }
 
-/// The log of all keys up to `revision`, after making sure that all members have the same, and the same state.
+/// Checks that all members have the same log and state up to `revision`, and returns that log.
 ///
 /// # Errors
 /// When a member differs.
@@ -216,7 +217,7 @@ pub(crate) async fn same_from(cluster: &Cluster, start: i64, revision: i64) -> a
     Ok(first.context("a cluster has members")?.0)
 }
 
-/// HashKV's answer: the hash and the compacted revision; none where it is not there.
+/// The hash and the compacted revision from HashKV, or `None` if the call is unimplemented.
 type Hash = Option<(u32, i64)>;
 
 async fn hash(cluster: &Cluster, slot: usize, revision: i64) -> anyhow::Result<Hash> {

@@ -1,4 +1,4 @@
-//! The checks themselves: they pass what is right and find what is planted.
+//! Tests the checks themselves: they must accept correct histories and detect planted faults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use crate::history::{Action, Answer, Operation, Outcome, Record, Reply, Session,
 use crate::oracle;
 use crate::porcupine::Checker;
 
-/// Operations of the made-up history.
+/// Number of operations in a generated history.
 const OPERATIONS: u64 = 400;
-/// From one call to the next.
+/// Time between two calls.
 const STEP: u64 = 10;
-/// From a call to its answer: each operation overlaps two others.
+/// Duration of a call. Each operation overlaps the next two.
 const TAKES: u64 = 25;
 
-/// A store that does right, one operation after the other.
+/// A correct, sequential model of the store.
 #[derive(Default)]
 struct Model {
     live: BTreeMap<String, KeyValue>,
@@ -70,7 +70,7 @@ impl Model {
     }
 }
 
-/// A history without fault: operations, some of unknown outcome, and two watchers, one of which was interrupted.
+/// Generates a correct history. Some operations have an unknown outcome, and one of the two watchers is interrupted.
 fn flawless(seed: u64) -> Record {
     let mut random = StdRng::seed_from_u64(seed);
     let mut model = Model { revision: 1, ..Default::default() };
@@ -102,7 +102,8 @@ fn flawless(seed: u64) -> Record {
     Record { operations, watched, log: Arc::new(model.log), revision: model.revision }
 }
 
-/// A watcher of the whole log, whose stream broke after each revision of `broken`, with progress after every answer.
+/// Builds a watcher of the whole log. Its stream breaks after each revision in `broken`, and a progress notification
+/// follows every response.
 fn watch(log: &[Event], broken: &[i64]) -> Watched {
     let mut watched = Watched { sessions: vec![Session { slot: 0, start: 1, replies: Vec::new() }] };
     for events in log.chunk_by(|a, b| kv(a).mod_revision == kv(b).mod_revision) {
@@ -118,7 +119,7 @@ fn watch(log: &[Event], broken: &[i64]) -> Watched {
     watched
 }
 
-/// The named guarantee must be what the oracles miss after `plant`.
+/// Asserts that the oracles report a violation of `guarantee` after `plant` alters a correct history.
 fn finds(guarantee: &str, plant: impl Fn(&mut Record)) {
     for seed in 0..5 {
         let mut record = flawless(seed);
@@ -132,7 +133,7 @@ fn replies(record: &mut Record) -> &mut Vec<Reply> {
     &mut record.watched[0].sessions[0].replies
 }
 
-/// Where the log has a change of two keys that was acknowledged.
+/// Returns the log index of an acknowledged write of two keys.
 fn acknowledged_pair(record: &Record) -> usize {
     let claimed = oracle::claimed(record);
     let revision = |event: &Event| kv(event).mod_revision;
@@ -140,7 +141,7 @@ fn acknowledged_pair(record: &Record) -> usize {
     record.log.windows(2).position(fits).expect("several puts are of two keys")
 }
 
-/// The last operation that `is` says yes to.
+/// Returns the last operation that matches `is`.
 fn last(record: &mut Record, is: impl Fn(&Operation) -> bool) -> &mut Operation {
     record.operations.iter_mut().rev().find(|operation| is(operation)).expect("there is one in each history")
 }
@@ -149,7 +150,7 @@ fn wrote(operation: &Operation) -> bool {
     operation.answer().is_some_and(|answer| answer.wrote)
 }
 
-/// Makes a read late in the history answer with an old version; which still is the state at the revision it tells.
+/// Makes a late read return an old version, with a revision that matches that version.
 fn plant_stale_read(record: &mut Record) {
     let old = record.log.iter().find(|event| is_put(event)).map(kv).expect("something was put").clone();
     let read = last(record, |operation| {
@@ -160,7 +161,7 @@ fn plant_stale_read(record: &mut Record) {
 }
 
 #[test]
-fn what_is_right_passes() {
+fn correct_histories_pass() {
     for seed in 0..50 {
         let record = flawless(seed);
         if let Err(error) = oracle::check(&record) {
@@ -173,17 +174,17 @@ fn what_is_right_passes() {
 fn planted_faults_of_the_store_are_found() {
     finds("linearizable", plant_stale_read);
     finds("durable", |record| {
-        // The last acknowledged write is gone, with all that came after it.
+        // Lose the last acknowledged write and everything after it.
         let revision = last(record, wrote).answer().expect("it wrote").revision;
         Arc::make_mut(&mut record.log).retain(|event| kv(event).mod_revision < revision);
         record.revision = revision - 1;
     });
     finds("durable", |record| {
-        // Half of a transaction is gone.
+        // Lose half of a transaction.
         let at = acknowledged_pair(record);
         let log = Arc::make_mut(&mut record.log);
         log.remove(at);
-        // What follows it would show first.
+        // Otherwise, later events would fail a different check first.
         repair(log);
     });
     finds("unique", |record| {
@@ -220,7 +221,7 @@ fn planted_faults_of_the_store_are_found() {
     });
 }
 
-/// Makes versions and previous pairs fit again after a change in the log's middle.
+/// Recomputes versions and `prev_kv` after an edit in the middle of the log.
 fn repair(log: &mut Vec<Event>) {
     let mut live: BTreeMap<bytes::Bytes, KeyValue> = BTreeMap::new();
     log.retain_mut(|event| {
@@ -247,13 +248,13 @@ fn planted_faults_of_a_watch_are_found() {
     finds("unique", |record| {
         let again = replies(record)[10].clone();
         replies(record)[11] = again.clone();
-        // On a stream of its own, so that it is not merely out of order.
+        // Put the duplicate on a new stream, so that it isn't reported as an ordering error.
         let rest = replies(record).split_off(11);
         let start = again.events.first().map_or(1, |event| kv(event).mod_revision);
         record.watched[0].sessions.push(Session { slot: 1, start, replies: rest });
     });
     finds("ordered", |record| {
-        // Each with the progress after it.
+        // Move each response together with its progress notification.
         replies(record).swap(10, 14);
         replies(record).swap(11, 15);
     });
@@ -274,7 +275,7 @@ fn planted_faults_of_a_watch_are_found() {
 }
 
 #[test]
-fn the_outside_checker_finds_a_stale_read() {
+fn porcupine_finds_a_stale_read() {
     let Some(checker) = Checker::build().expect("the checker builds") else {
         left_out("cluster: linearizability by porcupine", "Go is not installed");
         return;

@@ -14,16 +14,16 @@ use crate::faults::{RESUME_MAX, another_leads};
 use crate::run::{Rounds, Run, amount, scaled, turn};
 use crate::workload::Amount;
 
-/// For how long all disks are slow in the short form. A leader that gave up for that would do so within some seconds.
+/// How long all disks stay slow in each round. A leader that wrongly stepped down would do so within a few seconds.
 const ALL_SLOW: Duration = Duration::from_secs(12);
-/// How long a write may take then: it may wait for the sync of another one on two members, and for an election.
+/// Maximum time for a write on slow disks. It may wait for an earlier write's sync on two members, and for an election.
 const SLOW_WRITE_MAX: Duration = Duration::from_secs(20);
-/// How long a member may take until it notices that it can't read, and ends.
+/// Maximum time for a member to notice read errors and exit.
 const END_MAX: Duration = Duration::from_secs(30);
-/// Values of 256 KiB: more than the caches hold.
+/// Number of 256 KiB values, enough to overflow the caches.
 const BIG_VALUES: usize = 100;
 
-/// `setup` with disks that can get sick; none when this machine has no means for that, which has been said then.
+/// Enables disk faults in `setup`. If the machine lacks the tools, reports the test as skipped and returns `None`.
 pub(crate) fn with_sick_disks(test: &str, setup: Setup) -> Option<Setup> {
     if setup.kind == Kind::Etcd
         && let Err(error) = tool("strace")
@@ -48,7 +48,7 @@ async fn under(test: &str, amount: Amount, faults: impl AsyncFnOnce(&mut Run) ->
     }
 }
 
-/// Waits for one write after the other, for so long.
+/// Checks for `duration` that writes keep succeeding, each within `each_max`.
 async fn writes_go_on(run: &Run, duration: Duration, each_max: Duration) -> anyhow::Result<()> {
     let begin = Instant::now();
     while begin.elapsed() < duration {
@@ -58,7 +58,7 @@ async fn writes_go_on(run: &Run, duration: Duration, each_max: Duration) -> anyh
     Ok(())
 }
 
-/// The leader's disk gets sick: another member leads soon, and writes go on there.
+/// Injects a disk fault into the leader. Another member must take over promptly, and writes must continue.
 async fn leader_is_replaced(run: &mut Run, sickness: Sickness, duration: Duration) -> anyhow::Result<()> {
     for () in Rounds::new(1) {
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -88,7 +88,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_whose_disk_hangs_leaves_the_others_alone() {
+async fn a_hung_follower_disk_does_not_affect_other_members() {
     under("hanging disk of a follower", amount(), async |run| {
         for () in Rounds::new(1) {
             tokio::time::sleep(Duration::from_millis(300)).await;
@@ -102,10 +102,10 @@ async fn a_follower_whose_disk_hangs_leaves_the_others_alone() {
     .await;
 }
 
-/// All disks are slow at once, as when they share a storage, or a backup reads from all of them.
+/// All disks are slow at once, as can happen with shared storage or during a backup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_slowly_when_all_disks_are_slow() {
-    // Clients that gave up sooner would hardly see an answer.
+async fn writes_continue_when_all_disks_are_slow() {
+    // With a shorter timeout, clients would rarely get a response.
     let amount = Amount { patience: SLOW_WRITE_MAX, ..amount() };
     under("slow disks", amount, async |run| {
         for () in Rounds::new(1) {
@@ -121,7 +121,7 @@ async fn writes_go_on_slowly_when_all_disks_are_slow() {
     .await;
 }
 
-/// Reads values through a member until its process has ended.
+/// Reads values through a member until its process exits.
 async fn read_until_end(cluster: &mut Cluster, slot: usize) -> anyhow::Result<ExitStatus> {
     let begin = Instant::now();
     for index in (0..BIG_VALUES).cycle() {
@@ -131,7 +131,7 @@ async fn read_until_end(cluster: &mut Cluster, slot: usize) -> anyhow::Result<Ex
         if begin.elapsed() > END_MAX {
             break;
         }
-        // The member may refuse, break off, or end meanwhile.
+        // Ignore the result: the member may reject the read, drop the connection or exit.
         let request = pb::RangeRequest { key: big_key(index), serializable: true, ..Default::default() };
         let mut kv = KvClient::new(cluster.channel(slot)?);
         drop(tokio::time::timeout(Duration::from_millis(500), kv.range(request)).await);
@@ -150,15 +150,15 @@ async fn put_big(cluster: &Cluster, slot: usize, index: usize) -> anyhow::Result
     Ok(())
 }
 
-/// Clients would get errors from it that another member spares them.
+/// If the member kept running, it would fail requests that another member could serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_cannot_read_its_state_ends_with_a_status() {
+async fn a_member_that_cannot_read_its_state_exits_with_an_error() {
     let Some((_turn, setup)) = turn("a disk that can't be read", 3).await else { return };
     if setup.kind == Kind::Etcd {
-        // Nothing makes its reads fail.
+        // Read errors can't be injected into etcd.
         return;
     }
-    // The values are not in memory then.
+    // Small caches keep the values out of memory.
     let tailwater_flags = ["--cache-bytes=5242880", "--window-bytes=1000000"].map(str::to_owned).to_vec();
     let outcome = async {
         let mut cluster = Cluster::start(Setup { sick_disks: true, tailwater_flags, ..setup }).await?;
@@ -167,7 +167,7 @@ async fn a_member_that_cannot_read_its_state_ends_with_a_status() {
             put_big(&cluster, leader, index).await?;
         }
         let slot = cluster.others(leader).next().context("there are three")?;
-        // Now its state is in files.
+        // After a restart, the member has to read its state from files.
         cluster.stop(slot).await?;
         cluster.restart(slot).await?;
         cluster.make_sick(slot, Sickness::CannotRead)?;

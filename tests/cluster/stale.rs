@@ -1,4 +1,5 @@
-//! Two of etcd's bugs as tests: a stale read after a pause (20418), and a watch that goes back after a partition (15271).
+//! Regression tests for two etcd bugs: a stale read after a pause (20418), and a watch that goes back in time after a
+//! partition (15271).
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::run::{same_everywhere, scaled, turn};
 use crate::watchers::Stream;
 use crate::workload::ask;
 
-/// Retries through `channel` until it is acknowledged; the revision.
+/// Retries a put until it is acknowledged, and returns its revision.
 async fn put(channel: &Channel, key: &str, value: &str) -> anyhow::Result<i64> {
     let (action, keys) = (Action::Put { value: value.to_owned() }, [key.to_owned()]);
     for _ in 0..100 {
@@ -28,8 +29,8 @@ async fn put(channel: &Channel, key: &str, value: &str) -> anyhow::Result<i64> {
     anyhow::bail!("{key} cannot be written")
 }
 
-/// etcd 20418: a leader that was stopped, and does not know yet that there is another one, is asked for what the other one
-/// has written. The questions wait in its sockets when it goes on: the first thing it sees are they, not the new term.
+/// etcd 20418: pauses the leader, writes through its successor, then reads that key from the old leader. The reads
+/// queue up in its sockets, so after resuming it sees them before it learns of the new term.
 async fn pauses(cluster: &mut Cluster, rounds: usize, read: &Action) -> anyhow::Result<()> {
     let keys = ["paused".to_owned()];
     for round in 0..rounds {
@@ -37,7 +38,7 @@ async fn pauses(cluster: &mut Cluster, rounds: usize, read: &Action) -> anyhow::
         let others: Vec<usize> = cluster.others(leader).collect();
         let (old, new) = (format!("old {round}"), format!("new {round}"));
         put(&cluster.channel(leader)?, &keys[0], &old).await?;
-        // Connections that are there already: their questions need no handshake first.
+        // Connect in advance, so that the reads need no handshake.
         let channels = (0..8).map(|_| cluster.channel(leader)).collect::<anyhow::Result<Vec<_>>>()?;
         for channel in &channels {
             ask(channel.clone(), read, &keys).await?;
@@ -54,7 +55,7 @@ async fn pauses(cluster: &mut Cluster, rounds: usize, read: &Action) -> anyhow::
                 });
             }
         }
-        // Half of the questions are asked while it stands still, the others when it goes on.
+        // Half of the reads are sent during the pause, and the rest after it.
         tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.resume(leader)?;
         let mut answered = 0;
@@ -83,7 +84,7 @@ async fn no_read_is_stale_after_a_pause() {
     cluster.finish();
 }
 
-/// The same with reads that may be stale: there is something to be found.
+/// Runs the same scenario with serializable reads, to prove that it can detect stale ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planted_stale_reads_after_a_pause_are_found() {
     let Some((_turn, setup)) = turn("planted etcd 20418", 3).await else { return };
@@ -94,7 +95,7 @@ async fn planted_stale_reads_after_a_pause_are_found() {
     assert!(format!("{error:#}").contains("was acknowledged at"), "{error:#}");
 }
 
-/// A watch on all of `behind/`.
+/// Opens a watch on the prefix `behind/`.
 async fn watch(channel: Channel, start: i64) -> anyhow::Result<(i64, Stream)> {
     let create = pb::WatchCreateRequest {
         key: "behind/".into(),
@@ -106,7 +107,7 @@ async fn watch(channel: Channel, start: i64) -> anyhow::Result<(i64, Stream)> {
     Ok((start, Stream::open(channel, create).await?))
 }
 
-/// The events that come on `stream` until `revision`, which is a record of it.
+/// Collects events up to `revision`, which must contain an event for this watch.
 async fn events_to(stream: &mut Stream, revision: i64) -> anyhow::Result<Vec<Event>> {
     let mut events: Vec<Event> = Vec::new();
     while events.last().is_none_or(|event| kv(event).mod_revision < revision) {
@@ -120,7 +121,7 @@ async fn events_to(stream: &mut Stream, revision: i64) -> anyhow::Result<Vec<Eve
     Ok(events)
 }
 
-/// Writes `count` values of 1 KiB through member `slot`; the last revision.
+/// Writes `count` values of 1 KiB through `slot`, and returns the last revision.
 async fn fill(cluster: &Cluster, slot: usize, count: usize) -> anyhow::Result<i64> {
     let mut tasks = JoinSet::new();
     for lane in 0..16 {
@@ -141,9 +142,9 @@ async fn fill(cluster: &Cluster, slot: usize, count: usize) -> anyhow::Result<i6
     Ok(newest)
 }
 
-/// etcd 15271, and a snapshot received while watched: a member is cut off until the others no longer have the raft entries that it
-/// misses. Watches on it, from before, from the middle, and from a revision that it has never heard of, get exactly what is
-/// theirs once it has the others' state.
+/// etcd 15271, plus receiving a snapshot while watches are open. A member is partitioned until the others have trimmed
+/// the raft entries that it needs. Watches on it start before, within and after the missed revisions. Once it has
+/// caught up, each watch must get exactly the events from its start revision onward.
 async fn falls_behind(cluster: &mut Cluster) -> anyhow::Result<()> {
     fill(cluster, 0, 50).await?;
     let leader = cluster.leader().await?;
@@ -152,7 +153,7 @@ async fn falls_behind(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.isolate(behind, Link::Cut);
     let middle = fill(cluster, leader, scaled(1000, 20_000)).await?;
     let missed = fill(cluster, leader, scaled(1000, 20_000)).await?;
-    // A client that has seen all of it on another member comes to this one with its cursor.
+    // A client that saw all events on another member resumes on the lagging one.
     let mut elsewhere = watch(cluster.channel(leader)?, 1).await?.1;
     events_to(&mut elsewhere, missed).await?;
     for start in [middle, missed, missed + 1, missed + 20] {

@@ -1,4 +1,4 @@
-//! How long the clients of healthy members wait because the leader's disk hangs, on members of both kinds.
+//! Measures and prints how long clients of healthy members wait when the leader's disk hangs, for Tailwater and etcd.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +13,15 @@ use crate::run::{scaled, turn_alone};
 use crate::sick_disk::with_sick_disks;
 use crate::workload::ask;
 
-/// Clients that write through each healthy member, and as many that read.
+/// Number of writers per healthy member. There are equally many readers.
 const CLIENTS: usize = 5;
 /// How long calls are made before the disk hangs.
 const BEFORE: Duration = Duration::from_millis(500);
-/// How long clients begin new calls while the disk hangs, short and in full.
+/// How long clients keep starting calls while the disk hangs, in the short and the full run.
 const HANGS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(10));
-/// A call is given up after so long.
+/// Timeout for a call.
 const CALL_MAX: Duration = Duration::from_secs(20);
-/// How long a client rests between two calls.
+/// Pause between two calls of a client.
 const REST: Duration = Duration::from_millis(10);
 
 /// One call of a client.
@@ -35,9 +35,9 @@ struct Call {
 /// The longest waits while a disk hung.
 #[derive(Clone, Copy, Debug, Default)]
 struct Waits {
-    /// Between two acknowledged writes of any client.
+    /// The longest gap between two acknowledged writes, across all clients.
     without_write: Duration,
-    /// The times of one call, whatever became of it.
+    /// The longest single write and read, whether or not they succeeded.
     write: Duration,
     read: Duration,
 }
@@ -59,7 +59,7 @@ async fn client(channel: Channel, key: String, is_write: bool, end: Instant) -> 
     calls
 }
 
-/// The waits that `calls` show for the time from `begin` to `end`.
+/// Returns the longest waits in `calls` between `begin` and `end`.
 fn longest(calls: &[Call], begin: Instant, end: Instant) -> Waits {
     let longest = |is_write: bool| {
         let calls = calls.iter().filter(|call| call.is_write == is_write && call.end > begin);
@@ -72,7 +72,7 @@ fn longest(calls: &[Call], begin: Instant, end: Instant) -> Waits {
     Waits { without_write, write: longest(true), read: longest(false) }
 }
 
-/// The leader's disk hangs for a while.
+/// Hangs the leader's disk for a while and measures the waits.
 async fn round(cluster: &mut Cluster) -> anyhow::Result<Waits> {
     let leader = cluster.leader().await?;
     let mut clients = JoinSet::new();
@@ -124,7 +124,7 @@ fn report(line: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_healthy_members_wait_shortly_for_a_leader_whose_disk_hangs() {
+async fn a_hung_leader_disk_only_briefly_delays_clients_of_healthy_members() {
     const TEST: &str = "waits for a hanging disk";
     let Some((_turn, _)) = turn_alone(TEST, 3).await else { return };
     for kind in [Kind::Tailwater, Kind::Etcd] {

@@ -1,4 +1,4 @@
-//! Watchers that resume where their stream broke, and note everything that they were sent.
+//! Watchers that resume when their stream breaks, and record everything that they receive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -22,10 +22,10 @@ use crate::workload::{PREFIX, PREFIX_END};
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 /// How long a watcher waits before it resumes a broken stream.
 const BEFORE_RESUMING: Duration = Duration::from_millis(30);
-/// How long a new stream may take until its watch is created.
+/// Timeout for opening a stream and creating its watch.
 const CREATED_SECONDS_MAX: u64 = 3;
 
-/// The watchers while they run.
+/// The running watchers.
 pub(crate) struct Watchers {
     stop: watch::Sender<bool>,
     tasks: JoinSet<anyhow::Result<Watched>>,
@@ -33,8 +33,8 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    /// One watcher for each member, from revision 1; and one that changes to the next member every second and
-    /// whenever its stream breaks.
+    /// Starts one watcher per member at revision 1, plus a roaming watcher. The latter moves to the next member every
+    /// second and whenever its stream breaks.
     pub(crate) fn start(cluster: &Cluster, clock: Clock) -> anyhow::Result<Self> {
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
@@ -51,10 +51,10 @@ impl Watchers {
         Ok(Self { stop, tasks, reached })
     }
 
-    /// Waits until every watcher has been sent everything up to `revision`, then stops them; what each was sent.
+    /// Waits until every watcher has reached `revision`, then stops them and returns what each received.
     ///
     /// # Errors
-    /// When one has not after `limit`, or an answer is not one that a watcher may get.
+    /// When a watcher is still behind after `limit`, or got an invalid response.
     pub(crate) async fn end(mut self, revision: i64, limit: Duration) -> anyhow::Result<Vec<Watched>> {
         let begin = tokio::time::Instant::now();
         while let Some(late) = self.reached.iter().position(|at| at.load(Ordering::Relaxed) < revision) {
@@ -82,10 +82,10 @@ struct Watcher {
     channels: Vec<Channel>,
     slot: usize,
     roams: bool,
-    /// The next revision that it needs.
+    /// The next revision that the watcher needs.
     next: i64,
     clock: Clock,
-    /// The last revision up to which it has everything, by an event or a progress notification.
+    /// The revision that the watcher has reached, according to events or progress notifications.
     reached: Arc<AtomicI64>,
     watched: Watched,
 }
@@ -104,7 +104,7 @@ impl Watcher {
         }
     }
 
-    /// One stream, until it breaks.
+    /// Runs one stream until it breaks.
     async fn session(&mut self) -> anyhow::Result<()> {
         let create = pb::WatchCreateRequest {
             key: PREFIX.into(),
@@ -119,7 +119,7 @@ impl Watcher {
         let opened = tokio::time::timeout(Duration::from_secs(CREATED_SECONDS_MAX), opened).await;
         let Ok(Ok(mut stream)) = opened else { return Ok(()) };
         let mut ticks = tokio::time::interval(PROGRESS_EVERY);
-        // A roaming watcher leaves after a second, a rest at its member's end or not.
+        // A roaming watcher leaves after a second, even if its member has more to send.
         let leave = tokio::time::sleep(Duration::from_secs(if self.roams { 1 } else { 86_400 }));
         tokio::pin!(leave);
         loop {
@@ -136,7 +136,7 @@ impl Watcher {
 
     fn note(&mut self, answer: pb::WatchResponse) -> anyhow::Result<()> {
         anyhow::ensure!(!answer.created, "created comes once");
-        // Nothing is compacted here, and nobody asked for a leader: no reason to end a watch within its stream.
+        // Nothing is compacted and the watch doesn't require a leader, so there is no valid reason to cancel it.
         anyhow::ensure!(!answer.canceled, "reliable: a watch was canceled: {answer:?}");
         anyhow::ensure!(answer.events.iter().all(|event| event.kv.is_some()), "an event without a key: {answer:?}");
         let reply = Reply {
@@ -148,7 +148,7 @@ impl Watcher {
             Some(event) => crate::history::kv(event).mod_revision,
             None => reply.revision,
         };
-        // A progress notification moves the cursor too: that is what it is for.
+        // Progress notifications also advance the cursor.
         self.next = self.next.max(complete + 1);
         self.reached.fetch_max(complete, Ordering::Relaxed);
         let session = self.watched.sessions.last_mut().expect("pushed at the session's begin");
@@ -164,10 +164,10 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Opens it and takes the `created` answer.
+    /// Opens the stream and waits for the `created` response.
     ///
     /// # Errors
-    /// When the stream breaks before.
+    /// When the stream breaks first, or the watch is rejected.
     pub(crate) async fn open(channel: Channel, create: pb::WatchCreateRequest) -> anyhow::Result<Self> {
         let (requests, bodies) = mpsc::channel(4);
         requests.try_send(request(RequestUnion::CreateRequest(create)))?;
@@ -178,7 +178,7 @@ impl Stream {
         Ok(Self { requests, answers })
     }
 
-    /// Asks for progress, unless earlier questions have not left yet.
+    /// Requests progress, unless the request queue is full.
     pub(crate) fn ask_for_progress(&self) {
         drop(self.requests.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))));
     }
@@ -188,10 +188,10 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(union) }
 }
 
-/// Every event of all keys from revision `start` to `revision`, as one member has them.
+/// Reads all events from revision `start` to `revision` from one member.
 ///
 /// # Errors
-/// When they do not come.
+/// When the events don't arrive.
 pub(crate) async fn read_log(channel: Channel, start: i64, revision: i64) -> anyhow::Result<Vec<Event>> {
     let create = pb::WatchCreateRequest {
         key: vec![0].into(),

@@ -1,4 +1,4 @@
-//! Clients that write and read a few keys through any member, and note what they were told.
+//! Clients that write and read a few keys through any member, and record the responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,30 +16,31 @@ use tonic::{Code, Status};
 
 use crate::history::{Action, Answer, Clock, Operation, Outcome, Version};
 
-/// Where all keys of the workload are.
+/// Prefix of all keys in the workload.
 pub(crate) const PREFIX: &str = "kv/";
 /// The end of that range.
 pub(crate) const PREFIX_END: &str = "kv0";
-/// After so long all go to other keys: the search for a linear order of a key's operations costs the square of their number.
+/// Clients switch to new keys at this interval, because checking linearizability is quadratic in the operations per
+/// key.
 const EPOCH_NANOSECONDS: u64 = 20_000_000_000;
 /// How long a client waits after a failure.
 const AFTER_FAILURE: Duration = Duration::from_millis(30);
 
-/// How much is done.
+/// Settings of the workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Amount {
     pub(crate) clients: usize,
     pub(crate) keys: usize,
     /// The longest pause between two operations of a client.
     pub(crate) think: Duration,
-    /// Bytes that values are filled up to.
+    /// Values are padded to this many bytes.
     pub(crate) value_bytes: usize,
-    /// After this long an operation's outcome is unknown.
+    /// Timeout after which an operation's outcome counts as unknown.
     pub(crate) patience: Duration,
     pub(crate) seed: u64,
 }
 
-/// The clients while they run.
+/// The running clients.
 pub(crate) struct Workload {
     stop: watch::Sender<bool>,
     clients: JoinSet<Vec<Operation>>,
@@ -61,10 +62,10 @@ impl Workload {
         Ok(Self { stop, clients, newest, clock })
     }
 
-    /// Waits until a write that began from now on is acknowledged; how long that took.
+    /// Waits until a write that starts after this call is acknowledged, and returns the time waited.
     ///
     /// # Errors
-    /// After `limit` without one.
+    /// When no such write is acknowledged within `limit`.
     pub(crate) async fn next_write(&self, limit: Duration) -> anyhow::Result<Duration> {
         let begin = self.clock.now();
         let waited = || Duration::from_nanos(self.clock.now() - begin);
@@ -75,7 +76,7 @@ impl Workload {
         Ok(waited())
     }
 
-    /// Stops the clients; everything that they did.
+    /// Stops the clients and returns all their operations.
     pub(crate) async fn end(self) -> anyhow::Result<Vec<Operation>> {
         self.stop.send_replace(true);
         let mut operations = Vec::new();
@@ -92,7 +93,8 @@ struct Client {
     index: usize,
     channels: Vec<Channel>,
     slot: usize,
-    /// Whether it goes to the next member after a failure, as etcd's client does, or stays, to see what that one says.
+    /// Whether the client moves to the next member after a failure, like etcd's client. If not, it stays to observe the
+    /// failing member.
     roams: bool,
     keys: usize,
     think: Duration,
@@ -101,7 +103,7 @@ struct Client {
     clock: Clock,
     random: StdRng,
     newest: Arc<AtomicU64>,
-    /// The mod_revision of each key of the epoch that it saw last.
+    /// The last mod_revision that the client saw for each key of the current epoch.
     seen: Vec<i64>,
     epoch: u64,
     done: Vec<Operation>,
@@ -172,7 +174,7 @@ impl Client {
         (action, keys)
     }
 
-    /// Whether it failed.
+    /// Performs and records an operation. Returns `true` if it failed.
     async fn perform(&mut self, action: Action, keys: Vec<usize>) -> bool {
         let names: Vec<String> = keys.iter().map(|key| format!("{PREFIX}{}/{key}", self.epoch)).collect();
         let call = self.clock.now();
@@ -205,7 +207,7 @@ impl Client {
     }
 }
 
-/// Whether an error says for sure that nothing was done.
+/// Whether an error guarantees that the request had no effect.
 fn is_refusal(status: &Status) -> bool {
     matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition | Code::Unimplemented)
         || (status.code() == Code::ResourceExhausted && status.message() == "etcdserver: too many requests")

@@ -1,4 +1,4 @@
-//! A compaction that is killed midway, several times, and goes on by itself.
+//! Kills the server several times during a compaction, which must resume automatically.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use tonic::transport::Channel;
 use crate::load::{connect, kv, open_watch_of};
 
 const KEYS: u64 = 1000;
-/// Puts per transaction would make one revision; a batch of concurrent puts makes many and is as quick.
+/// Number of concurrent writers. They are as fast as batching puts in transactions, but create one revision per put.
 const WRITERS: u64 = 128;
 
 fn key(index: u64) -> Bytes {
     Bytes::from(format!("compact/{:04}", index % KEYS))
 }
 
-/// Writes `revisions` revisions, compacts all but the last thousand, and kills the server while it works.
+/// Writes `revisions` revisions, compacts all but the last thousand, and kills the server during the compaction.
 pub(crate) async fn killed_midway(revisions: u64, seed: u64) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut node = Node::new()?;
@@ -48,7 +48,7 @@ pub(crate) async fn killed_midway(revisions: u64, seed: u64) -> anyhow::Result<(
     check_history(&channel, compacted, last).await
 }
 
-/// Every revision from the compacted one on is there, once.
+/// Checks that every revision from `compacted` onward is delivered exactly once.
 async fn check_history(channel: &Channel, compacted: i64, last: i64) -> anyhow::Result<()> {
     let mut stream = open_watch_of(channel.clone(), "compact/", "compact0", compacted).await?;
     let mut next = compacted;

@@ -1,6 +1,7 @@
-//! One flipped bit in each kind of file that holds data, at its head, middle and tail.
+//! Flips one bit at the start, middle or end of each kind of data file.
 //!
-//! The server must refuse to start, or fail the read, naming the file; or nothing that a client was told may differ.
+//! The server must refuse to start or fail the read, and name the file. Otherwise, all acknowledged data must be
+//! intact.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use crate::load::Load;
 use tailwater_tests::{Node, copy_tree, written_end};
 
-/// The kind of a file: its name without digits, below its directory.
+/// Classifies a file by its directory and its name without digits.
 fn kind(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let parent = path.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
@@ -20,7 +21,7 @@ fn kind(path: &Path) -> String {
     format!("{parent}/{name}")
 }
 
-/// Logs for people and locks hold no data.
+/// Excludes files that hold no data, such as text logs and lock files.
 fn holds_data(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     !(name.starts_with("LOG") || name.starts_with("LOCK") || name.starts_with("OPTIONS") || name == "IDENTITY")
@@ -38,12 +39,12 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Flips and judges; the newest file of each kind.
+/// Flips bits in the newest file of each kind, and checks the server's reaction.
 pub(crate) async fn every_kind_of_file(seed: u64) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut node = Node::new()?;
     let mut load = Load::new(seed);
-    // A clean end leaves flushed files, a kill leaves an unflushed raft log.
+    // A clean shutdown leaves flushed files. A kill leaves an unflushed raft log.
     for clean in [true, true, false] {
         node.start(Vec::new()).await?;
         let running = load.begin(node.endpoint()).await?;
@@ -90,7 +91,7 @@ async fn judge(node: &mut Node, load: &Load, path: &Path) -> anyhow::Result<()> 
         anyhow::ensure!(log.contains(&name), "the refusal does not name {name}:\n{log}");
         return Ok(());
     }
-    // It started: either the flip was harmless, or the first read that meets it fails; never other data.
+    // The server started. Either the flip is harmless or the first affected read fails. Wrong data is never acceptable.
     let checked = load.check(node.endpoint()).await;
     node.kill()?;
     match checked {

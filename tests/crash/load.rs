@@ -1,4 +1,4 @@
-//! Writers that know what was acknowledged, a watcher that resumes, and the check of both against the server.
+//! Writers that record their acknowledged writes, a watcher that resumes, and checks of both against the server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -26,27 +26,27 @@ struct Writer {
 /// An event as the watcher saw it: revision, key, value; `None` is a delete.
 type Seen = (i64, Bytes, Option<Bytes>);
 
-/// Everything that clients have been told, over all lives of the server.
+/// Everything that the clients have observed, across all server restarts.
 pub(crate) struct Load {
     writers: Vec<Writer>,
-    /// Each acknowledged revision, and who wrote what with it.
+    /// Maps each acknowledged revision to its writer and write number.
     revisions: BTreeMap<i64, (usize, u64)>,
-    /// The events that the resuming watcher was sent.
+    /// The events that the resuming watcher received.
     seen: Vec<Seen>,
     seed: u64,
 }
 
-/// A writer's result: its index, its knowledge, and each acknowledged revision with the write's number.
+/// A writer's index, its final state, and the revision and number of each acknowledged write.
 type Ended = (usize, Writer, Vec<(i64, u64)>);
 
-/// The load while it runs.
+/// The running writers and watcher.
 pub(crate) struct Running {
     writers: JoinSet<Ended>,
     watcher: tokio::task::JoinHandle<()>,
     seen: Arc<Mutex<Vec<Seen>>>,
 }
 
-/// One connection.
+/// Opens a connection.
 pub(crate) async fn connect(endpoint: &str) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(endpoint.to_owned())?;
     Ok(endpoint.connect_timeout(Duration::from_secs(5)).timeout(Duration::from_secs(20)).connect().await?)
@@ -62,7 +62,7 @@ fn key(writer: usize, part: char) -> Bytes {
 }
 
 fn value(number: u64, seed: u64) -> Bytes {
-    // Values of different lengths, so that torn ends fall everywhere.
+    // Vary the lengths, so that writes are torn at many different offsets.
     let length = usize::try_from((number.wrapping_mul(2_654_435_761) ^ seed) % 700).expect("below 700");
     Bytes::from(format!("{number:020}{}", "x".repeat(length)))
 }
@@ -97,7 +97,7 @@ async fn open_watch(channel: Channel, start_revision: i64) -> anyhow::Result<ton
     open_watch_of(channel, "crash/", "crash0", start_revision).await
 }
 
-/// A watch of one range on a stream of its own.
+/// Watches one range on a new stream.
 pub(crate) async fn open_watch_of(
     channel: Channel,
     key: &'static str,
@@ -119,17 +119,17 @@ fn seen(event: mvccpb::Event) -> Option<Seen> {
 }
 
 impl Load {
-    /// Nothing written yet.
+    /// Creates a load with no writes yet.
     pub(crate) fn new(seed: u64) -> Self {
         Self { writers: vec![Writer::default(); WRITERS], revisions: BTreeMap::new(), seen: Vec::new(), seed }
     }
 
-    /// Writes acknowledged so far.
+    /// Number of writes acknowledged so far.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.revisions.len() as u64
     }
 
-    /// Starts the writers, and the watcher where it was.
+    /// Starts the writers and resumes the watcher.
     pub(crate) async fn begin(&self, endpoint: &str) -> anyhow::Result<Running> {
         let channel = connect(endpoint).await?;
         let mut writers = JoinSet::new();
@@ -149,7 +149,7 @@ impl Load {
         Ok(Running { writers, watcher, seen: collected })
     }
 
-    /// Compares what clients were told with what the server has.
+    /// Compares the clients' observations with the server's data.
     pub(crate) async fn check(&self, endpoint: &str) -> anyhow::Result<()> {
         let channel = connect(endpoint).await?;
         let range = pb::RangeRequest { key: "crash/".into(), range_end: "crash0".into(), ..Default::default() };
@@ -212,7 +212,7 @@ impl Load {
     }
 }
 
-/// Every event up to `revision`.
+/// Reads every event up to `revision`.
 async fn read_history(channel: Channel, revision: i64) -> anyhow::Result<Vec<Seen>> {
     let mut history: Vec<Seen> = Vec::new();
     let mut stream = open_watch(channel, 1).await?;
@@ -227,7 +227,7 @@ async fn read_history(channel: Channel, revision: i64) -> anyhow::Result<Vec<See
 }
 
 impl Running {
-    /// After the crash: what the clients were told until then.
+    /// Waits for the clients to stop after a crash, and adds their observations to `load`.
     pub(crate) async fn end(mut self, load: &mut Load) -> anyhow::Result<()> {
         while let Some(done) = self.writers.join_next().await {
             let (index, writer, acknowledged) = done?;

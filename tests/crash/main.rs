@@ -1,7 +1,9 @@
-//! Crashes: the server is killed at random points under load, once with all that it wrote, once with only what it
-//! synced (and a torn end), and with one flipped bit; nothing acknowledged may be lost, and no revision used twice.
+//! Kills the server at random points under load. No acknowledged write may be lost, and no revision reused.
 //!
-//! `ACCEPTANCE=1` runs the full counts. A failing run prints its seed; `SEED=n` replays the same decisions.
+//! The tests cover a plain SIGKILL, a flipped bit, and a power cut that keeps only synced data and torn writes. The
+//! preloaded `dropsync.c` simulates the power cuts; see `SyncedDisk`.
+//!
+//! `ACCEPTANCE=1` runs the tests at full size. A failing run prints its seed, and `SEED=n` replays the same decisions.
 
 mod compact;
 mod flip;
@@ -24,18 +26,18 @@ fn seed() -> u64 {
     std::env::var("SEED").ok().and_then(|value| value.parse().ok()).unwrap_or_else(rand::random)
 }
 
-/// How much of what was written a crash leaves.
+/// The data that a crash loses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Loss {
-    /// A killed process: everything written is there.
+    /// The process is killed, and all written data survives.
     Nothing,
-    /// A power cut: only what was synced, and perhaps a part of the rest.
+    /// A power cut: synced data survives, plus a random part of the rest.
     Unsynced,
     /// A power cut on a disk that lies about syncs.
     Everything,
 }
 
-/// Runs `rounds` of load, crash, restart and check, the server with `flags`.
+/// Runs `rounds` cycles of load, crash, restart and check. `flags` are passed to the server.
 async fn crash_rounds(rounds: usize, loss: Loss, seed: u64, flags: &[&str]) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut node = Node::new()?.with(flags);
@@ -71,7 +73,7 @@ async fn killed_under_16_writers_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn losing_what_was_not_synced_loses_nothing_acknowledged() {
+async fn a_power_cut_loses_no_acknowledged_write() {
     let seed = seed();
     let rounds = if acceptance() { 200 } else { 6 };
     if let Err(error) = crash_rounds(rounds, Loss::Unsynced, seed, &[]).await {
@@ -79,8 +81,8 @@ async fn losing_what_was_not_synced_loses_nothing_acknowledged() {
     }
 }
 
-/// etcd 14685: a crash while the state is rewritten left it without entries that its own number counted. Here the raft
-/// log is so short that the state is written out all the time, and most cuts fall into that.
+/// etcd 14685: after a crash during a rewrite, the state lacked entries that its applied index included. Here the raft
+/// log is so short that the state is flushed constantly, so most crashes hit a flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_while_the_state_is_written_out_loses_nothing() {
     let seed = seed();
@@ -92,6 +94,7 @@ async fn a_crash_while_the_state_is_written_out_loses_nothing() {
     }
 }
 
+/// With `DROPSYNC_IGNORE=1`, syncs preserve nothing, so the check must fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_check_notices_a_disk_that_ignores_syncs() {
     let seed = seed();
@@ -100,7 +103,7 @@ async fn the_check_notices_a_disk_that_ignores_syncs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_compaction_goes_on_after_the_restart() {
+async fn a_killed_compaction_resumes_after_the_restart() {
     let seed = seed();
     let revisions = if acceptance() { 1_000_000 } else { 20_000 };
     if let Err(error) = compact::killed_midway(revisions, seed).await {

@@ -1,5 +1,7 @@
-//! Tailwater's own etcdctl beside etcd's: the same command lines, each against a server of its own, must print the same
-//! bytes and end with the same exit code.
+//! Compares Tailwater's etcdctl commands with the real etcdctl (`ETCDCTL`, or `etcdctl` on PATH).
+//!
+//! Both programs run every line of `commands.txt`, each against a separate server. They must print the same bytes and
+//! exit with the same code.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod sockets;
@@ -14,7 +16,7 @@ use tailwater_tests::cluster::connect;
 use tailwater_tests::{Kind, Options, Server, free_port, left_out, program, tool};
 use tempfile::TempDir;
 
-/// A line of `commands.txt` that takes longer hangs.
+/// Timeout for one line of `commands.txt`.
 const SECONDS_MAX: &str = "60";
 
 /// The outcome of a command line.
@@ -29,8 +31,8 @@ fn lines() -> impl Iterator<Item = &'static str> {
     include_str!("commands.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// A server whose ids depend on nothing that changes, and the ports in its answers. It is alone, so that its peer URL is
-/// never called.
+/// Starts a server whose IDs and advertised peer URL depend only on `peer`. It is the only member, so nothing connects
+/// to that URL.
 async fn server(peer: u16) -> Server {
     let url = format!("http://127.0.0.1:{peer}");
     let flags = [
@@ -42,7 +44,7 @@ async fn server(peer: u16) -> Server {
     Server::tailwater(&Options { flags, etcd_flags: Vec::new() }).await.unwrap()
 }
 
-/// The term of a server as it stands in answers: in digits, and as a message of protobuf has it. Each election has another one.
+/// Returns the server's term in decimal and as a protobuf varint. Terms differ between servers, so they must be masked.
 async fn terms(server: &Server) -> [String; 2] {
     let mut client = MaintenanceClient::new(connect(server.url()).unwrap());
     let term = client.status(StatusRequest::default()).await.unwrap().into_inner().raft_term;
@@ -51,12 +53,12 @@ async fn terms(server: &Server) -> [String; 2] {
     [term.to_string(), printable(&encoded)]
 }
 
-/// Every byte counts, those that are not text as well.
+/// Escapes non-text bytes, so that they are compared too.
 fn printable(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string().replace("\\n", "\n")
 }
 
-/// Runs all lines with `etcdctl` standing for a program.
+/// Runs all lines with the given program as `etcdctl`.
 fn run(etcdctl: &Path, url: &str, terms: &[String], closed: u16) -> Vec<Outcome> {
     let dir = TempDir::new().unwrap();
     std::os::unix::fs::symlink(etcdctl, dir.path().join("etcdctl")).unwrap();
@@ -70,7 +72,7 @@ fn run(etcdctl: &Path, url: &str, terms: &[String], closed: u16) -> Vec<Outcome>
             command.env_remove(name);
         }
         command.env("PATH", &path).env("ETCDCTL_ENDPOINTS", endpoint).env("closed", closed.to_string());
-        // Passwords take a while to check where much else runs.
+        // Password checks are slow on a busy machine.
         command.env("ETCDCTL_DIAL_TIMEOUT", "60s");
         let output = command.output().unwrap();
         let ids = std::fs::read_to_string(dir.path().join("ids")).unwrap_or_default();
@@ -78,7 +80,7 @@ fn run(etcdctl: &Path, url: &str, terms: &[String], closed: u16) -> Vec<Outcome>
             let text = terms.iter().fold(printable(bytes), |text, term| text.replace(term, "<term>"));
             ids.split_whitespace().fold(text.replace(port, "<port>"), |text, id| text.replace(id, "<id>"))
         };
-        // Both log as JSON, each in its own words.
+        // Ignore JSON log lines, which the two programs word differently.
         let error = output.stderr.split_inclusive(|byte| *byte == b'\n');
         let error: Vec<u8> = error.filter(|line| !line.starts_with(br#"{"level":"#)).flatten().copied().collect();
         Outcome { out: masked(&output.stdout), error: masked(&error), code: output.status.code() }

@@ -1,4 +1,4 @@
-//! Members and clients that reach each other through sockets in the file system.
+//! Members and clients that connect through Unix sockets.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tailwater_tests::{Kind, left_out, program, tool};
 use tempfile::TempDir;
 
-/// Far beyond what a start takes on a busy machine.
+/// Much longer than startup takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Processes that are killed when this is dropped.
@@ -23,7 +23,7 @@ impl Drop for Members {
     }
 }
 
-/// Returns a command's output, once it succeeds.
+/// Retries a command until it succeeds, and returns its output.
 fn output(command: impl Fn() -> Command) -> String {
     let begun = Instant::now();
     loop {

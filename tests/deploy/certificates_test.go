@@ -24,7 +24,7 @@ type pair struct {
 	key         *ecdsa.PrivateKey
 }
 
-// sign makes a certificate; without a signer one that signs itself.
+// sign creates a certificate. With a nil signer, it is self-signed.
 func sign(t testing.TB, template x509.Certificate, signer *pair) pair {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -43,13 +43,13 @@ func sign(t testing.TB, template x509.Certificate, signer *pair) pair {
 	return pair{certificate, key}
 }
 
-// authority makes one that signs others.
+// authority creates a certificate authority.
 func authority(t testing.TB, name string) pair {
 	t.Helper()
 	return sign(t, x509.Certificate{Subject: pkix.Name{CommonName: name}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, nil)
 }
 
-// write stores a certificate, its key and who signed it.
+// write saves the certificate and its key to the given paths.
 func (p pair) write(t testing.TB, certificate, key string) {
 	t.Helper()
 	check(t, os.MkdirAll(filepath.Dir(certificate), 0o755))
@@ -63,10 +63,10 @@ func (p pair) pem() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.certificate.Raw})
 }
 
-// writeCertificates does what cert-manager would: each Secret in a directory of its name.
+// writeCertificates issues certificates as cert-manager would, and writes each Secret to a directory named after it.
 func writeCertificates(t testing.TB, objects []runtime.Object, dir string) {
 	t.Helper()
-	// By the name of the Secret that holds them.
+	// Keyed by the name of the authority's Secret.
 	authorities := map[string]pair{}
 	issuers := map[string]*certmanager.Issuer{}
 	for _, issuer := range of[*certmanager.Issuer](objects) {

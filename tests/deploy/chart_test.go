@@ -22,6 +22,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 )
 
+// Helm's linter must report no warnings for any of values/*.yaml.
 func TestChartIsLinted(t *testing.T) {
 	for name, values := range valueSets(t) {
 		for _, message := range lint.RunAll(chartPath, values, namespace).Messages {
@@ -32,7 +33,7 @@ func TestChartIsLinted(t *testing.T) {
 	}
 }
 
-// Reading is strict: see decode.
+// Every object from the chart, kustomize and kubeadm must decode strictly into its published type; see decode.
 func TestEverythingIsReadByItsTypes(t *testing.T) {
 	sets := every(t)
 	if len(sets) < 9 {
@@ -48,7 +49,7 @@ func TestEverythingIsReadByItsTypes(t *testing.T) {
 			} else {
 				seen[id] = true
 			}
-			// A Service's name is a DNS label; the others end up in names and labels of pods.
+			// A Service's name must be a DNS label. Other names become part of pod names and labels.
 			if length := len(named.GetName()); length == 0 || length > 52 {
 				t.Errorf("%s: the name %q of a %s has %d letters", name, named.GetName(), kind, length)
 			}
@@ -57,7 +58,7 @@ func TestEverythingIsReadByItsTypes(t *testing.T) {
 	}
 }
 
-// What is not known fails, rather than being without effect.
+// Unknown and duplicate fields must cause an error instead of being ignored.
 func TestAFieldThatDoesNotExistIsFound(t *testing.T) {
 	for _, text := range []string{
 		"{apiVersion: v1, kind: Service, metadata: {name: a}, spec: {publishNotReadyAddress: true}}",
@@ -110,7 +111,7 @@ func TestNotesNameWhatTheAPIServerIsGiven(t *testing.T) {
 	}
 }
 
-// What a tier says itself wins over what fanouts say, also when it says no.
+// A scoped fanout's own values override the general fanout values, even when they are false.
 func TestScopedFanoutsAndRelaysHaveTheirOwnValues(t *testing.T) {
 	values := valuesOf(t, "relays-and-scopes", "{fanout: {autoscaling: {enabled: true}, windowBytes: 1048576}}",
 		"{scopedFanouts: [{name: a, prefixes: [/a/], autoscaling: {enabled: false}, windowBytes: 2097152}]}")
@@ -131,7 +132,7 @@ func TestScopedFanoutsAndRelaysHaveTheirOwnValues(t *testing.T) {
 	}
 }
 
-// A chart that is packaged holds what the links of deploy/ lead to.
+// The packaged chart must contain the contents of the files that it shares with deploy/ through symlinks.
 func TestFilesAreInTheChart(t *testing.T) {
 	chart, err := loader.LoadDir(chartPath)
 	check(t, err)
@@ -146,7 +147,7 @@ func TestFilesAreInTheChart(t *testing.T) {
 	}
 }
 
-// What one object says of another is true: names, ports, labels.
+// All references between objects must resolve: selectors, ports, volumes, Secrets and autoscaler targets.
 func TestReferencesLeadSomewhere(t *testing.T) {
 	for name, objects := range every(t) {
 		t.Run(name, func(t *testing.T) {
@@ -161,7 +162,7 @@ func TestReferencesLeadSomewhere(t *testing.T) {
 	}
 }
 
-// pick gives the pods that a selector means.
+// pick returns the pods that match a selector.
 func pick(pods []*pod, selector labels.Selector) []*pod {
 	var found []*pod
 	for _, pod := range pods {
@@ -172,7 +173,7 @@ func pick(pods []*pod, selector labels.Selector) []*pod {
 	return found
 }
 
-// portOf gives the number of a port of a pod.
+// portOf resolves a pod's port to its number, or to 0 if it doesn't exist.
 func portOf(pod *pod, port intstr.IntOrString) int32 {
 	for _, container := range pod.spec.Containers {
 		for _, its := range container.Ports {
@@ -194,7 +195,7 @@ func checkServices(t *testing.T, objects []runtime.Object, pods []*pod) {
 		}
 		for _, pod := range picked {
 			for _, port := range service.Spec.Ports {
-				// Clients name the port of the pod where they name a pod, and the one of the Service else.
+				// The ports must be equal, because clients connect both to pods and to the Service.
 				if number := portOf(pod, port.TargetPort); number != port.Port {
 					t.Errorf("the Service %s leads from %d to %d of %s", service.Name, port.Port, number, pod.name)
 				}
@@ -211,7 +212,7 @@ func checkServices(t *testing.T, objects []runtime.Object, pods []*pod) {
 	}
 }
 
-// Of one's own: what values name and the chart does not make.
+// given lists the Secrets and claims that the values refer to, but that users must create themselves.
 var given = []string{"store-server-tls", "store-peer-tls", "store-client-tls", "backups"}
 
 func checkVolumes(t *testing.T, objects []runtime.Object, pods []*pod) {
@@ -329,7 +330,7 @@ func checkSelectors(t *testing.T, objects []runtime.Object, pods []*pod) {
 	}
 }
 
-// Pods have what a careful cluster asks of them, and time to drain.
+// Pods must have restrictive security settings and enough time to drain.
 func TestPodsAreRestrictedAndDrain(t *testing.T) {
 	for name, objects := range every(t) {
 		for _, pod := range podsOf(objects) {

@@ -32,18 +32,18 @@ const (
 
 var web = &http.Client{Timeout: 10 * time.Second}
 
-// cluster runs the containers of pods as processes of this machine, with their exact arguments but for what a container
-// brings: an address of its own in the place of 0.0.0.0, and directories in the place of mounted volumes.
+// cluster runs the containers of pods as local processes. They get their exact arguments, except that 0.0.0.0 becomes
+// the pod's address and volume mounts become directories.
 type cluster struct {
 	t       *testing.T
 	program string
 	dir     string
 	pods    []*pod
-	// processes by the pod's name.
+	// processes is keyed by pod name.
 	processes map[string]*exec.Cmd
 }
 
-// begin makes what the pods need, and starts nothing.
+// begin prepares everything that the pods need, without starting them.
 func begin(t *testing.T, objects []runtime.Object) *cluster {
 	t.Helper()
 	if os.Getenv(hostsVariable) == "" {
@@ -52,12 +52,12 @@ func begin(t *testing.T, objects []runtime.Object) *cluster {
 	c := &cluster{t: t, program: program(t), dir: t.TempDir(), pods: podsOf(objects), processes: map[string]*exec.Cmd{}}
 	c.writeHosts(of[*core.Service](objects))
 	writeCertificates(t, objects, filepath.Join(c.dir, "secrets"))
-	// The name that it goes by in the image.
+	// The image also provides the program under the name etcd.
 	check(t, os.Symlink(c.program, filepath.Join(c.dir, "etcd")))
 	return c
 }
 
-// writeHosts has the names that cluster DNS would have.
+// writeHosts writes the names that cluster DNS would resolve to the hosts file.
 func (c *cluster) writeHosts(services []*core.Service) {
 	lines := []string{"127.0.0.1 localhost"}
 	add := func(ip, name, service string) {
@@ -76,7 +76,7 @@ func (c *cluster) writeHosts(services []*core.Service) {
 	check(c.t, os.WriteFile(os.Getenv(hostsVariable), []byte(strings.Join(lines, "\n")+"\n"), 0o644))
 }
 
-// volume gives the directory that stands for a volume.
+// volume returns the directory that backs a volume.
 func (c *cluster) volume(pod *pod, name string) string {
 	path := filepath.Join(c.dir, "pods", pod.name, name)
 	for _, volume := range pod.spec.Volumes {
@@ -96,11 +96,11 @@ func (c *cluster) volume(pod *pod, name string) string {
 	return path
 }
 
-// process gives a container's command line as it is run here.
+// process returns the command that runs a container locally.
 func (c *cluster) process(pod *pod, container core.Container) *exec.Cmd {
 	line := pod.command(c.t, container)
 	mounts := slices.Clone(container.VolumeMounts)
-	// What lies below another is replaced first.
+	// Replace nested mount paths first.
 	slices.SortFunc(mounts, func(a, b core.VolumeMount) int { return len(b.MountPath) - len(a.MountPath) })
 	for i := range line {
 		line[i] = strings.ReplaceAll(line[i], "0.0.0.0", pod.ip)
@@ -130,7 +130,7 @@ func (c *cluster) process(pod *pod, container core.Container) *exec.Cmd {
 	return command
 }
 
-// nodes gives the pods that stay.
+// nodes returns the long-running pods.
 func (c *cluster) nodes() []*pod {
 	var nodes []*pod
 	for _, pod := range c.pods {
@@ -141,7 +141,7 @@ func (c *cluster) nodes() []*pod {
 	return nodes
 }
 
-// start starts every node and waits until its probes say that it serves.
+// start starts every node and waits until its probes pass.
 func (c *cluster) start() {
 	c.t.Helper()
 	for _, pod := range c.nodes() {
@@ -174,7 +174,7 @@ func (c *cluster) startPod(pod *pod) {
 	})
 }
 
-// awaitReady asks the probes in the order in which the kubelet does.
+// awaitReady waits for each probe, in the kubelet's order.
 func (c *cluster) awaitReady(pod *pod) {
 	c.t.Helper()
 	container := pod.spec.Containers[0]
@@ -209,7 +209,7 @@ func get(url string) ([]byte, error) {
 	return body, err
 }
 
-// run runs the containers of a pod that ends, one after the other.
+// run runs the containers of a one-off pod in sequence.
 func (c *cluster) run(pod *pod) {
 	c.t.Helper()
 	for _, container := range slices.Concat(pod.spec.InitContainers, pod.spec.Containers) {
@@ -224,7 +224,7 @@ func (c *cluster) run(pod *pod) {
 	}
 }
 
-// client gives a client of these pods.
+// client returns a client that connects to the given pods.
 func (c *cluster) client(pods ...*pod) *clientv3.Client {
 	c.t.Helper()
 	config := clientv3.Config{DialTimeout: 5 * time.Second, Logger: zap.NewNop()}
@@ -237,7 +237,7 @@ func (c *cluster) client(pods ...*pod) *clientv3.Client {
 		trusted.AppendCertsFromPEM([]byte(read(c.t, filepath.Join(secrets[0], "ca.crt"))))
 		config.TLS = &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: trusted}
 	}
-	// By the name that a Service gives it, which is in the certificate and not in the DNS of this program.
+	// Use the Service names, which match the certificates. This process can't resolve them, so the dialer maps them.
 	addresses := map[string]string{}
 	for _, pod := range pods {
 		name := pod.name + "." + pod.subdomain + "." + namespace + ".svc.cluster.local:2379"
@@ -259,7 +259,7 @@ func (c *cluster) client(pods ...*pod) *clientv3.Client {
 	return client
 }
 
-// serving gives the nodes that listen for clients.
+// serving returns the nodes that listen for clients.
 func (c *cluster) serving() []*pod {
 	var found []*pod
 	for _, pod := range c.nodes() {
@@ -282,7 +282,7 @@ func (c *cluster) exercise() {
 	for _, pod := range pods {
 		client := c.client(pod)
 		clients = append(clients, client)
-		// Outside of what scoped fanouts hold, and in it.
+		// The prefix covers keys both inside and outside the range of scoped fanouts.
 		watches = append(watches, client.Watch(ctx, "/registry/", clientv3.WithPrefix(), clientv3.WithRev(1)))
 	}
 	count := 0
@@ -312,7 +312,7 @@ func (c *cluster) exercise() {
 	}
 }
 
-// only gives the pods of a workload.
+// only returns the pods of a workload.
 func (c *cluster) only(workload string) []*pod {
 	var found []*pod
 	for _, pod := range c.pods {

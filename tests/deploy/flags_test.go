@@ -16,7 +16,7 @@ import (
 
 var flagLine = regexp.MustCompile(`(?m)^\s+(?:-\w, )?--([a-z][a-z0-9-]*)`)
 
-// helped gives the flags that a program's help lists.
+// helped returns the flags listed in a command's --help output.
 func helped(t testing.TB, program string, arguments ...string) map[string]bool {
 	t.Helper()
 	output, err := exec.Command(program, append(arguments, "--help")...).Output()
@@ -31,7 +31,7 @@ func helped(t testing.TB, program string, arguments ...string) map[string]bool {
 	return flags
 }
 
-// known gives the flags of each command.
+// known returns the flags of each command.
 func known(t testing.TB) map[string]map[string]bool {
 	t.Helper()
 	ours := program(t)
@@ -41,7 +41,7 @@ func known(t testing.TB) map[string]map[string]bool {
 	}
 }
 
-// asEtcd reads flags as the program does by etcd's name, and starts nothing.
+// asEtcd has the program parse flags under the name etcd, without starting a server.
 func asEtcd(t testing.TB, flags ...string) error {
 	t.Helper()
 	link := filepath.Join(t.TempDir(), "etcd")
@@ -53,7 +53,7 @@ func asEtcd(t testing.TB, flags ...string) error {
 	return nil
 }
 
-// checkLine looks at a command line, the program first.
+// checkLine verifies that the command and the flags in line exist. The first element is the program.
 func checkLine(t testing.TB, all map[string]map[string]bool, where string, line []string) {
 	t.Helper()
 	command := line[0]
@@ -96,6 +96,7 @@ func checkVariable(t testing.TB, all map[string]map[string]bool, where, variable
 	}
 }
 
+// Every flag and TAILWATER_* variable in containers and systemd units must exist.
 func TestEveryFlagOfDeployExists(t *testing.T) {
 	all := known(t)
 	lines, variables := 0, 0
@@ -133,12 +134,12 @@ func TestEveryFlagOfDeployExists(t *testing.T) {
 	}
 }
 
-// isOthers says whether a container runs another program than ours.
+// isOthers reports whether a container runs a program other than Tailwater.
 func isOthers(container core.Container) bool {
 	return len(container.Command) > 0 && container.Command[0] != "etcd"
 }
 
-// What is not a flag is found.
+// The checks above must detect an unknown flag.
 func TestAFlagThatDoesNotExistIsFound(t *testing.T) {
 	all := known(t)
 	if all["serve"]["initial-clusters"] || !all["serve"]["initial-cluster"] {
@@ -149,7 +150,7 @@ func TestAFlagThatDoesNotExistIsFound(t *testing.T) {
 	}
 }
 
-// kubeadm's configuration, as far as it is about etcd, by the names of its version v1beta4.
+// kubeadm holds the etcd-related fields of kubeadm's v1beta4 configuration.
 type kubeadm struct {
 	APIVersion string `json:"apiVersion"`
 	Kind       string `json:"kind"`

@@ -11,7 +11,7 @@ import (
 	"helm.sh/helm/v4/pkg/chart/v2/loader"
 )
 
-// instruction is a line of the Dockerfile, with those that continue it.
+// instruction is a Dockerfile instruction, including its continuation lines.
 type instruction struct{ name, text string }
 
 func dockerfile(t testing.TB) []instruction {
@@ -36,7 +36,8 @@ func find(t testing.TB, pattern, text string) string {
 	return found[1]
 }
 
-// No engine is here to build the image, so what it relies on is looked at. What it holds is tried by deploy/rootfs.sh.
+// There is no container engine to build the image, so this checks the Dockerfile's assumptions, such as the toolchain.
+// deploy/rootfs.sh tests the image's contents.
 func TestTheDockerfileFitsTheRepository(t *testing.T) {
 	var names []string
 	joined := map[string]string{}
@@ -48,7 +49,7 @@ func TestTheDockerfileFitsTheRepository(t *testing.T) {
 	if !strings.Contains(joined["FROM"], "rust:"+toolchain+"-") || !strings.Contains(joined["ENV"], "RUSTUP_TOOLCHAIN="+toolchain+"\n") {
 		t.Errorf("the toolchain is %s; the Dockerfile has %s and %s", toolchain, joined["FROM"], joined["ENV"])
 	}
-	// The packages that a build needs beside the compilers that every image of Rust has.
+	// Packages that the build needs in addition to the compilers in the Rust image.
 	prepared := read(t, root+"/scripts/prepare.sh")
 	for _, name := range []string{"protobuf-compiler", "libclang1", "libclang-common-"} {
 		if !strings.Contains(prepared, name) || !strings.Contains(joined["RUN"], " "+name) {
@@ -68,7 +69,7 @@ func TestTheDockerfileFitsTheRepository(t *testing.T) {
 	}
 }
 
-// What the build reads is sent to it.
+// The Docker build context must include every file that the build reads.
 func TestTheBuildIsSentWhatItNeeds(t *testing.T) {
 	sent := map[string]bool{}
 	for _, line := range strings.Split(read(t, root+"/.dockerignore"), "\n") {
@@ -93,7 +94,7 @@ func TestTheBuildIsSentWhatItNeeds(t *testing.T) {
 	}
 }
 
-// One version everywhere.
+// All image tags must match the workspace version.
 func TestImagesAreOfThisVersion(t *testing.T) {
 	version := find(t, `(?m)^version = "([^"]+)"`, read(t, root+"/Cargo.toml"))
 	chart, err := loader.LoadDir(chartPath)

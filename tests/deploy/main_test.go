@@ -1,5 +1,15 @@
-// Package deploy keeps deploy/ from rotting: what is in it is rendered, read as Kubernetes, Prometheus and Grafana read it,
-// and what it would start is started. TAILWATER_BIN is what is started.
+// Package deploy tests the files in deploy/ without a Kubernetes cluster or a container engine. TAILWATER_BIN names the
+// server binary.
+//
+// Helm's library lints the chart and renders it with each of values/*.yaml. Invalid values must be rejected. All
+// objects, including those for the Prometheus operator and cert-manager, are decoded strictly, and their references,
+// flags and variables are checked. Rules and dashboards are evaluated against running nodes.
+//
+// Containers run as local processes with their exact arguments, expanded variables and generated certificates. For
+// that, the tests use their own network and mount namespaces, where /etc/hosts replaces cluster DNS. If namespaces are
+// unavailable, those tests are skipped and reported.
+//
+// run.sh also builds the image's root filesystem with deploy/rootfs.sh and runs the program in it.
 package deploy
 
 import (
@@ -14,13 +24,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hostsVariable is set where this program runs in a network of its own; it names what stands in the place of /etc/hosts.
+// hostsVariable is set inside the new namespaces. It names the file that is mounted over /etc/hosts.
 const hostsVariable = "DEPLOY_HOSTS"
 
-// unusable is the exit status of a process whose network can't be used, as in a chroot whose root is no mount.
+// unusable is the exit status when the namespaces can't be set up, such as in a chroot whose root isn't a mount point.
 const unusable = 77
 
-// TestMain runs the tests in a network of their own, where pods have the ports and the names that manifests give them.
+// TestMain runs the tests in a network namespace, so that pods can use the ports and names from their manifests.
 func TestMain(m *testing.M) {
 	if os.Getenv(hostsVariable) != "" {
 		if err := enterNetwork(); err != nil {
@@ -37,7 +47,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runInNetwork runs this program once more, in new namespaces.
+// runInNetwork re-executes this program in new namespaces.
 func runInNetwork() (int, error) {
 	hosts, err := os.CreateTemp("", "hosts")
 	if err != nil {
@@ -78,7 +88,7 @@ func runInNetwork() (int, error) {
 	return 0, all
 }
 
-// enterNetwork starts the loopback device, and puts the file of names in its place.
+// enterNetwork brings up the loopback device and mounts the hosts file.
 func enterNetwork() error {
 	socket, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0)
 	if err != nil {
@@ -102,7 +112,7 @@ func enterNetwork() error {
 	return unix.Mount(os.Getenv(hostsVariable), "/etc/hosts", "", unix.MS_BIND, "")
 }
 
-// program gives what is to be started, or ends a test that has nothing to start or no place for it.
+// program returns the path of the server binary. It skips the test if TAILWATER_BIN isn't set.
 func program(t testing.TB) string {
 	t.Helper()
 	named := os.Getenv("TAILWATER_BIN")
@@ -130,7 +140,7 @@ func read(t testing.TB, path string) string {
 	return string(text)
 }
 
-// glob gives files, and fails when there are none.
+// glob returns the matching files. It fails the test if a pattern has no match.
 func glob(t testing.TB, patterns ...string) []string {
 	t.Helper()
 	var all []string

@@ -32,13 +32,14 @@ import (
 	"tailwater/tests/metrics/prometheus"
 )
 
-// Scrapes with all nodes, and with one member dead: six minutes together in the time that Prometheus sees.
+// Numbers of scrapes with all nodes up and with one member dead. They span six minutes of simulated Prometheus time.
 const scrapesWhole, scrapesBroken = 8, 4
 
-// What nodes measure once a second grows within a rule's two minutes, which are four scrapes, whatever time those say they have.
+// Real time between scrapes. Metrics that nodes update once a second must grow within a rule's two-minute range, which
+// is four scrapes.
 const scrapesApart = 600 * time.Millisecond
 
-// rules gives the rules of a file as `promtool check rules` reads it.
+// rules parses a rule file in the same way as `promtool check rules`.
 func rules(t testing.TB, text string) []rulefmt.Rule {
 	t.Helper()
 	groups, problems := rulefmt.Parse([]byte(text), false, model.LegacyValidation, parser.NewParser(parser.Options{}), slog.New(slog.DiscardHandler))
@@ -62,7 +63,7 @@ func TestRulesAreRules(t *testing.T) {
 		}
 		names[rule.Alert] = true
 	}
-	// The jobs are those of the scrape configuration.
+	// Rules may only refer to jobs in the scrape configuration.
 	var configuration struct {
 		ScrapeConfigs []struct {
 			JobName string `json:"job_name"`
@@ -85,7 +86,7 @@ func TestRulesAreRules(t *testing.T) {
 	}
 }
 
-// dashboard is what is looked at of Grafana's.
+// dashboard holds the fields of a Grafana dashboard that the tests check.
 type dashboard struct {
 	UID        string `json:"uid"`
 	Title      string `json:"title"`
@@ -142,7 +143,7 @@ func TestDashboardsHaveRoomForTheirPanels(t *testing.T) {
 	}
 }
 
-// adapterRule is one of prometheus-adapter.
+// adapterRule is a prometheus-adapter rule.
 type adapterRule struct {
 	SeriesQuery  string `json:"seriesQuery"`
 	MetricsQuery string `json:"metricsQuery"`
@@ -156,7 +157,7 @@ type adapterRule struct {
 	} `json:"resources"`
 }
 
-// adapterRules gives what deploy/ configures, by the name of the metric that comes out.
+// adapterRules returns the adapter rules in deploy/, keyed by the name of the resulting metric.
 func adapterRules(t testing.TB) map[string]adapterRule {
 	t.Helper()
 	var configuration struct {
@@ -173,7 +174,7 @@ func adapterRules(t testing.TB) map[string]adapterRule {
 	return all
 }
 
-// podMetrics gives the metrics of pods that scalers read.
+// podMetrics returns the pod metrics that autoscalers use.
 func podMetrics(objects []runtime.Object) []string {
 	var names []string
 	for _, scaler := range of[*autoscaling.HorizontalPodAutoscaler](objects) {
@@ -186,7 +187,7 @@ func podMetrics(objects []runtime.Object) []string {
 	return names
 }
 
-// query puts into an adapter's rule what the adapter puts there.
+// query fills in the rule's query template as the adapter would.
 func (r adapterRule) query(pods []string) string {
 	series, _, _ := strings.Cut(r.SeriesQuery, "{")
 	matchers := fmt.Sprintf(`namespace="%s",pod=~"%s"`, namespace, strings.Join(pods, "|"))
@@ -211,7 +212,7 @@ func TestScalersReadWhatTheAdapterGives(t *testing.T) {
 	}
 }
 
-// scraped gives the targets that a ServiceMonitor leads to, with the labels that Prometheus gets from its operator.
+// scraped returns the targets that ServiceMonitors select, with the labels that the Prometheus operator would add.
 func (c *cluster) scraped(objects []runtime.Object) []prometheus.Target {
 	var targets []prometheus.Target
 	for _, monitor := range of[*monitoring.ServiceMonitor](objects) {
@@ -242,8 +243,8 @@ func (c *cluster) scraped(objects []runtime.Object) []prometheus.Target {
 	return targets
 }
 
-// Every rule, every panel and every metric that scalers read has data on nodes that are scraped as the chart says, and so
-// has each set of series that they read.
+// Scrapes the nodes as the chart's ServiceMonitor specifies, and kills one member along the way. Every alert, panel,
+// dashboard variable and autoscaler metric must have data, and so must each selector within them.
 func TestWhatIsLookedAtHasData(t *testing.T) {
 	objects := installed(t, valuesOf(t, "relays-and-scopes"))
 	c := begin(t, objects)
@@ -279,7 +280,7 @@ func TestWhatIsLookedAtHasData(t *testing.T) {
 		}
 		check(t, nodes.Wait())
 		if round == scrapesWhole/2 {
-			// What folding tells comes with the first compaction.
+			// The fold metrics only appear after the first compaction.
 			check(t, insist(ctx, func() error {
 				found, err := clients[0].Get(ctx, "a")
 				if err == nil {
@@ -305,7 +306,7 @@ func TestWhatIsLookedAtHasData(t *testing.T) {
 	}
 	adapted := adapterRules(t)
 	for _, name := range podMetrics(objects) {
-		// Of a pod that idles there is a number, too; above 0 it is on those that have work.
+		// Idle pods report a value too, but busy ones must report more than 0.
 		checkData(t, scraper, "the metric "+name, adapted[name].query(pods))
 		if count, err := scraper.Count("(" + adapted[name].query(pods) + ") > 0"); err != nil || count == 0 {
 			t.Errorf("%s is above 0 nowhere: %v", name, err)
@@ -313,7 +314,7 @@ func TestWhatIsLookedAtHasData(t *testing.T) {
 	}
 }
 
-// drain takes what a watch brings, so that it stays live.
+// drain discards a watch's responses so that it stays live.
 func drain(watch clientv3.WatchChan) {
 	go func() {
 		for range watch {
@@ -321,7 +322,7 @@ func drain(watch clientv3.WatchChan) {
 	}()
 }
 
-// insist does something until it succeeds: elections and a machine that is busy take their time.
+// insist retries attempt until it succeeds or ctx ends, to ride out elections and a busy machine.
 func insist(ctx context.Context, attempt func() error) error {
 	for {
 		err := attempt()
@@ -332,7 +333,7 @@ func insist(ctx context.Context, attempt func() error) error {
 	}
 }
 
-// load does a little of everything through one node, what fails included, and what the kubelet asks.
+// load sends a mix of requests through one node, including a failing one and the kubelet's probes.
 func load(ctx context.Context, pod *pod, client *clientv3.Client, round int) error {
 	steps := []func() error{
 		func() error {
@@ -343,7 +344,7 @@ func load(ctx context.Context, pod *pod, client *clientv3.Client, round int) err
 			_, err := client.Get(ctx, "/registry/pods/", clientv3.WithPrefix(), clientv3.WithSerializable())
 			return err
 		},
-		// A lease can't be granted twice.
+		// Provoke an error by granting the same lease twice.
 		func() error {
 			request := &etcdserverpb.LeaseGrantRequest{ID: int64(100 + round), TTL: 3600}
 			_, err := clientv3.RetryLeaseClient(client).LeaseGrant(ctx, request)
@@ -373,7 +374,7 @@ func load(ctx context.Context, pod *pod, client *clientv3.Client, round int) err
 	return nil
 }
 
-// checkData fails when an expression, what it compares, or a set of series that it reads has no data.
+// checkData fails the test if an expression, an operand of its comparisons, or one of its selectors has no data.
 func checkData(t testing.TB, scraper *prometheus.Prometheus, what, expression string) {
 	t.Helper()
 	whole, err := scraper.Parse(expression)
@@ -429,7 +430,7 @@ func checkDashboards(t testing.TB, scraper *prometheus.Prometheus, boards []dash
 	}
 }
 
-// The variables of dashboards and the chart's own copies have the names that are looked for above.
+// Each dashboard's UID must match its file name, because checkDashboards derives the job name from the UID.
 func TestDashboardsAreNamedAfterJobs(t *testing.T) {
 	for _, path := range glob(t, root+"/deploy/grafana/*.json") {
 		var board dashboard

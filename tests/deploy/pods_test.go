@@ -14,23 +14,23 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// pod is one that Kubernetes would run.
+// pod describes a pod that Kubernetes would run.
 type pod struct {
-	// workload is the StatefulSet or Deployment that it belongs to; "" for others.
+	// workload is the pod's StatefulSet or Deployment, or "" if it has neither.
 	workload string
 	name     string
 	ip       string
 	labels   map[string]string
 	spec     core.PodSpec
-	// claims are the volumes that a StatefulSet makes for it.
+	// claims are the volumes that a StatefulSet creates for the pod.
 	claims []string
-	// environment that comes from ConfigMaps.
+	// environment holds the variables from ConfigMaps.
 	environment map[string]string
-	// subdomain is the headless Service that gives it a name.
+	// subdomain is the headless Service that gives the pod its DNS name.
 	subdomain string
 }
 
-// podsOf gives the pods of all workloads, each with an address of its own.
+// podsOf returns the pods of all workloads, each with a unique address.
 func podsOf(objects []runtime.Object) []*pod {
 	var pods []*pod
 	add := func(one pod, template core.PodTemplateSpec) *pod {
@@ -86,7 +86,7 @@ func podsOf(objects []runtime.Object) []*pod {
 
 var reference = regexp.MustCompile(`\$\$|\$\(([A-Za-z_][A-Za-z0-9_]*)\)`)
 
-// expand puts variables in, as the kubelet does.
+// expand substitutes variable references as the kubelet does.
 func expand(text string, variables map[string]string) string {
 	return reference.ReplaceAllStringFunc(text, func(found string) string {
 		if found == "$$" {
@@ -101,7 +101,7 @@ func expand(text string, variables map[string]string) string {
 
 var labelPath = regexp.MustCompile(`^metadata\.labels\['(.+)'\]$`)
 
-// variables gives a container's environment.
+// variables returns a container's environment.
 func (p *pod) variables(t testing.TB, container core.Container) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -133,7 +133,7 @@ func (p *pod) variables(t testing.TB, container core.Container) map[string]strin
 	return all
 }
 
-// command gives a container's whole command line, with variables put in. Of the image it knows its entry point.
+// command returns a container's command line with variables expanded. The program defaults to the image's entry point.
 func (p *pod) command(t testing.TB, container core.Container) []string {
 	t.Helper()
 	line := container.Command
@@ -152,7 +152,7 @@ func (p *pod) command(t testing.TB, container core.Container) []string {
 	return expanded
 }
 
-// flagsOf gives the flags of a container, without their dashes; the variables that stand for flags are among them.
+// flagsOf returns the flags on a container's command line, keyed by name without the dashes.
 func flagsOf(container core.Container) map[string]string {
 	flags := map[string]string{}
 	for _, argument := range slices.Concat(container.Command, container.Args) {

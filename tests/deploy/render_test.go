@@ -33,7 +33,7 @@ const (
 	release   = "tailwater"
 )
 
-// strict reads objects by their published types, and fails on a field that a type does not have.
+// strict decodes objects into their published types and rejects unknown fields.
 var strict = func() runtime.Decoder {
 	known := runtime.NewScheme()
 	for _, add := range []func(*runtime.Scheme) error{scheme.AddToScheme, monitoring.AddToScheme, certmanager.AddToScheme} {
@@ -44,7 +44,7 @@ var strict = func() runtime.Decoder {
 	return serializer.NewCodecFactory(known, serializer.EnableStrict).UniversalDeserializer()
 }()
 
-// decode gives the objects of a stream of documents.
+// decode returns the objects in a stream of YAML documents.
 func decode(text string) ([]runtime.Object, error) {
 	var objects []runtime.Object
 	documents := utilyaml.NewYAMLReader(bufio.NewReader(strings.NewReader(text)))
@@ -57,7 +57,7 @@ func decode(text string) ([]runtime.Object, error) {
 			return nil, err
 		}
 		var any map[string]any
-		// Strictly as well, since a key that is there twice is a mistake.
+		// Parse strictly here too, to catch duplicate keys.
 		if err := yaml.UnmarshalStrict(document, &any); err != nil {
 			return nil, fmt.Errorf("%w in\n%s", err, document)
 		}
@@ -72,7 +72,7 @@ func decode(text string) ([]runtime.Object, error) {
 	}
 }
 
-// valueSets gives what the chart is rendered with, by name.
+// valueSets returns the chart values in values/*.yaml, keyed by name.
 func valueSets(t testing.TB) map[string]map[string]any {
 	t.Helper()
 	sets := map[string]map[string]any{}
@@ -84,7 +84,7 @@ func valueSets(t testing.TB) map[string]map[string]any {
 	return sets
 }
 
-// valuesOf gives one set, changed by others.
+// valuesOf returns the named value set with the changes merged in.
 func valuesOf(t testing.TB, name string, changes ...string) map[string]any {
 	t.Helper()
 	values := valueSets(t)[name]
@@ -99,7 +99,7 @@ func valuesOf(t testing.TB, name string, changes ...string) map[string]any {
 	return values
 }
 
-// render gives the manifests and the notes of a release.
+// render returns the manifests and the notes of a release.
 func render(values map[string]any) (manifests, notes string, err error) {
 	chart, err := loader.LoadDir(chartPath)
 	if err != nil {
@@ -126,7 +126,7 @@ func render(values map[string]any) (manifests, notes string, err error) {
 	return joined.String(), notes, nil
 }
 
-// installed gives the objects of a release.
+// installed returns the objects of a release.
 func installed(t testing.TB, values map[string]any) []runtime.Object {
 	t.Helper()
 	manifests, _, err := render(values)
@@ -136,7 +136,7 @@ func installed(t testing.TB, values map[string]any) []runtime.Object {
 	return objects
 }
 
-// kustomized gives the objects of a directory as kustomize builds it.
+// kustomized returns the objects that kustomize builds from a directory.
 func kustomized(t testing.TB, path string) []runtime.Object {
 	t.Helper()
 	built, err := krusty.MakeKustomizer(krusty.MakeDefaultOptions()).Run(filesys.MakeFsOnDisk(), path)
@@ -148,7 +148,7 @@ func kustomized(t testing.TB, path string) []runtime.Object {
 	return objects
 }
 
-// every gives all sets of objects that deploy/ makes, by where they come from.
+// every returns all sets of objects that deploy/ produces, keyed by their source.
 func every(t testing.TB) map[string][]runtime.Object {
 	t.Helper()
 	sets := map[string][]runtime.Object{}
@@ -164,7 +164,7 @@ func every(t testing.TB) map[string][]runtime.Object {
 	return sets
 }
 
-// of gives the objects of one type.
+// of returns the objects of one type.
 func of[T runtime.Object](objects []runtime.Object) []T {
 	var found []T
 	for _, object := range objects {

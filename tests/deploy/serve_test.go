@@ -18,14 +18,15 @@ import (
 	core "k8s.io/api/core/v1"
 )
 
-// What the chart's containers are given starts, finds each other by name, serves, is backed up and passes its own test.
+// The chart's containers must start, find each other by name and pass their probes. Every node that serves clients must
+// handle writes, reads and watches. The snapshot job and the chart's own test must succeed.
 func TestPodsOfTheChartServe(t *testing.T) {
 	for _, test := range []struct{ name, set, change string }{
 		{"default", "default", "snapshot: {enabled: true}"},
 		{"minimal", "minimal", ""},
 		{"cert-manager", "cert-manager", ""},
 		{"cert-manager with a Deployment", "cert-manager", "{fanout: {kind: Deployment}, scopedFanouts: []}"},
-		// Without what is no program of ours, and three members suffice to show it.
+		// Leave out containers that run other programs. Three members are enough here.
 		{"consensus", "five-members", "{members: {replicas: 3}, snapshot: {keepDays: 0, extraContainers: []}}"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -52,7 +53,7 @@ func TestPodsOfKustomizeServe(t *testing.T) {
 	c.exercise()
 }
 
-// A fanout that is told to stop ends in time, and its watch goes on at the next.
+// After SIGTERM, a fanout must exit within its grace period, and the watch must resume on another fanout.
 func TestAFanoutDrains(t *testing.T) {
 	c := begin(t, installed(t, valuesOf(t, "default", "fanout: {replicas: 2}")))
 	c.start()
@@ -82,8 +83,8 @@ func TestAFanoutDrains(t *testing.T) {
 	}
 }
 
-// As docs/operating/running.md says it: a learner is added, one more pod starts with the arguments of the upgrade, it is promoted,
-// and the others start again with them.
+// Follows docs/operating/running.md: add a learner, start one more pod with the upgraded chart's arguments, promote it,
+// and restart the other pods with those arguments.
 func TestAMemberIsAdded(t *testing.T) {
 	const alone = "fanout: {enabled: false}"
 	c := begin(t, installed(t, valuesOf(t, "default", alone)))
@@ -93,7 +94,7 @@ func TestAMemberIsAdded(t *testing.T) {
 	api := c.client(c.serving()...)
 	url := "http://tailwater-3.tailwater-peers.etcd.svc.cluster.local:2380"
 	var added *clientv3.MemberAddResponse
-	// Members that have only just met are not trusted with a change.
+	// Membership changes are rejected until the members have been connected for a while.
 	check(t, insist(ctx, func() (err error) {
 		added, err = api.MemberAddAsLearner(ctx, []string{url})
 		return err
@@ -123,7 +124,7 @@ func TestAMemberIsAdded(t *testing.T) {
 	}
 }
 
-// kubeadm's static pod, by the name etcd and with kubeadm's certificates.
+// Runs kubeadm's static pod under the program name etcd, with certificates like kubeadm's.
 func TestKubeadmsStaticPodServes(t *testing.T) {
 	text := read(t, root+"/deploy/kubeadm/static-pod.yaml")
 	text = strings.NewReplacer("10.0.0.1", "127.0.1.1", "NODE", "control-plane").Replace(text)
@@ -141,7 +142,7 @@ func TestKubeadmsStaticPodServes(t *testing.T) {
 		sign(t, node, &signer).write(t, filepath.Join(pki, name+".crt"), filepath.Join(pki, name+".key"))
 	}
 	check(t, os.WriteFile(filepath.Join(pki, "ca.crt"), signer.pem(), 0o644))
-	// Where the client of a cluster looks for its own.
+	// Put the client certificate where cluster.client looks for it.
 	client := sign(t, x509.Certificate{
 		Subject: pkix.Name{CommonName: "kube-apiserver-etcd-client", Organization: []string{"kubeadm:cluster-admins"}}, ExtKeyUsage: both[1:],
 	}, &signer)

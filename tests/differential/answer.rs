@@ -1,4 +1,4 @@
-//! Answers, made comparable: ids of a server become common ones, and what may differ is taken out.
+//! Normalizes responses for comparison: replaces server-specific IDs and removes values that may differ.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,10 +10,10 @@ use tailwater_tests::Failure;
 
 use crate::operation::Operation;
 
-/// Stand-ins for the ids that each server has of its own.
+/// Placeholder for a server's cluster ID and member ID.
 const COMMON_ID: u64 = 1;
 
-/// One server's answer to one operation.
+/// One server's response to one operation.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
     Failed(Failure),
@@ -32,16 +32,16 @@ pub(crate) enum Answer {
     Alarms(pb::AlarmResponse),
     Accepted,
     Watch(pb::WatchResponse),
-    /// No answer came, or none is expected.
+    /// No response arrived, or none is expected.
     Silence,
 }
 
-/// The ids by which a server names itself and its leases.
+/// The IDs that a server uses for itself and its leases.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
-    /// (common id, this server's id) of leases with an id chosen by the server.
+    /// Pairs of (shared ID, this server's ID) for leases whose ID the server chose.
     pub(crate) leases: Vec<(i64, i64)>,
 }
 
@@ -90,7 +90,7 @@ impl Names {
         range.kvs.iter_mut().for_each(|kv| self.kv(kv));
     }
 
-    /// Decodes the answer to `operation`.
+    /// Decodes the response to `operation`.
     pub(crate) fn answer(&self, operation: &Operation, result: Result<Bytes, Failure>) -> anyhow::Result<Answer> {
         let body = match result {
             Ok(body) => body,
@@ -110,7 +110,7 @@ impl Names {
             Operation::Members { .. } => Answer::Members(Message::decode(body)?),
             Operation::Status => Answer::Status(Message::decode(body)?),
             Operation::Alarms => Answer::Alarms(Message::decode(body)?),
-            // Headers differ; what counts is that both were accepted.
+            // The headers differ, so only compare whether the request was accepted.
             Operation::Raw { .. } => Answer::Accepted,
             _ => Answer::Watch(Message::decode(body)?),
         };
@@ -146,7 +146,7 @@ impl Names {
             Answer::Leases(leases) => {
                 self.header(&mut leases.header);
                 leases.leases.iter_mut().for_each(|lease| lease.id = self.lease_common(lease.id));
-                // In order of expiry, which for leases of one second depends on the clock.
+                // Leases are listed by expiry time, so the order of leases that expire together depends on timing.
                 leases.leases.sort_by_key(|lease| lease.id);
             }
             Answer::Members(members) => {
@@ -163,7 +163,7 @@ impl Names {
         }
     }
 
-    /// Sizes and raft numbers are a server's own; that they are set is not.
+    /// Normalizes a status. Sizes and raft counters may differ between servers, but must be set.
     pub(crate) fn status(&self, status: &mut pb::StatusResponse) {
         self.header(&mut status.header);
         status.leader = if status.leader == self.member { COMMON_ID } else { status.leader };
@@ -177,7 +177,7 @@ impl Names {
     }
 }
 
-/// Whether two answers to `operation` are the same; the rules that allow more than equality are here.
+/// Whether two responses to `operation` are equivalent. All exceptions to strict equality are defined here.
 pub(crate) fn same(operation: &Operation, reference: &Answer, subject: &Answer) -> bool {
     match (operation, reference, subject) {
         (Operation::Range(request), Answer::Range(a), Answer::Range(b)) => same_range(request, a, b),
@@ -192,7 +192,7 @@ pub(crate) fn same(operation: &Operation, reference: &Answer, subject: &Answer) 
         (Operation::GrantAssigned { .. }, Answer::Grant(a), Answer::Grant(b)) => {
             (a.id > 0) == (b.id > 0) && *a == pb::LeaseGrantResponse { id: a.id, ..b.clone() }
         }
-        // The decoder's own words follow; each protobuf library has different ones.
+        // The rest of the message depends on the protobuf library.
         (Operation::Raw { .. }, Answer::Failed(a), Answer::Failed(b)) if is_decoding(a) => {
             a.code == b.code && is_decoding(b)
         }
@@ -204,7 +204,7 @@ fn is_decoding(failure: &Failure) -> bool {
     failure.message.starts_with("grpc: error unmarshalling request:")
 }
 
-/// Equal but for what [`same_range`] allows in each of its ranges.
+/// Compares two transaction responses, using [`same_range`] for each range in them.
 fn same_txn(request: &pb::TxnRequest, a: &pb::TxnResponse, b: &pb::TxnResponse) -> bool {
     let ops = if a.succeeded { &request.success } else { &request.failure };
     let ends = |txn: &pb::TxnResponse| (txn.header, txn.succeeded, txn.responses.len());
@@ -224,7 +224,7 @@ fn same_txn(request: &pb::TxnRequest, a: &pb::TxnResponse, b: &pb::TxnResponse) 
     })
 }
 
-/// Equal but for the order within a tie, and for which keys of the last tie a limit lets through.
+/// Compares two range responses. Ignores the order of keys that tie in the sort, and which tied keys a limit cuts off.
 fn same_range(request: &pb::RangeRequest, a: &pb::RangeResponse, b: &pb::RangeResponse) -> bool {
     // The default order is by key, which has no ties.
     if request.sort_target == 0 || a.kvs.len() != b.kvs.len() {

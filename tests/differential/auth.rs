@@ -1,7 +1,7 @@
-//! Random auth operations and requests of several users on both servers, every answer compared.
+//! Sends random auth operations and requests from several users to both servers, and compares every response.
 //!
-//! Each step is one call of one user. Users, roles and ranges are few, so that rights come, overlap and go while they are
-//! used; root puts auth back on when a run has turned it off.
+//! Each step is one call by one user. There are few users, roles and ranges, so permissions overlap and change while in
+//! use. Root periodically re-enables auth in case a step disabled it.
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -21,7 +21,7 @@ const KEYS: [&str; 9] = ["\0", "a", "a\0", "a1", "b", "b1", "c", "k", ""];
 const ENDS: [&str; 8] = ["", "", "", "\0", "a\0", "b", "c", "a"];
 const LEASES: [i64; 3] = [0, 11, 12];
 
-/// One call of one user (`None`: of nobody).
+/// One call by one user. A `user` of `None` is anonymous.
 #[derive(Debug)]
 struct Step {
     user: Option<&'static str>,
@@ -48,7 +48,7 @@ impl Generator {
     }
 
     fn step(&mut self) -> Step {
-        // Mostly who may do something, so that rights matter.
+        // Mostly pick logged-in users, so that permissions decide the outcome.
         let user = match self.random.random_range(0..20) {
             0 => None,
             1..8 => Some("root"),
@@ -65,7 +65,7 @@ impl Generator {
     }
 
     fn management(&mut self, user: Option<&'static str>) -> Step {
-        // What others than root are refused anyway is asked by them less often.
+        // Prefer root, because other users are usually denied these calls.
         let user = if self.random.random_bool(0.7) { Some("root") } else { user };
         let name = self.text(&USERS);
         let role = self.text(&ROLES);
@@ -165,8 +165,8 @@ impl Generator {
         }
     }
 
-    /// A key and an end. Not one before the key: what etcd says of a right to such a range, which holds nothing, depends on
-    /// the shape of a tree.
+    /// Returns a key and a range end that doesn't precede it. For such an empty range, etcd's permission check depends
+    /// on the shape of an internal tree.
     fn pair(&mut self) -> (Bytes, Bytes) {
         let (key, end) = (self.bytes(&KEYS), self.bytes(&ENDS));
         if end == "\0" || key < end { (key, end) } else { (key, Bytes::new()) }
@@ -224,7 +224,7 @@ struct Side {
 }
 
 impl Side {
-    /// Tokens are made anew for each call: how long one lives is not what is compared.
+    /// Logs in. Each call gets a fresh token, because token lifetime isn't under test.
     async fn login(&mut self, user: &'static str) -> Result<(), Failure> {
         let request = pb::AuthenticateRequest { name: user.into(), password: password(user) };
         let answer = self.client.unary("/etcdserverpb.Auth/Authenticate", request.encode_to_vec().into()).await;
@@ -246,7 +246,7 @@ impl Side {
     }
 }
 
-/// An answer as text, without what each server has of its own.
+/// Formats a response without its server-specific values.
 fn common(path: &str, body: Bytes) -> String {
     fn text<M: Message + Default + std::fmt::Debug>(
         body: Bytes,
@@ -269,14 +269,14 @@ fn common(path: &str, body: Bytes) -> String {
         "RoleGet" => text(body, |answer: &mut pb::AuthRoleGetResponse| &mut answer.header),
         "RoleList" => text(body, |answer: &mut pb::AuthRoleListResponse| &mut answer.header),
         "LeaseKeepAlive" => text(body, |answer: &mut pb::LeaseKeepAliveResponse| &mut answer.header),
-        // The order is that of expiry, and of a map in Go, which is none.
+        // The order depends on expiry times and on Go's map iteration.
         "LeaseLeases" => {
             let answer = pb::LeaseLeasesResponse::decode(body).expect("an answer of the method's type");
             let mut ids: Vec<_> = answer.leases.into_iter().map(|lease| lease.id).collect();
             ids.sort_unstable();
             format!("{ids:?}")
         }
-        // Of a lease, the remaining time differs by what the calls took; and of the rest, success is all that is told.
+        // The remaining TTL depends on timing, so omit it. For the methods not listed here, only success is compared.
         "LeaseTimeToLive" => {
             let mut answer = pb::LeaseTimeToLiveResponse::decode(body).expect("an answer of the method's type");
             answer.keys.sort();
@@ -300,7 +300,7 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
         let step = generator.step();
         let mut answers = Vec::new();
         for side in &mut sides {
-            // What a login says is compared, too.
+            // The login result is compared too.
             let login = match step.user {
                 Some(user) => side.login(user).await,
                 None => Ok(()),
@@ -319,10 +319,10 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
     Ok(())
 }
 
-/// Root is root again and auth is on; `u` and `v` exist. On both servers the same calls are needed.
+/// Makes the same calls on both servers to restore root, recreate `u` and `v`, and enable auth.
 async fn restore(sides: &mut [Side]) -> anyhow::Result<()> {
     for side in sides {
-        // With auth on root logs in; its password may be another one then.
+        // If auth is enabled, root must log in, and its password may have changed.
         let mut root = side.client.clone();
         for word in [password("root"), "another".into()] {
             let request = pb::AuthenticateRequest { name: "root".into(), password: word };
@@ -332,7 +332,7 @@ async fn restore(sides: &mut [Side]) -> anyhow::Result<()> {
             }
         }
         let ask = async |method: &str, body: Vec<u8>| {
-            // Much of it is as it should be, and refused for that.
+            // Many of these calls fail harmlessly because there is nothing to restore.
             root.unary(&format!("/etcdserverpb.Auth/{method}"), body.into()).await.err()
         };
         for name in ["root", "u", "v"].map(str::to_owned) {
@@ -346,7 +346,7 @@ async fn restore(sides: &mut [Side]) -> anyhow::Result<()> {
         }
         let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
         ask("UserGrantRole", grant.encode_to_vec()).await;
-        // The last of root's own: its token ends with it.
+        // Change root's password last, because that invalidates its token.
         let own =
             pb::AuthUserChangePasswordRequest { name: "root".into(), password: password("root"), ..Default::default() };
         if let Some(failure) = ask("UserChangePassword", own.encode_to_vec()).await {

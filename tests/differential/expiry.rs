@@ -1,4 +1,4 @@
-//! Leases that expire: what is deleted, in which order, and what the lease calls say afterwards.
+//! Lease expiry: which keys are deleted, in which order, and what lease calls return afterwards.
 
 use std::sync::atomic::Ordering;
 
@@ -9,13 +9,13 @@ use crate::run::Run;
 
 /// (id, TTL in seconds) of the leases; far enough apart that they expire one after the other on both servers.
 const LEASES: [(i64, i64); 3] = [(1, 2), (2, 4), (3, 60)];
-/// Keys and their leases; a key's last put counts, and a lease of 0 takes it off.
+/// Keys and their leases. A key's last put wins, and lease 0 detaches the key.
 const PUTS: [(&str, i64); 7] = [("z", 1), ("a", 1), ("m", 2), ("b", 1), ("m", 1), ("b", 0), ("y", 2)];
 
 /// Lets leases expire on both endpoints and compares everything.
 ///
 /// # Errors
-/// A [`crate::run::Difference`], or what kept the run from going on.
+/// A [`crate::run::Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str) -> anyhow::Result<()> {
     let mut run = Run::start(reference, subject).await?;
     for (id, ttl) in LEASES {
@@ -26,7 +26,7 @@ pub(crate) async fn run(reference: &str, subject: &str) -> anyhow::Result<()> {
         run.step(0, &Operation::Put(put)).await?;
     }
     run.settle().await?;
-    // Leases 1 and 2, each with keys: one revision for each.
+    // Leases 1 and 2 both have keys, so each expiry creates one revision.
     for expired in [1, 2] {
         run.at.current += 1;
         for side in [&run.reference, &run.subject] {

@@ -1,4 +1,4 @@
-//! Streams whose first message is no message.
+//! Streams whose first message can't be decoded.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -9,7 +9,8 @@ use crate::run::{ANSWER, Difference};
 const PATHS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 const BODIES: [&[u8]; 3] = [b"\x0a\xff", b"\x0a\x05ab", b"\x0b\x0c\x0f"];
 
-/// How a stream of `path` ends that begins with `body`, without the decoder's own words; none if it does not end.
+/// Sends `body` on a stream to `path`, and returns the error without its decoder-specific text. Returns `None` if the
+/// stream doesn't end.
 async fn end(client: &RawClient, path: &str, body: &'static [u8]) -> Option<Failure> {
     let requests = futures_util::stream::iter([Bytes::from_static(body)]).chain(futures_util::stream::pending());
     let answer = async {
@@ -31,7 +32,7 @@ async fn end(client: &RawClient, path: &str, body: &'static [u8]) -> Option<Fail
 /// Compares how both endpoints end such streams.
 ///
 /// # Errors
-/// A [`Difference`], or what kept the comparison from being made.
+/// A [`Difference`], or the error that aborted the comparison.
 pub(crate) async fn run(reference: &str, subject: &str) -> anyhow::Result<()> {
     let (reference, subject) = (RawClient::new(reference)?, RawClient::new(subject)?);
     for path in PATHS {

@@ -1,5 +1,5 @@
-//! Random operations. The choices depend on the seed alone, so a seed replays; revisions are drawn relative to
-//! what the reference has reached.
+//! Generates random operations. The choices depend only on the seed, so runs can be replayed. Revisions are chosen
+//! relative to the reference server's revisions.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -10,7 +10,8 @@ use tailwater_api::etcdserverpb::request_op::Request as Op;
 
 use crate::operation::{ASSIGNED_LEASES, Operation};
 
-/// Few keys, so that operations meet; bytes at both ends of the order, and keys that are prefixes of others.
+/// A small set, so that operations collide. It includes the lowest and highest bytes, and keys that are prefixes of
+/// others.
 const KEYS: [&[u8]; 20] = [
     b"a",
     b"a\0",
@@ -45,21 +46,21 @@ const PATHS: [&str; 9] = [
     "/etcdserverpb.KV/Nothing",
     "/nobody.Service/Method",
 ];
-/// Long enough that no lease of a run expires in it.
+/// Long enough that no lease expires during a run.
 const TTLS: [i64; 4] = [5_000, 60_000, 9_000_000_000, 9_000_000_001];
 pub(crate) const STREAMS: usize = 3;
 
-/// The base of the choices.
+/// The revisions that random choices are relative to.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Revisions {
-    /// Where the run began.
+    /// The revision at the start of the run.
     pub(crate) first: i64,
     pub(crate) current: i64,
     pub(crate) compacted: i64,
     pub(crate) last_delete: i64,
 }
 
-/// The operations of one seed.
+/// Generates the operations for one seed.
 pub(crate) struct Generator {
     rng: StdRng,
     assigned: i64,
@@ -74,7 +75,7 @@ impl Generator {
     pub(crate) fn next(&mut self, at: Revisions) -> Operation {
         let compacted = at.compacted > self.at.compacted;
         self.at = at;
-        // A watch from the compacted revision, soon after: where bugs have been.
+        // Watch from the compacted revision right after a compaction. This case has had bugs.
         if compacted && self.one_in(2) {
             let request = pb::WatchCreateRequest { start_revision: at.compacted, filters: vec![], ..self.watch() };
             let request = if self.one_in(2) {
@@ -144,7 +145,7 @@ impl Generator {
         }
     }
 
-    /// Mostly one that can be read; also compacted, future and negative ones.
+    /// Returns a revision that is usually readable, but sometimes compacted, in the future or negative.
     fn revision(&mut self) -> i64 {
         let Revisions { first, current, compacted, last_delete } = self.at;
         let low = compacted.max(first).min(current);
@@ -199,7 +200,7 @@ impl Generator {
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let key = self.key();
-        // Whole-range deletes empty the store, so most are of one key.
+        // Range deletes quickly empty the store, so mostly delete single keys.
         let range_end = if self.one_in(3) { self.range_end(&key) } else { Bytes::new() };
         pb::DeleteRangeRequest { key, range_end, prev_kv: self.one_in(2) }
     }
@@ -258,7 +259,7 @@ impl Generator {
             _ => TargetUnion::Lease(if self.one_in(2) { 0 } else { self.lease() }),
         };
         let result = if self.one_in(30) { 7 } else { self.rng.random_range(0..4) };
-        // Of an id that each server chose itself it is known only whether a key has it: EQUAL and NOT_EQUAL.
+        // Server-assigned lease IDs differ between servers, so only EQUAL and NOT_EQUAL give the same result.
         let is_assigned = matches!(union, TargetUnion::Lease(id) if id >= ASSIGNED_LEASES);
         let result = match result {
             1 if is_assigned => 0,
@@ -284,14 +285,14 @@ impl Generator {
         Operation::Grant(pb::LeaseGrantRequest { ttl, id })
     }
 
-    /// Bytes that are no message, a message that is too large, and methods that do not exist.
+    /// Returns an invalid request: undecodable bytes, an oversized message or an unknown method.
     fn raw(&mut self) -> Operation {
         let path = PATHS[self.rng.random_range(0..PATHS.len())];
         let body = match self.rng.random_range(0..8) {
             0 => Bytes::from_static(b"\x0a\xff"),
             1 => Bytes::from_static(b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"),
             2 => Bytes::from_static(b"\x0a\x05ab"),
-            // Not for leases: an empty grant makes one that nobody can name.
+            // Not for lease methods: an empty grant would create a lease whose ID the test doesn't track.
             3 if path.contains("KV/") => Bytes::new(),
             4 if path.ends_with("/Put") => large_put(1_600_000),
             5 if path.ends_with("/Put") => large_put(2_200_000),
@@ -320,7 +321,7 @@ impl Generator {
             range_end,
             key,
             start_revision,
-            // Notifications of a watcher -1 look like answers to progress requests, and come when they like.
+            // Notifications for watch ID -1 arrive at any time and look like responses to progress requests.
             progress_notify: progress_notify && watch_id != -1,
             filters,
             prev_kv,
@@ -330,8 +331,8 @@ impl Generator {
     }
 }
 
-/// A put that keeps the value or the lease of a key that its own txn has deleted makes etcd panic, at each restart
-/// again. No such put is sent where anything is deleted.
+/// Clears `ignore_value` and `ignore_lease` in transactions that contain a delete. If such a put targets a key that the
+/// same transaction deleted, etcd panics, and does so again on every restart.
 fn without_panic(mut txn: pb::TxnRequest) -> pb::TxnRequest {
     let mut deletes = false;
     each_op(&mut txn, &mut |op| deletes |= matches!(op, Op::RequestDeleteRange(_)));
@@ -344,7 +345,7 @@ fn without_panic(mut txn: pb::TxnRequest) -> pb::TxnRequest {
     txn
 }
 
-/// Every operation of both branches, nested txns' included.
+/// Visits every operation in both branches, including nested transactions.
 fn each_op(txn: &mut pb::TxnRequest, visit: &mut dyn FnMut(&mut Op)) {
     for op in txn.success.iter_mut().chain(&mut txn.failure).filter_map(|op| op.request.as_mut()) {
         visit(op);
@@ -360,7 +361,7 @@ fn large_put(len: usize) -> Bytes {
     put.encode_to_vec().into()
 }
 
-/// The end of the range of keys that begin with `prefix`; an open end where there is none.
+/// Returns the range end for `prefix`, or the open end `\0` if the prefix has no upper bound.
 fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

@@ -1,5 +1,5 @@
-//! HTTP/1.1 as far as the JSON gateway needs it: a request per connection, answers whole or line by line, and a proxy that
-//! plants a deviation.
+//! Just enough HTTP/1.1 to test the JSON gateway: one request per connection, complete or streamed responses, and a
+//! proxy that plants a deviation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// How long a server may take for its next byte.
+/// Timeout for each read from a server.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Headers that say how an answer travels, or when.
+/// Transport and date headers, which aren't compared.
 const TRANSPORT: [&str; 4] = ["date", "content-length", "transfer-encoding", "connection"];
 
-/// A server's answer.
+/// A server's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -22,7 +22,7 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-/// An answer on its way.
+/// A response that is still arriving.
 #[derive(Debug)]
 pub(crate) struct Arriving {
     socket: TcpStream,
@@ -30,7 +30,7 @@ pub(crate) struct Arriving {
     has_ended: bool,
 }
 
-/// Sends a request to `url`, and waits for nothing.
+/// Sends a request to `url` without waiting for the response.
 pub(crate) async fn begin(url: &str, method: &str, path: &str, body: &[u8]) -> anyhow::Result<Arriving> {
     let host = url.strip_prefix("http://").context("a URL of http")?;
     let mut socket = TcpStream::connect(host).await?;
@@ -43,7 +43,7 @@ pub(crate) async fn begin(url: &str, method: &str, path: &str, body: &[u8]) -> a
     Ok(Arriving { socket, raw: Vec::new(), has_ended: false })
 }
 
-/// Sends a request and waits for the whole answer.
+/// Sends a request and waits for the whole response.
 pub(crate) async fn ask(url: &str, method: &str, path: &str, body: &[u8]) -> anyhow::Result<Answer> {
     let mut arriving = begin(url, method, path, body).await?;
     while arriving.more().await? {}
@@ -51,7 +51,7 @@ pub(crate) async fn ask(url: &str, method: &str, path: &str, body: &[u8]) -> any
 }
 
 impl Arriving {
-    /// Waits for more of the answer; false at its end.
+    /// Waits for more of the response. Returns `false` at its end.
     pub(crate) async fn more(&mut self) -> anyhow::Result<bool> {
         let read = self.socket.read_buf(&mut self.raw);
         let count = tokio::time::timeout(PATIENCE, read).await.context("no answer comes, and no end")??;
@@ -59,7 +59,7 @@ impl Arriving {
         Ok(!self.has_ended)
     }
 
-    /// The part of the answer that has come; none before its head is there.
+    /// Returns the response received so far, or `None` until the headers are complete.
     pub(crate) fn so_far(&self) -> anyhow::Result<Option<Answer>> {
         let Some(end) = find(&self.raw, b"\r\n\r\n") else { return Ok(None) };
         let head = std::str::from_utf8(&self.raw[..end])?;
@@ -82,7 +82,7 @@ fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
     bytes.windows(what.len()).position(|window| window == what)
 }
 
-/// The bytes of all chunks that are there whole.
+/// Concatenates all complete chunks.
 fn unchunked(mut rest: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut body = Vec::new();
     while let Some(end) = find(rest, b"\r\n") {
@@ -106,7 +106,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Forwards requests to `upstream`, and passes the bodies of whole answers through `change`. Streams go by untouched.
+/// Forwards requests to `upstream`, and passes response bodies through `change`. Watch streams are left unchanged.
 pub(crate) async fn proxy(upstream: &str, change: fn(String) -> String) -> anyhow::Result<Proxy> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}", listener.local_addr()?);
@@ -114,7 +114,7 @@ pub(crate) async fn proxy(upstream: &str, change: fn(String) -> String) -> anyho
     let task = tokio::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             let upstream = upstream.clone();
-            // What fails here, fails for the client as well.
+            // Errors can be ignored here, because the client's request fails too.
             tokio::spawn(async move { drop(forward(socket, &upstream, change).await) });
         }
     });

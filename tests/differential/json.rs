@@ -1,5 +1,5 @@
-//! Random requests to the JSON gateways of both servers: the same bytes to both, and what comes back compared as JSON, with
-//! the HTTP status and the headers that say something. Watches and keepalives are streams of lines.
+//! Sends identical random requests to the JSON gateways of both servers. Compares the JSON bodies, the HTTP status and
+//! the relevant headers. Watches and keepalives are streams of lines.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -15,9 +15,9 @@ use crate::json_requests::{Generator, Request};
 use crate::json_text::{Node, Writer};
 use crate::run::{ANSWER, Difference, Run};
 
-/// Written behind everything else that a watch sees.
+/// Sentinel key that is written after all other events that a watch expects.
 const LAST_KEY: &[u8] = b"zz";
-/// Numbers that are a server's own affair.
+/// Fields whose values may differ between servers.
 const OWN: [&str; 12] = [
     "cluster_id",
     "member_id",
@@ -32,12 +32,12 @@ const OWN: [&str; 12] = [
     "peerURLs",
     "token",
 ];
-/// A number so long is an id that a server has chosen.
+/// Numbers with at least this many digits are treated as server-assigned IDs.
 const ID_DIGITS: usize = 15;
-/// In the streams of requests, what is none.
+/// Invalid input to append to request streams.
 const GARBAGE: [&str; 6] = ["12", "{\"create_request\":", "]", "{\"create_request\":{\"key\":12}}", "null", "x"];
 
-/// The part of an answer that must be the same.
+/// Returns the parts of a response that must be equal on both servers.
 fn common(request: &Request, answer: Answer) -> (u16, BTreeMap<String, String>, Vec<Value>) {
     let lines = answer.body.lines().map(|line| {
         serde_json::from_str(line).map_or_else(|_| Value::from(line), |value| without_own(value, &request.path))
@@ -45,7 +45,7 @@ fn common(request: &Request, answer: Answer) -> (u16, BTreeMap<String, String>, 
     (answer.status, answer.headers, lines.collect())
 }
 
-/// Takes out what each server has of its own. Fields stand in the order of their names.
+/// Masks server-specific values. Fields are sorted by name.
 fn without_own(value: Value, path: &str) -> Value {
     match value {
         Value::Object(fields) => {
@@ -59,7 +59,7 @@ fn without_own(value: Value, path: &str) -> Value {
                 (name, value)
             });
             let mut fields: serde_json::Map<String, Value> = fields.collect();
-            // Nothing has the hash 0 here, which is left out.
+            // Remove the hash instead of masking it: an empty store hashes to 0 here, and JSON omits zero values.
             fields.remove("hash");
             for name in ["leases", "alarms", "keys"] {
                 if let Some(Value::Array(items)) = fields.get_mut(name) {
@@ -75,7 +75,7 @@ fn without_own(value: Value, path: &str) -> Value {
     }
 }
 
-/// The text with one word for each long number.
+/// Replaces each long number in `text` with a placeholder.
 fn without_ids(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -88,7 +88,7 @@ fn without_ids(text: &str) -> String {
     out + rest
 }
 
-/// Decoders may word their refusals of damaged requests as they like. Both must refuse in the decoder.
+/// Masks decoder errors. Both servers must reject a damaged request while decoding it, but the wording may differ.
 fn without_words(message: Value) -> Value {
     let is_decoders = |text: &str| {
         text.starts_with("proto:")
@@ -102,12 +102,12 @@ fn without_words(message: Value) -> Value {
 /// Runs the steps of one seed on both servers.
 ///
 /// # Errors
-/// A [`Difference`], or what kept the run from going on.
+/// A [`Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize) -> anyhow::Result<()> {
     run_through(reference, subject, subject, seed, steps).await
 }
 
-/// Like [`run`], but the subject is compared through another URL.
+/// Like [`run`], but sends the subject's JSON requests to the URL `through`.
 pub(crate) async fn run_through(
     reference: &str,
     subject: &str,
@@ -157,7 +157,7 @@ async fn revision(url: &str) -> anyhow::Result<i64> {
     Ok(told["header"]["revision"].as_str().with_context(|| format!("no revision in {told}"))?.parse()?)
 }
 
-/// The only alarm that is raised here.
+/// Clears the only alarm that these runs raise.
 async fn lower_alarms(urls: [&str; 2]) -> anyhow::Result<()> {
     for url in urls {
         let body = br#"{"action":"DEACTIVATE","memberID":"5","alarm":"NOSPACE"}"#;
@@ -167,7 +167,7 @@ async fn lower_alarms(urls: [&str; 2]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A planted deviation: 64-bit numbers should be text, and counts are not.
+/// A planted deviation: writes `count` as a JSON number, although 64-bit integers must be strings.
 pub(crate) fn count_as_number(body: String) -> String {
     let Some((before, rest)) = body.split_once("\"count\":\"") else { return body };
     let Some((count, after)) = rest.split_once('"') else { return body };
@@ -180,14 +180,14 @@ struct Watch {
     watchers: Vec<Watcher>,
 }
 
-/// The request of one watcher, by its id.
+/// The ID and settings of one watcher.
 struct Watcher {
     id: i64,
     filters: Vec<i32>,
     is_taken_back: bool,
 }
 
-/// The answers to one watcher: words about it, and its events.
+/// The `created` and `canceled` responses and the events that one watcher received.
 #[derive(Debug, Default)]
 struct Seen {
     said: Vec<Value>,
@@ -198,7 +198,7 @@ impl Watch {
     fn new(generator: &mut Generator) -> Self {
         let (mut body, mut watchers) = (Vec::new(), Vec::new());
         for id in 1..=generator.random.random_range(1..4) {
-            // Not both: who sees nothing, is not seen to have come to its end.
+            // Never use both filters: without any events, the test can't tell when the watcher is done.
             let filters = match generator.random.random_range(0..6) {
                 filter @ 0..2 => vec![filter],
                 _ => Vec::new(),
@@ -213,7 +213,7 @@ impl Watch {
             }
             watchers.push(Watcher { id, filters, is_taken_back });
         }
-        // What begins well goes on, even if nothing more can be asked.
+        // Existing watches must continue even after invalid input ends the request stream.
         if generator.random.random_ratio(1, 6) {
             let at = generator.random.random_range(0..GARBAGE.len());
             body.extend_from_slice(GARBAGE[at].as_bytes());
@@ -225,7 +225,7 @@ impl Watch {
         format!("watch {}", String::from_utf8_lossy(&self.body))
     }
 
-    /// Opens the stream, writes and deletes the last key, and waits until each watcher has seen that.
+    /// Opens the stream, puts and deletes the sentinel key, and waits until each watcher has seen that.
     async fn run(&self, url: &str) -> anyhow::Result<String> {
         let begin = Instant::now();
         let mut stream = http::begin(url, "POST", "/v3/watch", &self.body).await?;
@@ -250,7 +250,8 @@ impl Watch {
         }
     }
 
-    /// Whoever was taken back may have seen events or not, and a second reason for its end.
+    /// For a watcher that the test canceled, only the first response is compared. Its events and cancel reasons may
+    /// vary.
     fn comparable(&self, seen: &BTreeMap<i64, Seen>) -> String {
         let told = self.watchers.iter().filter_map(|watcher| {
             let seen = seen.get(&watcher.id)?;
@@ -263,7 +264,7 @@ impl Watch {
 
 fn seen_in(body: &str) -> anyhow::Result<BTreeMap<i64, Seen>> {
     let mut all: BTreeMap<i64, Seen> = BTreeMap::new();
-    // A line without its end is on its way.
+    // Skip a last line that is still incomplete.
     for line in body.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
         let value: Value = serde_json::from_str(line).with_context(|| format!("{line:?} is no JSON"))?;
         let Value::Object(mut answer) = without_own(value["result"].clone(), "watch") else {
@@ -273,7 +274,7 @@ fn seen_in(body: &str) -> anyhow::Result<BTreeMap<i64, Seen>> {
         let seen = all.entry(id).or_default();
         match answer.remove("events") {
             Some(Value::Array(some)) => seen.events.extend(some),
-            // Progress comes when it likes.
+            // Ignore progress notifications, which can arrive at any time.
             _ if !answer.contains_key("created") && !answer.contains_key("canceled") => {}
             _ => {
                 answer.remove("header");
@@ -316,7 +317,7 @@ impl Seen {
 }
 
 impl Watcher {
-    /// Whether all that it can see has come, the last key's revision being known.
+    /// Whether the watcher has received everything that it should. `last` is the revision of the sentinel's put.
     fn has_ended(&self, seen: &BTreeMap<i64, Seen>, last: i64) -> bool {
         let Some(seen) = seen.get(&self.id) else { return false };
         let revision = |event: &Value| event["kv"]["mod_revision"].as_str().and_then(|text| text.parse::<i64>().ok());
@@ -326,7 +327,7 @@ impl Watcher {
     }
 }
 
-/// Puts and deletes the last key; the revision of the put.
+/// Puts and deletes the sentinel key, and returns the revision of the put.
 async fn write_last_key(url: &str) -> anyhow::Result<i64> {
     let key = STANDARD.encode(LAST_KEY);
     let mut revision = None;

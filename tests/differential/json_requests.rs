@@ -1,21 +1,21 @@
-//! Random requests of the JSON gateway: which path, and what message.
+//! Generates random paths and messages for the JSON gateway.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::json_text::{Node, Writer};
 
-/// Some differ in the two alphabets of base64.
+/// Some of these keys encode differently in standard and URL-safe base64.
 const KEYS: [&[u8]; 8] = [b"a", b"b", b"c", b"\0", b"", b"\xfb\xff", b"a\xff\xfe", b"abcd"];
 const ENDS: [&[u8]; 6] = [b"", b"", b"\0", b"b", b"c", b"\xff"];
 const LEASES: [i64; 4] = [7, 8, -5, 99];
-/// Revoked and made again under the same name, so that rights come and go.
+/// Names of users and roles. They are reused, so that permissions keep changing.
 const NAMES: [&str; 3] = ["u", "v", "r"];
-/// In damaged requests, one of so many values is damaged.
+/// In a damaged request, one in this many values is damaged.
 const DAMAGE: u32 = 8;
 
-/// What damage makes of these outlasts the step: leases that run out, alarms that stay, and downgrades. And etcd remembers
-/// hashes of revisions that are compacted.
+/// Paths whose requests are never damaged. That could affect later steps through expiring leases, uncleared alarms or
+/// downgrades. For HashKV, etcd remembers the hashes of compacted revisions.
 const UNDAMAGED: [&str; 4] = ["lease/grant", "maintenance/alarm", "maintenance/downgrade", "maintenance/hashkv"];
 
 /// One request.
@@ -27,7 +27,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// For messages to a reader.
+    /// Formats the request for error messages.
     pub(crate) fn text(&self) -> String {
         format!("{} {} {}", self.method, self.path, String::from_utf8_lossy(&self.body))
     }
@@ -35,9 +35,9 @@ impl Request {
 
 pub(crate) struct Generator {
     pub(crate) random: StdRng,
-    /// The newest revision, about.
+    /// The approximate current revision.
     pub(crate) revision: i64,
-    /// No lock and no election is used twice, so that nobody waits.
+    /// Counter that gives each lock and election a new name, so that no call blocks.
     names: usize,
 }
 
@@ -58,7 +58,7 @@ impl Generator {
         (self.revision + self.random.random_range(-15..3)).max(-1)
     }
 
-    /// A request that is answered as a whole.
+    /// Returns a request whose response is finite.
     pub(crate) fn request(&mut self) -> Request {
         let (path, message, may_be_damaged) = self.message();
         let damage = if may_be_damaged && self.one_in(3) { DAMAGE } else { 0 };
@@ -90,7 +90,7 @@ impl Generator {
             24..28 => self.auth(),
             _ => {
                 let (path, fields) = self.recipe();
-                // A damaged lease is none, and then the server makes up its id.
+                // Never damage these: without a lease ID, each server would choose a different one.
                 return (path, Node::Message(fields), false);
             }
         };
@@ -120,7 +120,7 @@ impl Generator {
             let orders = [("NONE", 0), ("ASCEND", 1), ("DESCEND", 2)];
             let (name, number) = self.one(&orders);
             fields.push(("sort_order", Node::Enum(name, number)));
-            // By a value that no two keys share, or the order is nobody's business.
+            // Sort by a unique field, because the order of ties is unspecified.
             let (name, number) = self.one(&[("KEY", 0), ("MOD", 3)]);
             fields.push(("sort_target", Node::Enum(name, number)));
         }
@@ -183,7 +183,7 @@ impl Generator {
             if field == "value" { Node::Bytes(b"v".to_vec()) } else { Node::Int(self.random.random_range(0..3)) };
         fields.push((field, operand));
         if self.one_in(20) {
-            // Only one of these may be there.
+            // Invalid: at most one operand may be set.
             fields.push(("lease", Node::Int(1)));
         }
         Node::Message(fields)
@@ -192,7 +192,7 @@ impl Generator {
     fn op(&mut self, depth: usize) -> Node {
         let op = match self.random.random_range(0..4) {
             0 => ("request_range", Node::Message(self.range())),
-            // One that keeps a lease beside a delete makes etcd panic, at each restart again.
+            // Combining `ignore_lease` with a delete makes etcd panic, also on every restart.
             1 => (
                 "request_put",
                 Node::Message(self.put().into_iter().filter(|(name, _)| *name != "ignore_lease").collect()),
@@ -232,7 +232,7 @@ impl Generator {
     fn maintenance(&mut self) -> (&'static str, Fields) {
         match self.random.random_range(0..9) {
             0 | 1 => {
-                // Not CORRUPT, under which nothing could be written any more.
+                // Avoid CORRUPT, which would block all further writes.
                 let (action, number) = self.one(&[("GET", 0), ("ACTIVATE", 1), ("DEACTIVATE", 2), ("DEACTIVATE", 2)]);
                 let fields = vec![
                     ("action", Node::Enum(action, number)),

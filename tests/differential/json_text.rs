@@ -1,11 +1,11 @@
-//! Messages as JSON text in one of the many ways in which the same can be written, and in ways in which nothing can.
+//! Writes messages as JSON, choosing randomly among equivalent spellings and, optionally, invalid ones.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// A message before it is written.
+/// A message or field value before serialization.
 #[derive(Clone, Debug)]
 pub(crate) enum Node {
     Text(String),
@@ -17,7 +17,7 @@ pub(crate) enum Node {
     Message(Vec<(&'static str, Node)>),
 }
 
-/// Values of each kind that are doubtful or wrong.
+/// Borderline or invalid values for each type.
 const INTS: [&str; 12] =
     ["1.5", "\"x\"", "\"\"", "true", "9223372036854775808", "1e1", "5.0", "\" 7\"", "01", "[1]", "{}", "\"0x1\""];
 const BYTES: [&str; 8] = ["\"###\"", "12", "\"Zh==\"", "[]", "\"Z\"", "\"Zg!\"", "{}", "true"];
@@ -29,10 +29,10 @@ const MESSAGES: [&str; 5] = ["[]", "\"\"", "1", "{\"nope\":1}", "{,}"];
 const FIELDS: [&str; 5] =
     ["\"nope\":[{\"a\":null},-1e3]", "\"nope\":{\"key\":\"x\"}", "\"nope\"", "nope:1", "\"__proto__\":\"\\\"}\""];
 
-/// Writes nodes; the choices are the seed's.
+/// Serializes nodes, making seeded random choices.
 pub(crate) struct Writer<'a> {
     random: &'a mut StdRng,
-    /// One of so many values is damaged; none for 0.
+    /// One in this many values is damaged. 0 disables damage.
     damage: u32,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Writer<'a> {
         texts[self.random.random_range(0..texts.len())].to_owned()
     }
 
-    /// A whole body.
+    /// Serializes a complete request body.
     pub(crate) fn body(&mut self, message: &Node) -> Vec<u8> {
         let mut text = self.write(message).into_bytes();
         if self.is_damaged() {
@@ -121,14 +121,14 @@ impl<'a> Writer<'a> {
         if is_damaged {
             written.insert(self.random.random_range(0..=written.len()), self.of(&FIELDS));
         } else if self.one_in(12) {
-            // What is not known is passed over.
+            // Unknown fields must be ignored.
             written.push(self.of(&FIELDS[..2]));
         }
         format!("{{{}}}", written.join(","))
     }
 }
 
-/// The other name of a field.
+/// Returns the camelCase name of a field.
 fn camel(name: &str) -> String {
     let mut parts = name.split('_');
     let mut camel = parts.next().unwrap_or_default().to_owned();

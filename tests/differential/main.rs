@@ -1,8 +1,14 @@
-//! Random operations on a real etcd and on another server, every answer compared.
+//! Sends the same random operations to etcd (the *reference*) and Tailwater (the *subject*), and compares every
+//! response.
 //!
-//! * `DIFF_REFERENCE`, `DIFF_SUBJECT`: URLs of running servers; without them an etcd and a tailwater are started.
-//! * `DIFF_SEEDS` (3) and `DIFF_OPS` (300): how many runs, of how many operations; with `ACCEPTANCE=1` 50 and 2000.
-//! * `SEED`: replays one run. `DIFF_ETCD=1`: the subject is a second etcd, which tests the test.
+//! Separate tests cover keys, leases and watches; changing users and permissions; locks and elections; maintenance and
+//! alarms; and valid and damaged JSON. For each area, `planted` verifies that deviations are detected.
+//!
+//! * `DIFF_REFERENCE`, `DIFF_SUBJECT`: URLs of running servers to use instead of starting new ones.
+//! * `DIFF_SEEDS`: number of runs (default 3, or 50 with `ACCEPTANCE=1`).
+//! * `DIFF_OPS`: operations per run (default 300, or 2000 with `ACCEPTANCE=1`).
+//! * `SEED=n`: replays one run.
+//! * `DIFF_ETCD=1`: uses a second etcd as the subject, which validates the tests themselves.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod answer;
@@ -26,7 +32,7 @@ mod watchers;
 use run::Difference;
 use tailwater_tests::{Kind, Options, Server, left_out, program};
 
-/// Runs at a time.
+/// Number of concurrent runs.
 const LANES: usize = 3;
 
 fn number(variable: &str) -> Option<u64> {
@@ -46,15 +52,15 @@ fn operations() -> usize {
     usize::try_from(number("DIFF_OPS").unwrap_or(if is_full() { 2000 } else { 300 })).unwrap()
 }
 
-/// An endpoint from `variable`, else of a server started here.
+/// Returns the URL in `variable`, or else starts a server.
 async fn endpoint(variable: &str, kind: Kind) -> anyhow::Result<(String, Option<Server>)> {
     if let Ok(url) = std::env::var(variable) {
         return Ok((url, None));
     }
-    // Progress notifications come unasked within a run then; no answer is compared sooner without a sync to disk.
+    // The short interval makes periodic progress notifications occur during a run. etcd skips fsync to save time.
     let mut flags = vec!["--watch-progress-notify-interval=300ms".to_owned(), "--bcrypt-cost=4".to_owned()];
     if kind == Kind::Tailwater {
-        // The reference's line: what is reported is compared, too.
+        // Report the same release line as the reference, because versions are compared too.
         flags.push("--reported-version=3.6.16".into());
     }
     let options = Options { flags, etcd_flags: vec!["--unsafe-no-fsync".into(), "--log-level=error".into()] };
@@ -62,7 +68,7 @@ async fn endpoint(variable: &str, kind: Kind) -> anyhow::Result<(String, Option<
     Ok((server.url().to_owned(), Some(server)))
 }
 
-/// Says why when this test cannot run here.
+/// Whether a required program is missing. If so, reports the test as skipped.
 fn missing(test: &str, kinds: &[(&str, Kind)]) -> bool {
     for (variable, kind) in kinds {
         if let (Err(_), Err(error)) = (std::env::var(variable), program(*kind)) {
@@ -73,7 +79,7 @@ fn missing(test: &str, kinds: &[(&str, Kind)]) -> bool {
     false
 }
 
-/// The two servers that are compared, or none when they are missing.
+/// Returns the two servers to compare, or `None` if a program is missing.
 async fn servers() -> Option<[(String, Option<Server>); 2]> {
     let subject = if number("DIFF_ETCD").is_some() { Kind::Etcd } else { Kind::Tailwater };
     let needed = [("DIFF_REFERENCE", Kind::Etcd), ("DIFF_SUBJECT", subject)];
@@ -95,7 +101,7 @@ async fn streams_of_garbage_end_as_in_etcd() {
     garbage::run(&reference, &subject).await.unwrap();
 }
 
-/// Runs `seeds` one after the other on two servers; the differences, each with how to replay it.
+/// Runs `seeds` in sequence on two servers. Returns the differences, each with a replay command.
 async fn differences(seeds: Vec<u64>) -> Vec<String> {
     let Some([(reference, etcd), (subject, server)]) = servers().await else { return Vec::new() };
     let operations = operations();
@@ -107,7 +113,7 @@ async fn differences(seeds: Vec<u64>) -> Vec<String> {
         );
         differences.push(format!("{error:#}\n{replay}"));
         if !error.is::<Difference>() {
-            // A server is gone, and every further run would only say so.
+            // A server is down, so all further runs would fail too.
             differences.extend([etcd, server].iter().flatten().map(|server| last_lines(&server.log())));
             break;
         }
@@ -122,7 +128,7 @@ fn last_lines(log: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_as_etcd_does() {
-    // A run mostly waits, so several go on beside each other, each on servers of its own.
+    // Runs are mostly idle, so run several concurrently on separate servers.
     let is_given = ["DIFF_REFERENCE", "DIFF_SUBJECT"].iter().any(|variable| std::env::var(variable).is_ok());
     let lanes = if is_given { 1 } else { LANES };
     let mut runs = tokio::task::JoinSet::new();
@@ -136,7 +142,7 @@ async fn answers_as_etcd_does() {
     assert!(differences.is_empty(), "{} runs differ:\n\n{}", differences.len(), differences.join("\n\n"));
 }
 
-/// Runs of one kind, each seed on servers of its own: users, alarms and leases stay with a server.
+/// Calls `run` for each seed with fresh servers, because users, alarms and leases would carry over.
 async fn compare(test: &'static str, run: impl AsyncFn(&str, &str, u64, usize) -> anyhow::Result<()> + Copy) {
     let steps = operations();
     let lanes = (0..LANES).map(|lane| async move {
@@ -159,21 +165,21 @@ async fn compare(test: &'static str, run: impl AsyncFn(&str, &str, u64, usize) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rights_are_those_of_etcd() {
+async fn access_rights_match_etcd() {
     compare("rights", auth::run).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locks_and_elections_are_those_of_etcd() {
+async fn locks_and_elections_match_etcd() {
     compare("locks", recipes::run).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn maintenance_is_that_of_etcd() {
+async fn maintenance_matches_etcd() {
     compare("maintenance", maintenance::run).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn json_is_read_and_written_as_by_etcd() {
+async fn json_handling_matches_etcd() {
     compare("json", json::run).await;
 }

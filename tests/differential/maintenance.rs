@@ -1,6 +1,8 @@
-//! Random calls of the Maintenance service on both servers, between writes that alarms refuse, every answer compared.
+//! Sends random Maintenance calls to both servers, mixed with writes that alarms may reject, and compares every
+//! response.
 //!
-//! Of sizes, raft's numbers and the hash of all that is stored, only what must hold on each side by itself is looked at.
+//! Sizes, raft counters and the whole-store hash differ between servers, so only their per-server invariants are
+//! checked.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -19,14 +21,14 @@ use tailwater_tests::{Failure, RawClient, tool};
 use crate::answer::Names;
 use crate::run::{ANSWER, Difference, Run};
 
-/// Stands for the server's own id, in requests too.
+/// Placeholder for the server's own member ID, in requests and responses.
 const OWN: u64 = 1;
 const MEMBERS: [u64; 4] = [0, OWN, 5, u64::MAX];
 const VERSIONS: [&str; 10] = ["3.5", "3.5.0", "3.5.9", "3.4.0", "3.6", "3.7.0", "2.9", "x", "", "3.5.0.1"];
 const KEYS: [&str; 3] = ["a", "b", "c"];
-/// A snapshot is looked into once in so many steps of a run.
+/// Number of steps between two snapshot checks.
 const SNAPSHOT_STEPS: usize = 100;
-/// How long a change of versions that was decided on takes until it is in force.
+/// Time for a pending version change to take effect.
 const DECIDED: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
@@ -46,7 +48,7 @@ enum Step {
     Defragment,
     MoveLeader(u64),
     Validate(&'static str),
-    /// Announced and called off before anything comes of it.
+    /// Enables a downgrade and cancels it before it takes effect.
     Downgrade(&'static str),
     Snapshot,
 }
@@ -54,7 +56,7 @@ enum Step {
 struct Side {
     client: RawClient,
     names: Names,
-    /// The hash of the store up to a revision, compacted at another.
+    /// The hashes seen so far, keyed by (hashed revision, compacted revision).
     hashes: HashMap<(i64, i64), u32>,
 }
 
@@ -73,7 +75,7 @@ impl Side {
         M::decode(body).map_err(|error| Failure { code: -1, message: error.to_string() })
     }
 
-    /// The answer to a step, as far as it must be the same on both sides.
+    /// Performs a step and returns the part of the response that must be equal on both servers.
     async fn perform(&mut self, step: &Step) -> anyhow::Result<String> {
         let answer = match step {
             Step::Put(key, value) => {
@@ -117,7 +119,7 @@ impl Side {
             Step::Downgrade(version) => return self.downgrade_and_back(version).await,
             Step::Snapshot => return self.snapshot().await,
         };
-        // Some failures name the member.
+        // Some error messages contain the member ID.
         Ok(format!("{answer:?}").replace(&self.names.member.to_string(), "OWN"))
     }
 
@@ -132,7 +134,7 @@ impl Side {
         Ok(format!("{message:?}"))
     }
 
-    /// The member that is meant.
+    /// Replaces the placeholder `OWN` with this server's member ID.
     fn here(&self, member: u64) -> u64 {
         if member == OWN { self.names.member } else { member }
     }
@@ -142,7 +144,7 @@ impl Side {
             self.call("/etcdserverpb.Maintenance/Status", &pb::StatusRequest {}).await?;
         let holds = status.raft_applied_index <= status.raft_index && status.db_size_in_use <= status.db_size;
         self.names.status(&mut status);
-        // In the order in which a map is gone through.
+        // The errors come in map iteration order.
         let own = self.names.member.to_string();
         status.errors.iter_mut().for_each(|error| *error = error.replace(&own, "OWN"));
         status.errors.sort();
@@ -157,7 +159,7 @@ impl Side {
         Ok(format!("{answer:?}"))
     }
 
-    /// Hashes of the same history are the same.
+    /// Calls HashKV and checks that the same history always has the same hash.
     async fn hash_kv(&mut self, revision: i64) -> anyhow::Result<Result<String, Failure>> {
         let request = pb::HashKvRequest { revision };
         let answer: Result<pb::HashKvResponse, _> = self.call("/etcdserverpb.Maintenance/HashKV", &request).await;
@@ -180,8 +182,8 @@ impl Side {
         self.told("/etcdserverpb.Maintenance/Downgrade", &request, |m: &mut pb::DowngradeResponse| &mut m.header).await
     }
 
-    /// etcd begins to lower versions within seconds of the announcement, and tailwater does not: then it is tried again,
-    /// when nothing is left of it.
+    /// Enables and cancels a downgrade. Unlike Tailwater, etcd starts lowering its versions within seconds. If that
+    /// happens, this waits until they are restored and retries.
     async fn downgrade_and_back(&self, version: &str) -> anyhow::Result<String> {
         loop {
             let before = self.versions().await?;
@@ -197,7 +199,7 @@ impl Side {
             for _ in 0..2 {
                 told.push(self.downgrade(DowngradeAction::Cancel, "").await);
             }
-            // What etcd decided before it was called off can still arrive.
+            // A change that etcd started before the cancellation may still take effect.
             tokio::time::sleep(DECIDED).await;
             if self.versions().await? == before {
                 return Ok(format!("{told:?}").replace(&self.names.member.to_string(), "OWN"));
@@ -210,7 +212,7 @@ impl Side {
         }
     }
 
-    /// The versions of the cluster and of its storage; nothing of the cluster's while a downgrade is under way.
+    /// Returns the cluster version and the storage version. The former is `None` during a downgrade.
     async fn versions(&self) -> anyhow::Result<(Option<String>, String)> {
         let failed = |failure| anyhow::anyhow!("{failure:?}");
         let validate = pb::DowngradeRequest { action: DowngradeAction::Validate as i32, version: "3.5".to_owned() };
@@ -221,7 +223,7 @@ impl Side {
         Ok((cluster.ok().map(|answer| answer.version), status.map_err(failed)?.storage_version))
     }
 
-    /// The rules of a snapshot's pieces, and what is in it.
+    /// Downloads a snapshot and summarizes its framing and revision.
     async fn snapshot(&self) -> anyhow::Result<String> {
         let request = futures_util::stream::iter([Bytes::new()]);
         let mut pieces = self.client.streaming("/etcdserverpb.Maintenance/Snapshot", request).await?.into_inner();
@@ -244,7 +246,7 @@ impl Side {
     }
 }
 
-/// The revision of a snapshot, as etcd's tool reads it; nothing where the tool is missing.
+/// Returns a snapshot's revision according to etcdutl, or an empty string if etcdutl is missing.
 fn revision_of(snapshot: &[u8]) -> anyhow::Result<String> {
     let Ok(etcdutl) = tool("etcdutl") else { return Ok(String::new()) };
     let directory = tempfile::tempdir()?;
@@ -259,7 +261,7 @@ fn revision_of(snapshot: &[u8]) -> anyhow::Result<String> {
 struct Generator {
     random: StdRng,
     values: usize,
-    /// The newest revision, about.
+    /// The approximate current revision.
     revision: i64,
     compacted: Vec<i64>,
 }
@@ -284,7 +286,7 @@ impl Generator {
             13 => Step::Compact(self.near()),
             14..18 => Step::Status,
             18..26 => {
-                // Raised less often than looked at and lowered, so that writes go on.
+                // Clear alarms more often than raising them, so that writes can succeed.
                 let actions =
                     [AlarmAction::Get, AlarmAction::Activate, AlarmAction::Deactivate, AlarmAction::Deactivate];
                 let action = self.one(&actions);
@@ -293,7 +295,8 @@ impl Generator {
             }
             26 | 27 => Step::Hash,
             28..33 => {
-                // At a revision that was compacted, etcd knows the hash from before, and says of which compaction.
+                // Avoid compaction revisions: for those, etcd returns a cached hash with the previous compacted
+                // revision.
                 let at = self.near().max(0);
                 Step::HashKv(if self.compacted.contains(&at) { 0 } else { at })
             }
@@ -312,10 +315,10 @@ impl Generator {
 /// Runs the steps of one seed on both servers.
 ///
 /// # Errors
-/// A [`Difference`], or what kept the run from going on.
+/// A [`Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize) -> anyhow::Result<()> {
     let mut sides = [Side::new(reference).await?, Side::new(subject).await?];
-    // An alarm that a run left behind refuses the writes of the next.
+    // An alarm left over from an earlier run would block writes.
     for side in &sides {
         without_alarms(side).await?;
     }

@@ -1,4 +1,4 @@
-//! Operations, as they are before they meet a server.
+//! Operations in a server-independent form.
 
 use bytes::Bytes;
 use prost::Message;
@@ -6,7 +6,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::TargetUnion;
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 
-/// Lease ids from here on stand for ids that a server chose itself; each server chose its own.
+/// Lease IDs from this value upward are placeholders for server-assigned IDs, which differ between servers.
 pub(crate) const ASSIGNED_LEASES: i64 = 1_000_000_000;
 
 /// One step of a run, sent to both servers.
@@ -18,7 +18,7 @@ pub(crate) enum Operation {
     Txn(pb::TxnRequest),
     Compact(pb::CompactionRequest),
     Grant(pb::LeaseGrantRequest),
-    /// Grants with id 0; the id is known as the given one from then on.
+    /// Grants a lease with a server-assigned ID. Later operations refer to it as `id`.
     GrantAssigned {
         ttl: i64,
         id: i64,
@@ -35,7 +35,7 @@ pub(crate) enum Operation {
     },
     Status,
     Alarms,
-    /// Bytes for a method that answers with one message.
+    /// Sends raw bytes to a unary method.
     Raw {
         path: &'static str,
         body: Bytes,

@@ -1,4 +1,4 @@
-//! Deviations that are planted between the test and a second etcd: each kind of run must find those of its kind.
+//! Plants deviations in a proxy in front of a second etcd. Each kind of run must detect the deviations in its area.
 
 use tailwater_tests::Kind;
 use tailwater_tests::proxy::{Deviation, Proxy};
@@ -6,10 +6,10 @@ use tailwater_tests::proxy::{Deviation, Proxy};
 use crate::run::Difference;
 use crate::{auth, endpoint, http, is_full, json, maintenance, missing, operations, recipes, run};
 
-/// Within so many seeds each is found.
+/// Each deviation must be detected within this many seeds.
 const SEEDS_MAX: u64 = 50;
 
-/// Runs seeds against `subject`; how many until a difference was found, and which.
+/// Runs seeds against `subject` until one finds a difference. Returns the number of seeds and the difference.
 async fn seeds_until_found(
     reference: &str,
     subject: &str,
@@ -26,7 +26,7 @@ async fn seeds_until_found(
     None
 }
 
-/// Nothing is found where nothing is planted, and each of `deviations` is.
+/// Checks that an unmodified proxy shows no difference, and that each of `deviations` is detected.
 async fn each_is_found(
     deviations: &[Deviation],
     run: impl AsyncFn(&str, &str, u64, usize) -> anyhow::Result<()> + Copy,
@@ -95,7 +95,7 @@ async fn planted_deviations_of_json_are_found() {
     let (reference, _a) = endpoint("DIFF_REFERENCE", Kind::Etcd).await.unwrap();
     let (upstream, _b) = endpoint("DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
     let run = async |through: &str, seeds_max: u64| {
-        // What brings the servers to one revision is gRPC, which the proxy does not speak.
+        // Setup uses gRPC, which this proxy doesn't support, so it goes directly to the server.
         let run = async |reference: &str, _: &str, seed: u64, steps: usize| {
             json::run_through(reference, &upstream, through, seed, steps).await
         };

@@ -1,7 +1,7 @@
-//! Random locks and elections on both servers, every answer compared, and the store after each step.
+//! Runs random lock and election calls on both servers. Compares every response, and the stored keys after each step.
 //!
-//! Who waits is judged by the store: a call goes on waiting as long as keys before its own are there. So after each step
-//! everything comes to rest before the next one, and answers depend on no clock.
+//! The store shows which calls are blocked: a call waits as long as older keys exist under its name. So the test can
+//! let each step settle before the next, and results don't depend on timing.
 
 use std::time::Instant;
 
@@ -21,14 +21,14 @@ use tailwater_tests::{Failure, RawClient};
 use crate::run::{ANSWER, Difference, Run};
 use crate::waiting::{Observer, Waiting, rest};
 
-/// One begins with another's prefix, and one is nothing.
+/// Includes a name nested under another name, and the empty name.
 const NAMES: [&str; 4] = ["l", "m", "l/", ""];
 /// The last one is never granted.
 const LEASES: [i64; 5] = [0xa, 0xb, 0xabc, -5, 99];
-/// Calls that wait, and observers, at a time.
+/// Maximum numbers of concurrent blocked calls and observers.
 const WAITING_MAX: usize = 5;
 const OBSERVERS_MAX: usize = 3;
-/// None runs out within a run.
+/// Long enough that no lease expires during a run.
 const TTL: i64 = 5000;
 
 #[derive(Clone, Debug)]
@@ -51,9 +51,9 @@ enum Step {
     Observe(&'static str),
     /// Ends an observer.
     LookAway(usize),
-    /// Ends a call that waits.
+    /// Cancels a blocked call.
     Abandon(usize),
-    /// A key that belongs to nobody's lease, among those that wait.
+    /// Puts a key without a lease into the queue of waiters.
     Put(Vec<u8>),
 }
 
@@ -62,12 +62,12 @@ pub(crate) struct Side {
     pub(crate) client: RawClient,
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) observers: Vec<Observer>,
-    /// Leases that the server granted by itself, in order.
+    /// Leases that the server granted automatically, in order.
     assigned: Vec<i64>,
 }
 
 impl Side {
-    /// Every key, the first made first.
+    /// Returns all keys in creation order.
     pub(crate) async fn keys(&self) -> anyhow::Result<pb::RangeResponse> {
         let every = Bytes::from_static(b"\0");
         let request = pb::RangeRequest {
@@ -94,7 +94,7 @@ impl Side {
         text(self.call(path, request).await, header)
     }
 
-    /// Does what ends at once, and says what came of it; what may wait is begun.
+    /// Performs a step and returns its result. Calls that may block are only started.
     async fn perform(&mut self, step: &Step) -> anyhow::Result<String> {
         Ok(match step {
             Step::Grant(id) => {
@@ -163,7 +163,7 @@ impl Side {
         })
     }
 
-    /// Takes note of leases that the server granted by itself, and gives `text` their common names.
+    /// Records automatically granted leases, and replaces their IDs in `text` with server-independent names.
     fn common(&mut self, keys: &[tailwater_api::mvccpb::KeyValue], text: &str) -> String {
         for lease in keys.iter().map(|kv| kv.lease) {
             if lease != 0 && !LEASES.contains(&lease) && !self.assigned.contains(&lease) {
@@ -181,7 +181,7 @@ impl Side {
     }
 }
 
-/// An answer as text, of its header only the revision.
+/// Formats a response, keeping only the revision from its header.
 pub(crate) fn text<M: Message + Default + std::fmt::Debug>(
     answer: Result<Bytes, Failure>,
     header: impl Fn(&mut M) -> &mut Option<pb::ResponseHeader>,
@@ -200,7 +200,7 @@ pub(crate) fn text<M: Message + Default + std::fmt::Debug>(
 
 struct Generator {
     random: StdRng,
-    /// Whoever was elected, still leading or not.
+    /// The leader keys from earlier campaigns, including stale ones.
     leaders: Vec<LeaderKey>,
     values: usize,
 }
@@ -210,12 +210,12 @@ impl Generator {
         of[self.random.random_range(0..of.len())]
     }
 
-    /// A lease; mostly one of a few that are granted now and then.
+    /// Returns a lease ID, usually one of the few that get granted.
     fn lease(&mut self) -> i64 {
         if self.random.random_bool(0.03) { 99 } else { self.one(&LEASES[..4]) }
     }
 
-    /// No value comes twice, so that the store tells which call wrote it.
+    /// Returns a unique value, which identifies the call that wrote it.
     fn value(&mut self) -> String {
         self.values += 1;
         format!("v{}", self.values)
@@ -268,31 +268,31 @@ impl Generator {
         }
     }
 
-    /// Whether what comes of a step is certain, given the keys that are there.
+    /// Whether the outcome of `step` is deterministic, given the existing keys.
     fn is_certain(step: &Step, side: &Side, keys: &pb::RangeResponse) -> bool {
         let (name, lease) = match step {
             Step::Lock { name, lease } | Step::Campaign { name, lease, .. } => (name, *lease),
             Step::Observe(_) => return side.observers.len() < OBSERVERS_MAX,
             Step::Abandon(at) => return side.waiting[*at].has_key(keys),
-            // The server's own deletion of an abandoned key must find the key that it is meant for.
+            // Above, a call is only abandoned while its key exists, so that the server's cleanup deletes the right key.
             _ => return true,
         };
         let prefix = format!("{name}/").into_bytes();
         let first = keys.kvs.iter().find(|kv| kv.key.starts_with(&prefix));
-        // What a lease of the server's choice waits with, has no name that is known.
+        // A call with a server-assigned lease must not block, because the test doesn't know its key.
         let key = own_key(name, lease);
         let waits = side.waiting.iter().any(|waiting| waiting.key == key);
         let is_there = keys.kvs.iter().any(|kv| kv.key == key);
         match (lease, first) {
             (_, None) => !waits,
             (0, Some(_)) => false,
-            // A key of one's own that is there already, tells nothing of when a call has come to wait.
+            // If the caller's key already exists, the test can't tell when the call has started waiting.
             (_, Some(first)) => !waits && (!is_there || first.key == key),
         }
     }
 }
 
-/// The key with which a caller waits.
+/// Returns the key that represents a caller in the queue.
 pub(crate) fn own_key(name: &str, lease: i64) -> Vec<u8> {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{name}/{sign}{:x}", lease.unsigned_abs()).into_bytes()
@@ -301,9 +301,9 @@ pub(crate) fn own_key(name: &str, lease: i64) -> Vec<u8> {
 /// Runs the steps of one seed on both servers.
 ///
 /// # Errors
-/// A [`Difference`], or what kept the run from going on.
+/// A [`Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize) -> anyhow::Result<()> {
-    // Both begin empty, at one revision.
+    // Both servers start empty and at the same revision.
     drop(Run::start(reference, subject).await?);
     let side = |url: &str| {
         let client = RawClient::new(url)?;
@@ -342,7 +342,7 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
     Ok(())
 }
 
-/// Whoever leads by a campaign, so that proclamations find somebody.
+/// Records the leader key of a campaign, so that later proclamations can use it.
 fn note_leader(generator: &mut Generator, step: &Step, keys: &pb::RangeResponse) {
     let Step::Campaign { name, lease, .. } = step else { return };
     let key = own_key(name, *lease);

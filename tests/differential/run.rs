@@ -18,15 +18,15 @@ use crate::operation::Operation;
 use crate::stream::WatchStream;
 use crate::watchers::{History, Watcher};
 
-/// How long an answer that must come may take.
+/// Timeout for an expected response.
 pub(crate) const ANSWER: Duration = Duration::from_secs(5);
-/// How long silence must last to count as no answer.
+/// How long to wait before concluding that no response is coming.
 const SILENCE: Duration = Duration::from_millis(30);
-/// After this a watcher that replays history is live; etcd looks for such watchers every 100 ms.
+/// Time for a replaying watcher to become live. etcd syncs such watchers every 100 ms.
 const LIVE_AFTER: Duration = Duration::from_millis(250);
 const SETTLE_OPERATIONS: usize = 100;
 
-/// The two servers answered differently, or one broke a rule. The text says all.
+/// Describes how the two servers' responses differed, or which rule one server broke.
 #[derive(Debug)]
 pub(crate) struct Difference(pub(crate) String);
 
@@ -87,12 +87,12 @@ impl Side {
         Ok(answer)
     }
 
-    /// Empties the store: no lease, no key. Returns the revision.
+    /// Removes all leases and keys, and returns the revision.
     async fn clear(&self) -> anyhow::Result<i64> {
         let body = self.call("/etcdserverpb.Lease/LeaseLeases", Bytes::new()).await.map_err(failed)?;
         for lease in pb::LeaseLeasesResponse::decode(body)?.leases {
             let request = pb::LeaseRevokeRequest { id: lease.id };
-            // It fails when the lease has expired meanwhile.
+            // This fails if the lease has just expired.
             drop(self.call("/etcdserverpb.Lease/LeaseRevoke", request.encode_to_vec().into()).await);
         }
         let every = Bytes::from_static(b"\0");
@@ -124,7 +124,7 @@ pub(crate) struct Run {
 /// Runs `operations` operations of `seed` on both endpoints.
 ///
 /// # Errors
-/// A [`Difference`], or what kept the run from going on.
+/// A [`Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str, seed: u64, operations: usize) -> anyhow::Result<()> {
     let mut run = Run::start(reference, subject).await?;
     let mut generator = Generator::new(seed);
@@ -145,7 +145,7 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, operations: u
 }
 
 impl Run {
-    /// Brings both servers to the same state: empty, at one revision, compacted there.
+    /// Brings both servers to the same state: empty, at the same revision, and compacted at that revision.
     pub(crate) async fn start(reference: &str, subject: &str) -> anyhow::Result<Self> {
         let (reference, subject) = (Side::new(reference).await?, Side::new(subject).await?);
         let (mut a, mut b) = (reference.clear().await?, subject.clear().await?);
@@ -177,7 +177,8 @@ impl Run {
     }
 
     pub(crate) async fn step(&mut self, number: usize, operation: &Operation) -> anyhow::Result<()> {
-        // A compaction may overtake the reading of history for a watcher, and of previous values: both are allowed.
+        // Settle first, because a compaction may legally remove history or previous values that a watcher hasn't read
+        // yet.
         if matches!(operation, Operation::Compact(_)) || number.is_multiple_of(SETTLE_OPERATIONS) {
             self.settle().await?;
         }
@@ -212,7 +213,7 @@ impl Run {
         expect_same(operation, &reference, &subject)
     }
 
-    /// Follows the revisions.
+    /// Updates the tracked revisions from a response.
     fn note(&mut self, operation: &Operation, answer: &Answer) {
         let header = match answer {
             Answer::Put(answer) => answer.header,
@@ -252,7 +253,7 @@ impl Run {
     }
 
     async fn cancel(&mut self, stream: usize, id: i64) -> anyhow::Result<()> {
-        // Events on their way may be dropped by a cancel, so there must be none.
+        // Settle first, because a cancellation may drop events that are in flight.
         self.settle().await?;
         let known = self.watchers.iter().any(|watcher| watcher.stream == stream && watcher.id == id);
         let mut patience = if known { ANSWER } else { SILENCE };
@@ -273,8 +274,8 @@ impl Run {
     async fn progress(&mut self, stream: usize) -> anyhow::Result<()> {
         self.settle().await?;
         let mine = || self.watchers.iter().filter(|watcher| watcher.stream == stream);
-        // etcd never answers on a stream with a watcher that a compaction has ended, and with one of the future
-        // it may answer late or not at all.
+        // etcd never responds if a compaction ended one of the stream's watchers. If a watcher starts at a future
+        // revision, it may respond late or not at all.
         if mine().any(|watcher| watcher.compacted || watcher.next > self.at.current + 1) {
             return Ok(());
         }
@@ -293,14 +294,14 @@ impl Run {
         expect_same(&Operation::Progress { stream }, &answers[0], &answers[1])
     }
 
-    /// Gives watchers that replay history, and had none to deliver, the time to become live.
+    /// Gives replaying watchers that had no events to deliver enough time to become live.
     async fn wait_until_live(&self, which: impl Fn(&Watcher) -> bool) {
         let replaying = self.watchers.iter().filter(|watcher| watcher.replays && which(watcher));
         let wait = replaying.map(|watcher| LIVE_AFTER.saturating_sub(watcher.created.elapsed())).max();
         tokio::time::sleep(wait.unwrap_or_default()).await;
     }
 
-    /// Since when a watcher exists, for [`LIVE_AFTER`].
+    /// Returns the creation time for a new watcher; see [`LIVE_AFTER`].
     pub(crate) fn now() -> Instant {
         Instant::now()
     }

@@ -1,4 +1,4 @@
-//! One watch stream of one server, and the rules that hold for it whatever the other server does.
+//! A watch stream on one server, and the invariants that are checked without comparing servers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::answer::Names;
 
-/// Messages that have arrived and were not taken yet.
+/// Messages that have arrived but haven't been consumed.
 #[derive(Debug, Default)]
 pub(crate) struct Arrived {
     pub(crate) created: VecDeque<pb::WatchResponse>,
@@ -25,15 +25,15 @@ pub(crate) struct Arrived {
     pub(crate) progress: VecDeque<pb::WatchResponse>,
     pub(crate) canceled: BTreeMap<i64, Vec<pb::WatchResponse>>,
     pub(crate) events: BTreeMap<i64, Vec<Event>>,
-    /// Broken rules, in words.
+    /// Descriptions of violated invariants.
     pub(crate) violations: Vec<String>,
     pub(crate) ended: Option<Failure>,
     rules: BTreeMap<i64, Rules>,
-    /// The highest revision of an event or of progress.
+    /// The highest revision seen in an event or a progress notification.
     told: i64,
 }
 
-/// Where one watcher's stream stands.
+/// Per-watcher state for checking the invariants.
 #[derive(Clone, Copy, Debug, Default)]
 struct Rules {
     last: i64,
@@ -41,7 +41,7 @@ struct Rules {
     fragment: bool,
 }
 
-/// The stream; it ends when dropped.
+/// A watch stream that closes when dropped.
 #[derive(Debug)]
 pub(crate) struct WatchStream {
     requests: mpsc::Sender<Bytes>,
@@ -90,11 +90,11 @@ impl WatchStream {
 
     pub(crate) async fn send(&self, request: pb::watch_request::RequestUnion) {
         let request = pb::WatchRequest { request_union: Some(request) };
-        // A stream that ended says so in `Arrived::ended`.
+        // If the stream has ended, `Arrived::ended` reports that.
         drop(self.requests.send(request.encode_to_vec().into()).await);
     }
 
-    /// Waits until `take` finds what it looks for; none when it did not within `limit`.
+    /// Waits until `take` returns a value. Returns `None` after `limit`.
     pub(crate) async fn wait<T>(&self, limit: Duration, mut take: impl FnMut(&mut Arrived) -> Option<T>) -> Option<T> {
         let search = async {
             loop {
@@ -110,7 +110,7 @@ impl WatchStream {
         tokio::time::timeout(limit, search).await.ok()
     }
 
-    /// Runs `read` on what has arrived.
+    /// Calls `read` with the messages received so far.
     pub(crate) fn with<T>(&self, read: impl FnOnce(&mut Arrived) -> T) -> T {
         read(&mut self.arrived.lock().unwrap())
     }

@@ -1,4 +1,4 @@
-//! Calls of locks and elections that wait, and those who observe; and when all of them have come to rest.
+//! Tracks blocked lock and election calls and observers, and detects when they have settled.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,14 +16,14 @@ use crate::recipes::{Side, own_key};
 
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A call that ends when its key is the first one.
+/// A call that blocks until its key is first in the queue.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) key: Vec<u8>,
     prefix: Vec<u8>,
-    /// The value of its key once it waits.
+    /// The value that the key has once the call is waiting.
     value: Option<Vec<u8>>,
-    /// The revision of its key, once it was seen.
+    /// The key's create revision, once known.
     create_revision: Option<i64>,
     task: JoinHandle<String>,
 }
@@ -35,7 +35,7 @@ impl Drop for Waiting {
 }
 
 impl Waiting {
-    /// Begins the call of somebody, by name, lease and what is campaigned with; `tell` makes its answer a text.
+    /// Starts a call for the given name, lease and campaign value. `tell` formats its response.
     pub(crate) fn begin(
         client: &RawClient,
         path: &'static str,
@@ -49,12 +49,12 @@ impl Waiting {
         Self { key: own_key(name, lease), prefix: format!("{name}/").into_bytes(), value, create_revision: None, task }
     }
 
-    /// Whether the key that it waits with is still there.
+    /// Whether the call's key still exists.
     pub(crate) fn has_key(&self, keys: &pb::RangeResponse) -> bool {
         keys.kvs.iter().any(|kv| kv.key == self.key && Some(kv.create_revision) == self.create_revision)
     }
 
-    /// Whether the server is known to let it wait.
+    /// Whether `keys` prove that the call is blocked.
     fn waits(&mut self, keys: &pb::RangeResponse) -> bool {
         let own = keys.kvs.iter().find(|kv| kv.key == self.key);
         if self.create_revision.is_none()
@@ -66,10 +66,10 @@ impl Waiting {
         keys.kvs.iter().any(|kv| kv.key.starts_with(&self.prefix) && is_before(kv))
     }
 
-    /// Goes away, and waits until the server has taken its key back.
+    /// Cancels the call and waits until the server has deleted its key.
     pub(crate) async fn end(mut self, side: &Side) -> anyhow::Result<()> {
         self.task.abort();
-        // Its end makes sure that the call is given up before anything else is asked.
+        // Await the task, so that the call is canceled before the next request is sent.
         drop((&mut self.task).await);
         let begin = Instant::now();
         while self.has_key(&side.keys().await?) {
@@ -82,7 +82,7 @@ impl Waiting {
     }
 }
 
-/// Somebody who observes an election.
+/// A client that observes an election.
 #[derive(Debug)]
 pub(crate) struct Observer {
     prefix: Vec<u8>,
@@ -90,7 +90,7 @@ pub(crate) struct Observer {
     task: JoinHandle<()>,
 }
 
-/// The answers that an observer was shown and nobody has looked at, and the last of all.
+/// An observer's unconsumed responses, and the last leader that it saw.
 #[derive(Debug, Default)]
 struct Seen {
     fresh: Vec<String>,
@@ -128,7 +128,7 @@ impl Observer {
         Self { prefix: format!("{name}/").into_bytes(), seen, task }
     }
 
-    /// Whether it has seen who leads; nobody needs not be seen.
+    /// Whether the observer has seen the current leader. True if there is no leader.
     fn is_up_to_date(&self, keys: &pb::RangeResponse) -> bool {
         let leader = keys.kvs.iter().find(|kv| kv.key.starts_with(&self.prefix));
         leader.is_none_or(|leader| self.seen.lock().unwrap().last.as_ref() == Some(leader))
@@ -145,8 +145,8 @@ impl Seen {
     }
 }
 
-/// Waits until each call has ended or is known to wait, and each observer has seen who leads. What ended and what was
-/// observed, and the keys then.
+/// Waits until each call has finished or is known to be blocked, and each observer has seen the leader. Returns the
+/// results of finished calls, the observations, and the current keys.
 pub(crate) async fn rest(side: &mut Side, limit: Duration) -> anyhow::Result<(Vec<String>, pb::RangeResponse)> {
     let begin = Instant::now();
     let mut told = Vec::new();
@@ -158,7 +158,7 @@ pub(crate) async fn rest(side: &mut Side, limit: Duration) -> anyhow::Result<(Ve
             if call.task.is_finished() {
                 let key = String::from_utf8_lossy(&call.key).into_owned();
                 told.push(format!("{key}: {}", (&mut call.task).await?));
-                // Its key may be newer than what was read.
+                // The call may have changed its key after `keys` was read.
                 is_at_rest = false;
                 continue;
             }
@@ -172,7 +172,7 @@ pub(crate) async fn rest(side: &mut Side, limit: Duration) -> anyhow::Result<(Ve
             is_at_rest = true;
         }
         if is_at_rest {
-            // Several end at once, in no order.
+            // Calls that finish together have no defined order.
             told.sort();
             for observer in &side.observers {
                 told.push(format!("seen: {:?}", std::mem::take(&mut observer.seen.lock().unwrap().fresh)));

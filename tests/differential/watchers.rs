@@ -1,4 +1,4 @@
-//! The watchers of a run, and the moments at which their histories are compared.
+//! Tracks the watchers of a run and compares the events that they receive.
 
 use std::time::Instant;
 
@@ -11,14 +11,14 @@ use crate::run::{ANSWER, Difference, Run, Side};
 /// The id of the watcher that sees every event, alone on its stream.
 const ALL: i64 = 0;
 
-/// Every event of a run as the reference delivered it: what each watcher is to get follows from it.
+/// All events of a run, as delivered by the reference. Each watcher's expected events are derived from them.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     events: Vec<(i64, Bytes, i32)>,
 }
 
 impl History {
-    /// Begins with the delete of `key` that made revision `first`.
+    /// Starts the history with the deletion of `key` at revision `first`.
     pub(crate) fn beginning(first: i64, key: &'static str) -> Self {
         Self { events: vec![(first, key.into(), 1)] }
     }
@@ -31,9 +31,9 @@ pub(crate) struct Watcher {
     pub(crate) id: i64,
     /// The lowest revision that was not compared yet.
     pub(crate) next: i64,
-    /// It began below the compacted revision and is to be ended for that.
+    /// Whether the watcher starts below the compacted revision, and so must be canceled.
     pub(crate) compacted: bool,
-    /// It began in the past.
+    /// Whether the watcher starts at a past revision and may still be replaying.
     pub(crate) replays: bool,
     pub(crate) created: Instant,
     ended: bool,
@@ -99,7 +99,7 @@ impl Run {
                     let here = arrived.events.get(&id).map_or(0, Vec::len);
                     (here >= expected || arrived.ended.is_some()).then_some(())
                 };
-                // What is missing then shows in the comparison.
+                // After a timeout, the comparison reports the missing events.
                 let _enough = stream.wait(ANSWER, enough).await;
                 delivered.push(stream.with(|arrived| arrived.events.remove(&id).unwrap_or_default()));
             }
@@ -108,7 +108,7 @@ impl Run {
                 return Err(Difference(format!("  of {watcher:?}: {text}")).into());
             }
             watcher.next = watcher.next.max(current + 1);
-            // History comes before what is live, and all of it has come.
+            // A watcher that has received all its events has finished replaying.
             watcher.replays &= delivered[0].is_empty();
         }
         self.check_rules()
@@ -144,7 +144,7 @@ impl Run {
         Ok(())
     }
 
-    /// Rules of one server alone, and what came without being asked for.
+    /// Checks the per-server invariants and compares unsolicited responses.
     fn check_rules(&mut self) -> anyhow::Result<()> {
         let (mut broken, mut left) = (Vec::new(), Vec::new());
         for (name, side) in [("reference", &self.reference), ("subject", &self.subject)] {

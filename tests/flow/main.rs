@@ -1,6 +1,6 @@
-//! Flow control seen from outside: a huge record under many watchers, starved ones, and how writes share a sync.
+//! Black-box tests of flow control: a huge record with many watchers, starved watchers, and writes that share a sync.
 //!
-//! `ACCEPTANCE=1` runs the full counts.
+//! `ACCEPTANCE=1` runs the tests at full size.
 
 mod starved;
 
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 
-/// Each of these tests wants the machine to itself.
+/// Runs these tests one at a time, because each needs the whole machine.
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 fn acceptance() -> bool {
@@ -71,9 +71,9 @@ async fn watch_deletes(
     let mut stream = client.watch(requests).await?.into_inner();
     anyhow::ensure!(stream.next().await.context("created")??.created, "the first answer is `created`");
     ready.send(()).await?;
-    // In full the answers are 150 MiB each: a few watchers read at a time, the others stall meanwhile.
+    // In the full run, each response is 150 MiB. Only a few watchers read at a time, and the others stall.
     let _reading = readers.acquire().await?;
-    // One revision reaches a client whole: in one response.
+    // All events of a revision arrive in one response.
     let response = stream.next().await.context("the watch ended")??;
     anyhow::ensure!(response.events.len() == count, "{} of {count} deletes", response.events.len());
     for (index, event) in response.events.iter().enumerate() {
@@ -85,7 +85,7 @@ async fn watch_deletes(
     Ok(())
 }
 
-/// Deleting many keys in one request under many watchers with prev_kv: delivered whole, within the memory bound.
+/// One request deletes many keys. Every watcher must get all deletes with prev_kv, within the server's memory bound.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_huge_delete_reaches_every_watcher_whole_and_within_the_bound() {
     let _alone = ALONE.lock().await;
@@ -138,9 +138,9 @@ async fn metric(endpoint: &str, name: &str) -> anyhow::Result<f64> {
     Ok(line.rsplit(' ').next().context("a value")?.trim().parse()?)
 }
 
-/// What 1,000 clients send during a slow sync shares the next one. The full count takes a sync of 20 ms, an optimised
-/// server and the load generator; a server that is built for tests answers fewer requests in that time, so there the
-/// sync takes longer.
+/// The writes that 1,000 clients send during a slow sync share the next sync. The full run uses 20 ms syncs, an
+/// optimized server and the load generator. A debug build handles fewer requests in 20 ms, so the short run uses slower
+/// syncs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_clients_share_a_slow_sync() {
     let _alone = ALONE.lock().await;
@@ -166,7 +166,7 @@ async fn a_thousand_clients_share_a_slow_sync() {
     assert!(per_sync >= least, "{writes} writes took {syncs} syncs: {per_sync:.0} writes per sync");
 }
 
-/// 1000 clients on 100 connections, in a process of their own.
+/// Runs 1,000 clients on 100 connections in a separate process.
 async fn generate_load(endpoint: &str) -> anyhow::Result<()> {
     let program = tailwater_tests::program(tailwater_tests::Kind::Tailwater)?;
     let arguments = ["bench", "put", "--clients=1000", "--conns=100", "--seconds=6", "--endpoints", endpoint];

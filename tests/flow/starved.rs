@@ -1,5 +1,5 @@
-//! etcd 17529: hundreds of watchers that read nothing while millions of events wait for them. There it took minutes to
-//! catch up, and events were lost.
+//! etcd 17529: hundreds of watchers read nothing while millions of events pile up. etcd took minutes to catch up, and
+//! lost events.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::{ALONE, acceptance, connect, kv};
 
 const WATCHERS: usize = 720;
 const VALUE_BYTES: usize = 512;
-/// Writers, so that many puts share a sync.
+/// Number of concurrent writers, enough for many puts to share a sync.
 const WRITERS: i64 = 64;
-/// Watchers that read at a time, once they may.
+/// Number of watchers that read concurrently once the writes are done.
 const READERS: usize = 16;
 
 type Stream = tonic::Streaming<pb::WatchResponse>;
 
-/// A created watch on a connection of its own.
+/// Creates a watch on a new connection.
 async fn open(endpoint: String) -> anyhow::Result<Stream> {
     let create = pb::WatchCreateRequest { key: "starved/".into(), range_end: "starved0".into(), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
@@ -32,7 +32,7 @@ async fn open(endpoint: String) -> anyhow::Result<Stream> {
     Ok(stream)
 }
 
-/// Every revision from `first` to `last`, once and in order.
+/// Checks that every revision from `first` to `last` arrives once and in order.
 async fn read_all(mut stream: Stream, first: i64, last: i64) -> anyhow::Result<()> {
     let mut next = first;
     while next <= last {
@@ -82,7 +82,7 @@ async fn hundreds_of_starved_watchers_lose_nothing() {
     }
     let before = node.memory_bytes("VmRSS").expect("it runs");
     write(node.endpoint(), count).await.expect("written, whoever reads");
-    // What is written stays in memory too: the store and the window hold it, and the state is written out from there.
+    // The written data also takes memory: the store and the window hold it, and it is flushed from there.
     let written = u64::try_from(count).expect("positive") * 4 * 1024;
     let mut reading: JoinSet<anyhow::Result<()>> = JoinSet::new();
     for stream in streams {

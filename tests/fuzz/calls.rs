@@ -1,4 +1,4 @@
-//! Calls over gRPC as a client library makes them, with any message and any metadata.
+//! gRPC calls made through a client library, with random messages and metadata.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::messages;
 use crate::random::Random;
 use crate::run::World;
 
-/// A call that waits for nothing must be answered by then, on a machine that does other things too.
+/// Timeout for calls that never block, allowing for a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(45);
-/// Those that may wait are waited for as long.
+/// Maximum time to wait for a call that may block.
 const PATIENCE_MAX_MS: u64 = 400;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Metadata, and values that may mean something.
+/// Metadata keys, each with interesting values.
 const METADATA: [(&str, &[&str]); 9] = [
     ("hasleader", &["true", "false", ""]),
     ("client-api-version", &["3.6.0", "", "x"]),
@@ -54,10 +54,10 @@ fn request<T>(world: &World, random: &mut Random, message: T) -> Request<T> {
     request
 }
 
-/// One call. What comes of it is the server's affair, but that something comes.
+/// Makes one random call. Any response is acceptable, but a call that never blocks must get one.
 ///
 /// # Errors
-/// Nothing has come.
+/// When such a call times out.
 pub(crate) async fn any(world: &World, random: &mut Random, channel: &Channel) -> anyhow::Result<()> {
     let method = random.pick(&world.methods).clone();
     if method.client_streams {
@@ -93,7 +93,7 @@ pub(crate) async fn any(world: &World, random: &mut Random, channel: &Channel) -
     Ok(())
 }
 
-/// A stream of requests that is dropped at some moment.
+/// Sends a stream of requests and drops it at a random time.
 async fn stream(world: &World, random: &mut Random, channel: &Channel, method: &Method) -> anyhow::Result<()> {
     let count = random.below(12);
     let bodies: Vec<_> = (0..count).map(|_| Bytes::from(messages::bytes(random, &method.input))).collect();
@@ -102,7 +102,8 @@ async fn stream(world: &World, random: &mut Random, channel: &Channel, method: &
         tokio::time::sleep(pause).await;
         body
     });
-    // Some end their side, others leave it open. Not for ever: the library would keep the call until the requests end.
+    // Some streams are half-closed and others stay open. They must close eventually, because the library keeps the call
+    // alive until then.
     let open = usize::from(!random.one_in(3));
     let (call_is_over, until) = tokio::sync::oneshot::channel::<()>();
     let bodies = bodies.chain(futures_util::stream::pending().take(open)).take_until(until);
@@ -115,7 +116,7 @@ async fn stream(world: &World, random: &mut Random, channel: &Channel, method: &
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut answers = grpc.streaming(request, path, BytesCodec).await?.into_inner();
         while is_read && answers.next().await.transpose()?.is_some() {}
-        // Open, and not read.
+        // Keep the stream open without reading.
         tokio::time::sleep(patience).await;
         Ok::<_, Status>(())
     };

@@ -22,22 +22,22 @@ const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// Half-open connections and slow readers stay so long.
+/// Maximum lifetime of half-open connections and slow readers.
 const HELD_MAX_MS: usize = 1500;
 const CONNECT_MAX: Duration = Duration::from_secs(20);
-/// The most that a gateway takes, roughly.
+/// A message length around the largest that a gateway accepts.
 const OVERSIZE: u32 = 64 << 20;
 const FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// One connection, from its beginning to its end.
+/// Opens one connection and misuses it in a random way.
 ///
 /// # Errors
-/// It can't be made: the server does not accept.
+/// When the server doesn't accept the connection.
 pub(crate) async fn any(world: &World, random: &mut Random) -> anyhow::Result<()> {
     let connected = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(world.address)).await;
     let mut stream = connected.map_err(|_| anyhow::anyhow!("no connection within {CONNECT_MAX:?}"))??;
     stream.set_nodelay(true)?;
-    // The server may close at any moment; that is its right.
+    // The server is allowed to close the connection at any time.
     let _closed = match random.below(8) {
         0 => silence(random, &mut stream).await,
         1 => garbage(random, &mut stream).await,
@@ -45,13 +45,13 @@ pub(crate) async fn any(world: &World, random: &mut Random) -> anyhow::Result<()
         _ => frames(world, random, &mut stream).await,
     };
     if random.one_in(3) {
-        // A reset instead of an end.
+        // Close with RST instead of FIN.
         let _reset = stream.set_zero_linger();
     }
     Ok(())
 }
 
-/// Nothing, or the beginning of something.
+/// Sends nothing or an incomplete request, then goes idle.
 async fn silence(random: &mut Random, stream: &mut TcpStream) -> std::io::Result<()> {
     let beginnings: [&[u8]; 5] = [
         b"",
@@ -83,10 +83,10 @@ async fn garbage(random: &mut Random, stream: &mut TcpStream) -> std::io::Result
     Ok(())
 }
 
-/// Asks for much and reads nothing of it.
+/// Requests a lot of data without reading it.
 async fn slow_reader(world: &World, random: &mut Random, stream: &mut TcpStream) -> std::io::Result<()> {
     stream.write_all(PREFACE).await?;
-    // Initial window of streams.
+    // The initial stream window.
     let window = *random.pick(&[0_u32, 1, 100, 65_535]);
     let settings = [&4_u16.to_be_bytes()[..], &window.to_be_bytes()].concat();
     stream.write_all(&frame(SETTINGS, 0, 0, &settings)).await?;
@@ -107,7 +107,7 @@ async fn slow_reader(world: &World, random: &mut Random, stream: &mut TcpStream)
         stream.write_all(&frame(DATA, end, id, &prefixed(0, body))).await?;
     }
     hold(random).await;
-    // Some read on then.
+    // Sometimes start reading after all.
     if random.one_in(2) {
         stream.write_all(&frame(WINDOW_UPDATE, 0, 0, &(1_u32 << 20).to_be_bytes())).await?;
         stream.write_all(&frame(WINDOW_UPDATE, 0, 1, &(1_u32 << 20).to_be_bytes())).await?;
@@ -116,7 +116,7 @@ async fn slow_reader(world: &World, random: &mut Random, stream: &mut TcpStream)
     Ok(())
 }
 
-/// Frames as they come to mind, some of calls that are well-formed.
+/// Sends random frames, including some well-formed calls.
 async fn frames(world: &World, random: &mut Random, stream: &mut TcpStream) -> std::io::Result<()> {
     stream.write_all(PREFACE).await?;
     if !random.one_in(8) {
@@ -142,7 +142,7 @@ async fn frames(world: &World, random: &mut Random, stream: &mut TcpStream) -> s
                 frame(DATA, random.byte() & END_STREAM, id, &payload)
             }
             10 => {
-                // A length that the frame does not have.
+                // Declare a wrong frame length.
                 let mut out = frame(DATA, 0, id(random, next_id), &[0; 20]);
                 let at = random.below(3);
                 out[at] = random.byte();
@@ -164,11 +164,11 @@ async fn frames(world: &World, random: &mut Random, stream: &mut TcpStream) -> s
     Ok(())
 }
 
-/// One call, with headers and a body that may be wrong in one place.
+/// Encodes one call. Its headers and its body may each have one defect.
 fn call(world: &World, random: &mut Random, next_id: &mut u32) -> Vec<u8> {
     let mut method = random.pick(&world.methods).clone();
     let mut body = messages::bytes(random, &method.input);
-    // Not the same with an empty body: to turn auth off, none is needed.
+    // Pick again instead of emptying the body, because even an empty request can disable auth.
     while !is_harmless(&method.path, &body, world.with_auth, world.member) {
         method = random.pick(&world.methods).clone();
         body = messages::bytes(random, &method.input);
@@ -182,7 +182,7 @@ fn call(world: &World, random: &mut Random, next_id: &mut u32) -> Vec<u8> {
     *next_id += 2;
     let block = block(&headers);
     let mut out = if random.one_in(8) && block.len() > 2 {
-        // In two pieces, and sometimes without the second.
+        // Split the headers across two frames, and sometimes omit the second.
         let cut = block.len() / 2;
         let mut out = frame(HEADERS, 0, id, &block[..cut]);
         if !random.one_in(4) {
@@ -270,7 +270,7 @@ fn spoil(random: &mut Random, headers: &mut Headers) {
     }
 }
 
-/// Frames that are about the connection.
+/// Returns random control frames.
 fn control(random: &mut Random, next_id: u32) -> Vec<u8> {
     match random.below(7) {
         0 => frame(PING, 0, 0, &[7; 8]),
@@ -291,7 +291,7 @@ fn control(random: &mut Random, next_id: u32) -> Vec<u8> {
     }
 }
 
-/// A stream that there was, will be, or can't be.
+/// Returns the ID of a past, future or invalid stream.
 fn id(random: &mut Random, next_id: u32) -> u32 {
     match random.below(6) {
         0 => 0,
@@ -312,7 +312,7 @@ fn prefixed(flag: u8, message: &[u8]) -> Vec<u8> {
     [&[flag][..], &len[..], message].concat()
 }
 
-/// Headers as literals, without the tables that compress them.
+/// Encodes headers as HPACK literals, without compression.
 fn block(headers: &Headers) -> Vec<u8> {
     let mut out = Vec::new();
     for (name, value) in headers {
@@ -325,7 +325,7 @@ fn block(headers: &Headers) -> Vec<u8> {
     out
 }
 
-/// HPACK's integer with a prefix of seven bits.
+/// Encodes an HPACK integer with a 7-bit prefix.
 fn put_len(out: &mut Vec<u8>, len: usize) {
     const PREFIX: usize = 127;
     if len < PREFIX {
@@ -345,7 +345,7 @@ async fn hold(random: &mut Random) {
     tokio::time::sleep(Duration::from_millis(random.below(HELD_MAX_MS) as u64)).await;
 }
 
-/// Reads what is there.
+/// Reads and discards all available bytes.
 async fn drain(stream: &mut TcpStream) -> std::io::Result<()> {
     let mut buffer = vec![0; 16 << 10];
     while let Ok(read) = tokio::time::timeout(Duration::from_millis(3), stream.read(&mut buffer)).await {

@@ -1,4 +1,4 @@
-//! The server's load: memory, descriptors, threads, and calls and watches by its own account.
+//! Measures the server's resource use: memory, file descriptors, threads, and the calls and watches in its metrics.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,14 +9,14 @@ use tailwater_tests::Server;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// After the last client has gone. Threads for blocking work stay some seconds.
+/// Maximum time to release resources after the last client leaves. Idle blocking threads linger for a few seconds.
 const SETTLED_MAX: Duration = Duration::from_secs(60);
 const METRICS_MAX: Duration = Duration::from_secs(30);
-/// Files of the store come and go as it is written and folded.
+/// Allowed growth in open files. The number varies as the store is written and folded.
 const FILES_MORE_MAX: u64 = 100;
 const THREADS_MORE_MAX: u64 = 16;
 const SOCKETS_MORE_MAX: u64 = 2;
-/// Gauges that are zero when nobody is there, except for the witness's watch.
+/// Maximum gauge values on an idle server. They are zero except for the witness's watch.
 const ZERO: [(&str, u64); 4] = [
     ("etcd_debugging_mvcc_watch_stream_total", 1),
     ("etcd_debugging_mvcc_watcher_total", 1),
@@ -24,17 +24,17 @@ const ZERO: [(&str, u64); 4] = [
     ("tailwater_fanout_list_streams", 0),
 ];
 
-/// Methods of which it may have a call open.
+/// Methods for which the witness may have a call in flight.
 const OF_WITNESS: [&str; 3] = ["Watch", "Put", "Range"];
 
-/// At one moment.
+/// One sample of the server's resource use.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Gauges {
     pub(crate) resident_bytes: u64,
     pub(crate) sockets: u64,
     pub(crate) files: u64,
     pub(crate) threads: u64,
-    /// Started and not handled.
+    /// Number of calls in flight.
     pub(crate) calls: u64,
 }
 
@@ -43,7 +43,7 @@ impl Gauges {
         let process = format!("/proc/{}", server.pid());
         let (mut sockets, mut files) = (0, 0);
         for entry in fs::read_dir(format!("{process}/fd"))? {
-            // One that was closed meanwhile has no target.
+            // A descriptor that was just closed has no target.
             let target = fs::read_link(entry?.path()).unwrap_or_default();
             if target.to_string_lossy().starts_with("socket:") { sockets += 1 } else { files += 1 }
         }
@@ -56,10 +56,10 @@ impl Gauges {
     }
 }
 
-/// Waits until nothing is left of clients but the witness and its watch.
+/// Waits until the server has released the resources of all clients except the witness.
 ///
 /// # Errors
-/// Something is left after a minute, or the server has panicked.
+/// When resources are still held after a minute, or the server has panicked.
 pub(crate) async fn settled(server: &Server, base: Option<&Gauges>) -> anyhow::Result<Gauges> {
     let begun = Instant::now();
     loop {
@@ -107,7 +107,7 @@ fn left(gauges: &Gauges, base: Option<&Gauges>, metrics: &BTreeMap<String, f64>)
     left
 }
 
-/// By name, summed over labels.
+/// Returns the server's metrics by name, summed over labels.
 async fn metrics(server: &Server) -> anyhow::Result<BTreeMap<String, f64>> {
     let address = server.url().trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).await?;
@@ -121,7 +121,7 @@ async fn metrics(server: &Server) -> anyhow::Result<BTreeMap<String, f64>> {
         let Ok(value) = value.parse::<f64>() else { continue };
         let (name, labels) = name.split_once('{').unwrap_or((name, ""));
         *found.entry(name.to_owned()).or_default() += value;
-        // Calls by their methods, to tell which are left.
+        // Also count per method, to show which calls have leaked.
         if let Some((method, _)) = labels.split_once("grpc_method=\"").and_then(|(_, rest)| rest.split_once('"')) {
             *found.entry(format!("{name} {method}")).or_default() += value;
         }
@@ -129,8 +129,8 @@ async fn metrics(server: &Server) -> anyhow::Result<BTreeMap<String, f64>> {
     Ok(found)
 }
 
-/// How its connections stand: where the other side has closed and this has not, the server has missed it; where both are
-/// open, the client is still there.
+/// Counts the server's sockets by state. "closed by the client" means that the server missed a close, and "open" that
+/// the client is still connected.
 fn socket_states(server: &Server) -> anyhow::Result<String> {
     let mut states = BTreeMap::<&str, u32>::new();
     let mut own = Vec::new();

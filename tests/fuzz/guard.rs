@@ -1,5 +1,5 @@
-//! What is not sent, because a server that does as it is told would no longer serve: it would lose its quorum, its users or
-//! its room. That it refuses those who may not is what tests/auth is for.
+//! Filters out requests that would stop a correct server from serving, by taking away its quorum, its users or its
+//! space. `tests/auth` checks that unauthorized callers can't make such requests.
 
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
@@ -8,18 +8,18 @@ use tailwater_api::etcdserverpb as pb;
 pub(crate) const KEPT: [&str; 3] = ["root", "witness", "limited"];
 
 fn decoded<M: Message + Default>(bytes: &[u8]) -> M {
-    // What can't be decoded is refused.
+    // The server rejects undecodable messages anyway.
     M::decode(bytes).unwrap_or_default()
 }
 
-/// Whether the call does no such thing. `member` is the server's own id.
+/// Whether the call is safe to send. `member` is the server's own ID.
 pub(crate) fn is_harmless(path: &str, bytes: &[u8], with_auth: bool, member: u64) -> bool {
     let keeps = |names: &[&str]| !names.iter().any(|name| KEPT.contains(name));
     match path {
         "/etcdserverpb.Cluster/MemberAdd" => decoded::<pb::MemberAddRequest>(bytes).is_learner,
         "/etcdserverpb.Cluster/MemberRemove" => decoded::<pb::MemberRemoveRequest>(bytes).id != member,
         "/etcdserverpb.Cluster/MemberUpdate" => decoded::<pb::MemberUpdateRequest>(bytes).id != member,
-        // An alarm that is raised stops writes, and a downgrade the tests after it.
+        // An alarm would block writes, and a downgrade would break later checks.
         "/etcdserverpb.Maintenance/Alarm" => decoded::<pb::AlarmRequest>(bytes).action != 1,
         "/etcdserverpb.Maintenance/Downgrade" => decoded::<pb::DowngradeRequest>(bytes).action != 1,
         "/etcdserverpb.Auth/AuthEnable" | "/etcdserverpb.Auth/AuthDisable" => false,
@@ -31,7 +31,7 @@ pub(crate) fn is_harmless(path: &str, bytes: &[u8], with_auth: bool, member: u64
         "/etcdserverpb.Auth/RoleRevokePermission" => {
             keeps(&[&decoded::<pb::AuthRoleRevokePermissionRequest>(bytes).role])
         }
-        // What a limited user may is part of the tests.
+        // The test relies on the limited user's permissions staying the same.
         "/etcdserverpb.Auth/RoleGrantPermission" => {
             keeps(&[&decoded::<pb::AuthRoleGrantPermissionRequest>(bytes).name])
         }

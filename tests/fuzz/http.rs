@@ -1,4 +1,4 @@
-//! Plain HTTP/1.1, written by hand: the JSON gateway, health and metrics, and what is no request.
+//! Raw HTTP/1.1 requests to the JSON gateway and the health and metrics pages, including malformed ones.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::messages;
 use crate::random::Random;
 use crate::run::World;
 
-/// Paths behind `/v3/`, and the methods that they stand for. Those whose changed bodies can do harm are called over gRPC.
+/// Paths under `/v3/` and their gRPC methods. Methods for which a mutated body could be harmful are only called over
+/// gRPC.
 const ROUTES: [(&str, &str); 20] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
@@ -51,10 +52,10 @@ const PAGES: [&str; 14] = [
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 const READ_MAX_MS: usize = 300;
 
-/// One connection with a few requests.
+/// Opens one connection and sends a few requests.
 ///
 /// # Errors
-/// It can't be made: the server does not accept.
+/// When the server doesn't accept the connection.
 pub(crate) async fn any(world: &World, random: &mut Random) -> anyhow::Result<()> {
     let connected = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(world.address)).await;
     let mut stream = connected.map_err(|_| anyhow::anyhow!("no connection within {CONNECT_MAX:?}"))??;
@@ -63,7 +64,7 @@ pub(crate) async fn any(world: &World, random: &mut Random) -> anyhow::Result<()
         if !is_last && random.one_in(8) {
             request = random.changed(request);
         }
-        // The server may close at any moment; that is its right.
+        // The server is allowed to close the connection at any time.
         if stream.write_all(&request).await.is_err() || !answered(random, &mut stream).await || is_last {
             break;
         }
@@ -78,8 +79,9 @@ fn page(random: &mut Random) -> Vec<u8> {
     format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://x\r\n\r\n").into_bytes()
 }
 
-/// A request, and whether nothing may follow it: whoever sends more behind one whose answer is a stream can leave without
-/// being missed until the stream has something to say. So it is with HTTP/1.1 in Go, too, and so in etcd.
+/// Returns a request, and whether it must be the last on its connection. If a client pipelines data after a streaming
+/// request, the server doesn't notice a disconnect until it next writes. Go's HTTP/1.1 server, and therefore etcd,
+/// behaves the same.
 fn json(world: &World, random: &mut Random) -> (Vec<u8>, bool) {
     let (route, path) = random.pick(&ROUTES);
     let method = world.methods.iter().find(|method| method.path == *path).expect("a method");
@@ -93,7 +95,7 @@ fn json(world: &World, random: &mut Random) -> (Vec<u8>, bool) {
         head.push_str("Grpc-Metadata-Hasleader: true\r\nGrpc-Metadata-Grpc-Timeout: 1n\r\nGrpc-Timeout: 50m\r\n");
     }
     let framed = match random.below(8) {
-        // More is announced than comes.
+        // Announce more bytes than are sent.
         0 => [format!("Content-Length: {}\r\n\r\n", body.len() + 10).into_bytes(), body].concat(),
         1 => [format!("Content-Length: {}\r\n\r\n", i64::MAX).into_bytes(), body].concat(),
         2..4 => {
@@ -112,7 +114,7 @@ fn json(world: &World, random: &mut Random) -> (Vec<u8>, bool) {
     ([head.into_bytes(), framed].concat(), method.server_streams)
 }
 
-/// Whether the connection goes on; an answer is read for a while, or not at all.
+/// Usually waits briefly for a response. Returns whether to keep using the connection.
 async fn answered(random: &mut Random, stream: &mut TcpStream) -> bool {
     if random.one_in(5) {
         return !random.one_in(3);

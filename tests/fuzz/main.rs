@@ -1,9 +1,16 @@
-//! Requests that nobody would send, to a running server: valid ones, changed ones and rubbish, to every method, over gRPC,
-//! JSON and bare TCP, with auth off and on. Beside them a client that means well must be served all the time; between rounds
-//! nothing may be left of those who went.
+//! Fuzzes a running server from six concurrent clients, with auth off and on.
 //!
-//! `SEED=n` chooses what is sent (how it meets is up to the scheduler), `FUZZ_SECONDS=n` how long; with `ACCEPTANCE=1` an
-//! hour. `FUZZ_REPORT=file` appends a line with what was done.
+//! The clients send valid, mutated and random messages to every method, with random metadata. They also drop streams,
+//! send malformed HTTP/2 frames, stop reading, leave connections half-open, and request JSON and pages over HTTP/1.1.
+//! `guard.rs` filters out requests that a correct server wouldn't survive.
+//!
+//! Meanwhile, a well-behaved client (the *witness*) puts, gets and watches, and must always be served within a time
+//! limit. After each round, everything is closed and deleted. The numbers of calls, watches, sockets, threads and files
+//! must then return to their baseline. Over many rounds, memory must not keep growing.
+//!
+//! * `SEED=n` determines the requests, but not how they interleave.
+//! * `FUZZ_SECONDS=n` sets the duration. `ACCEPTANCE=1` runs for an hour.
+//! * `FUZZ_REPORT=file` appends a summary line to that file.
 
 mod calls;
 mod connections;
@@ -22,7 +29,7 @@ use tailwater_tests::{Options, Server};
 
 use crate::run::{Plan, run};
 
-/// The memory of both servers together.
+/// Default duration of both tests together.
 const SECONDS_DEFAULT: u64 = 20;
 const SECONDS_ACCEPTANCE: u64 = 3600;
 
@@ -35,7 +42,7 @@ fn seconds() -> u64 {
     number("FUZZ_SECONDS").unwrap_or(if is_full { SECONDS_ACCEPTANCE } else { SECONDS_DEFAULT })
 }
 
-/// Runs one server with `flags` under such requests.
+/// Starts a server and fuzzes it.
 async fn fuzz(name: &str, with_auth: bool) -> anyhow::Result<()> {
     let flags = [
         "--bcrypt-cost=4",
@@ -43,7 +50,7 @@ async fn fuzz(name: &str, with_auth: bool) -> anyhow::Result<()> {
         "--max-request-bytes=1048576",
         "--window-bytes=4194304",
         "--cache-bytes=20971520",
-        // What is written and not compacted is no leak.
+        // Compact automatically, so that history isn't mistaken for a leak.
         "--auto-compaction-mode=revision",
         "--auto-compaction-retention=1000",
     ];
@@ -70,11 +77,11 @@ async fn fuzz(name: &str, with_auth: bool) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_sent_harms_the_server() -> anyhow::Result<()> {
+async fn the_server_survives_random_requests() -> anyhow::Result<()> {
     fuzz("auth off", false).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_sent_harms_a_server_with_auth() -> anyhow::Result<()> {
+async fn a_server_with_auth_survives_random_requests() -> anyhow::Result<()> {
     fuzz("auth on", true).await
 }

@@ -1,21 +1,21 @@
-//! Random messages of any type, by the descriptors of the proto files.
+//! Generates random messages of any type from the protobuf descriptors.
 
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions, Value};
 
 use crate::random::Random;
 
-/// Messages within messages.
+/// Maximum nesting depth of messages.
 const DEPTH_MAX: usize = 6;
-/// More than a txn may hold.
+/// A list length above the limit on operations per transaction.
 const MANY: usize = 130;
 
-/// A message of this type.
+/// Returns a random message of the given type.
 pub(crate) fn message(random: &mut Random, descriptor: &MessageDescriptor) -> DynamicMessage {
     filled(random, descriptor, 0)
 }
 
-/// A message as bytes: as it is, changed, or rubbish.
+/// Returns a valid or mutated protobuf message, or random bytes.
 pub(crate) fn bytes(random: &mut Random, descriptor: &MessageDescriptor) -> Vec<u8> {
     match random.below(10) {
         0 => random.noise(64),
@@ -28,7 +28,7 @@ pub(crate) fn bytes(random: &mut Random, descriptor: &MessageDescriptor) -> Vec<
     }
 }
 
-/// A message as JSON: as it is, changed, or rubbish.
+/// Returns a valid or mutated JSON message, or random bytes.
 pub(crate) fn json(random: &mut Random, descriptor: &MessageDescriptor) -> Vec<u8> {
     if random.one_in(12) {
         return random.noise(64);
@@ -46,7 +46,7 @@ pub(crate) fn json(random: &mut Random, descriptor: &MessageDescriptor) -> Vec<u
 fn filled(random: &mut Random, descriptor: &MessageDescriptor, depth: usize) -> DynamicMessage {
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {
-        // Fewer, the deeper they lie.
+        // Set fewer fields at deeper levels.
         let is_set = random.below(10) < 6_usize.saturating_sub(depth / 2);
         if is_set && (depth < DEPTH_MAX || !matches!(field.kind(), Kind::Message(_))) {
             let value = field_value(random, &field, depth);

@@ -1,9 +1,9 @@
-//! The source of all choices, and bytes that were once a valid message.
+//! Seeded random values and byte mutations.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Numbers that have been the edge of something.
+/// Common boundary values.
 const NUMBERS: [i64; 16] =
     [0, 1, -1, 2, 3, 5, 7, 100, 127, 128, 1 << 31, (1 << 32) - 1, 9_000_000_000, 9_000_000_001, i64::MAX, i64::MIN];
 const KEYS: [&[u8]; 14] = [
@@ -39,7 +39,7 @@ const TEXTS: [&str; 14] = [
     "a very long name that is here to be long, and to be said again and again, until nobody listens any more",
 ];
 
-/// Draws from one seed.
+/// A seeded random generator.
 pub(crate) struct Random(pub(crate) StdRng);
 
 impl Random {
@@ -47,7 +47,7 @@ impl Random {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// True once in `n`.
+    /// Returns `true` with probability 1/`n`.
     pub(crate) fn one_in(&mut self, n: u32) -> bool {
         self.0.random_range(0..n) == 0
     }
@@ -72,7 +72,7 @@ impl Random {
         }
     }
 
-    /// Mostly a key; at times a value of a few kilobytes.
+    /// Usually returns a key, and sometimes a value of several kilobytes.
     pub(crate) fn bytes(&mut self) -> Vec<u8> {
         match self.below(40) {
             0..30 => self.pick(&KEYS).to_vec(),
@@ -89,13 +89,13 @@ impl Random {
         self.pick(&TEXTS).to_string()
     }
 
-    /// Below `len_max` random bytes.
+    /// Returns fewer than `len_max` random bytes.
     pub(crate) fn noise(&mut self, len_max: usize) -> Vec<u8> {
         let len = self.below(len_max.max(1));
         (0..len).map(|_| self.0.random()).collect()
     }
 
-    /// A few changes.
+    /// Applies a few random mutations.
     pub(crate) fn changed(&mut self, mut bytes: Vec<u8>) -> Vec<u8> {
         for _ in 0..=self.below(4) {
             let at = self.below(bytes.len() + 1);

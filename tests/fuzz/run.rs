@@ -1,4 +1,4 @@
-//! Rounds of requests, and a look at the server after each.
+//! Runs rounds of requests and checks the server after each round.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,13 +19,13 @@ use crate::{calls, connections, http};
 const WORKERS: u64 = 6;
 const ROUND_MIN: Duration = Duration::from_secs(3);
 const ROUND_MAX: Duration = Duration::from_secs(30);
-/// Calls over one connection.
+/// Maximum number of calls per connection.
 const CALLS_MAX: usize = 40;
-/// Rounds from which memory is judged, and by how much the last ones may need more than earlier ones.
+/// Minimum number of rounds before memory growth is checked.
 const ROUNDS_JUDGED: usize = 12;
-/// A memtable and the hot end of the tail fill up, 64 MiB each; what fragments comes on top.
+/// Allowed memory growth: 64 MiB each for a memtable and the in-memory part of the tail, plus fragmentation.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
-/// For short runs, and for all.
+/// Absolute memory limit, which also applies to short runs.
 const RESIDENT_BYTES_MAX: u64 = 1 << 30;
 
 /// The plan of a run.
@@ -44,15 +44,15 @@ pub(crate) struct World {
     /// The server's id.
     pub(crate) member: u64,
     pub(crate) methods: Vec<Method>,
-    /// Tokens of nobody, of somebody, and nonsense.
+    /// The tokens to choose from: missing, valid and invalid ones.
     pub(crate) tokens: Vec<Option<String>>,
 }
 
-/// The work that was done.
+/// Statistics of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     rounds: usize,
-    /// Calls over libraries, connections by hand, and HTTP/1.1 connections.
+    /// Numbers of gRPC library calls, raw connections and HTTP/1.1 connections.
     done: [u64; 3],
     served: Served,
     resident: Vec<u64>,
@@ -79,7 +79,7 @@ impl fmt::Display for Report {
 /// Runs the plan.
 ///
 /// # Errors
-/// The rule that is broken.
+/// The first check that fails.
 pub(crate) async fn run(server: &Server, plan: &Plan) -> anyhow::Result<Report> {
     let client = RawClient::new(server.url())?;
     let (world, witness_client, root) = prepare(server, plan, client).await?;
@@ -87,7 +87,7 @@ pub(crate) async fn run(server: &Server, plan: &Plan) -> anyhow::Result<Report> 
     let witness = Witness::start(witness_client).await?;
     let mut report = Report::default();
     let round = (plan.duration / 4).clamp(ROUND_MIN, ROUND_MAX);
-    // The first is short: afterwards every thread and file is there that a server has.
+    // A short warm-up round makes the server create all its threads and files.
     one_round(&world, plan.seed, ROUND_MIN, &witness, &mut report).await?;
     clean(&root, plan.with_auth).await?;
     let base = settled(server, None).await?;
@@ -110,7 +110,7 @@ pub(crate) async fn run(server: &Server, plan: &Plan) -> anyhow::Result<Report> 
     Ok(report)
 }
 
-/// The least of the last quarter needs no more than the most of the second one.
+/// Checks for memory growth by comparing the minimum in the last quarter of the rounds with the maximum in the second.
 fn check_memory(resident: &[u64]) -> anyhow::Result<()> {
     let last = *resident.last().context("a round")?;
     anyhow::ensure!(last <= RESIDENT_BYTES_MAX, "RSS of {last} bytes between rounds");
@@ -146,7 +146,7 @@ async fn one_round(
     Ok(())
 }
 
-/// One after the other until then.
+/// Sends requests in sequence until the deadline.
 async fn work(world: Arc<World>, seed: u64, until: Instant) -> anyhow::Result<[u64; 3]> {
     let mut random = Random::new(seed);
     let mut done = [0; 3];
@@ -180,7 +180,7 @@ async fn ask<A: Message + Default>(client: &RawClient, path: &str, request: impl
     Ok(A::decode(answer.map_err(|failure| anyhow::anyhow!("{path}: {failure:?}"))?)?)
 }
 
-/// The world, the witness, and whoever cleans up.
+/// Sets up the server. Returns the world, the witness's client and the client for cleanup.
 async fn prepare(server: &Server, plan: &Plan, client: RawClient) -> anyhow::Result<(World, RawClient, RawClient)> {
     let status: pb::StatusResponse = ask(&client, "/etcdserverpb.Maintenance/Status", pb::StatusRequest {}).await?;
     let mut world = World {
@@ -223,7 +223,7 @@ async fn prepare(server: &Server, plan: &Plan, client: RawClient) -> anyhow::Res
     Ok((world, clients[1].clone(), clients[0].clone()))
 }
 
-/// Takes away what requests have left in the store, so that what is left then is none of theirs.
+/// Deletes everything that the requests stored, so that it isn't mistaken for a leak.
 async fn clean(root: &RawClient, with_auth: bool) -> anyhow::Result<()> {
     let mut revision = 0;
     for (key, range_end) in [(&b"\0"[..], &b"witness/"[..]), (b"witness0", b"\0")] {
@@ -234,7 +234,7 @@ async fn clean(root: &RawClient, with_auth: bool) -> anyhow::Result<()> {
     let leases: pb::LeaseLeasesResponse =
         ask(root, "/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {}).await?;
     for lease in leases.leases {
-        // It may be gone by itself.
+        // The lease may already have expired.
         let revoke = pb::LeaseRevokeRequest { id: lease.id }.encode_to_vec();
         let _gone = root.unary("/etcdserverpb.Lease/LeaseRevoke", revoke.into()).await;
     }
@@ -247,7 +247,7 @@ async fn clean(root: &RawClient, with_auth: bool) -> anyhow::Result<()> {
     if with_auth {
         clean_auth(root).await?;
     }
-    // Somebody else may have compacted further.
+    // This fails if the revision has already been compacted.
     let compact = pb::CompactionRequest { revision, physical: true }.encode_to_vec();
     let _compacted = root.unary("/etcdserverpb.KV/Compact", compact.into()).await;
     Ok(())

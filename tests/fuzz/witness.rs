@@ -1,4 +1,4 @@
-//! A client that means well: it puts, gets and watches all the time, and is served within a bound.
+//! A well-behaved client that continuously puts, gets and watches, and must be served within a time limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,17 +13,17 @@ use tailwater_tests::{Failure, RawClient};
 use tokio::task::JoinHandle;
 use tonic::Streaming;
 
-/// On a machine that does other things too, with a server that is not optimised.
+/// Time limit for each request, allowing for a debug build on a busy machine.
 const SERVED_MAX: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(10);
 const KEYS: u64 = 8;
-/// Refusals after which a client tries again: another writer was faster, or there were too many.
+/// Errors that a client retries: a concurrent auth change, or overload.
 const TRANSIENT: [&str; 2] = ["etcdserver: revision of auth store is old", "etcdserver: too many requests"];
 
-/// How it was served.
+/// The latencies that the witness observed.
 #[derive(Debug, Default)]
 pub(crate) struct Served {
-    /// The times of a put, a get and the event, each in order.
+    /// Latencies of puts, gets and events, each in request order.
     times: [Vec<Duration>; 3],
 }
 
@@ -32,7 +32,7 @@ impl Served {
         self.times[0].len()
     }
 
-    /// The 99th percentile and the longest, of puts, gets and events.
+    /// Returns the 99th percentile and the maximum latency for puts, gets and events.
     pub(crate) fn tails(&self) -> [(Duration, Duration); 3] {
         [0, 1, 2].map(|at| {
             let mut times = self.times[at].clone();
@@ -43,7 +43,7 @@ impl Served {
     }
 }
 
-/// At work until it is told to stop.
+/// The running witness.
 pub(crate) struct Witness {
     stop: Arc<AtomicBool>,
     task: JoinHandle<anyhow::Result<Served>>,
@@ -57,13 +57,15 @@ impl Witness {
         Ok(Self { stop, task })
     }
 
-    /// Whether it has given up.
+    /// Whether the witness has failed.
     pub(crate) fn has_ended(&self) -> bool {
         self.task.is_finished()
     }
 
+    /// Stops the witness and returns its latencies.
+    ///
     /// # Errors
-    /// It was not served.
+    /// When a request failed or timed out.
     pub(crate) async fn finish(self) -> anyhow::Result<Served> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await?
@@ -96,7 +98,7 @@ async fn work(client: RawClient, mut events: Streaming<Bytes>, stop: Arc<AtomicB
         let revision = put.header.context("a header")?.revision;
 
         let begun = Instant::now();
-        // Others may have deleted or compacted meanwhile, but not changed what was.
+        // Other clients may delete the key or compact, but they can't change a past revision.
         let at = pb::RangeRequest { key: key.clone(), revision, ..Default::default() };
         if let Some(found) = served_in_time::<pb::RangeResponse>(&client, "Range", &at).await? {
             let found = found.kvs.first().map(|kv| kv.value.clone());
@@ -122,7 +124,7 @@ async fn work(client: RawClient, mut events: Streaming<Bytes>, stop: Arc<AtomicB
     Ok(served)
 }
 
-/// The answer of a method of KV; `None`: the revision was compacted.
+/// Calls a KV method, with retries. Returns `None` if the revision was compacted.
 async fn served_in_time<A: Message + Default>(
     client: &RawClient,
     method: &str,

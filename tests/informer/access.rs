@@ -10,10 +10,11 @@ use tailwater_tests::cluster::{Cluster, Setup, connect};
 use crate::kinds;
 use crate::support::{ALLOW_PINGS, PATIENCE, PREFIX, builder, put, texts, until};
 
-/// Tokens of this server live so long.
+/// Lifetime of the server's tokens.
 const TOKEN_SECONDS: u64 = 2;
 
-/// A cluster of one, whose user `op` may read and write what the informers of these tests cache; and `root`, who may all.
+/// Starts a single member with the users `root` and `op`. The latter may read and write the prefix that the informers
+/// cache.
 async fn with_users(kind: Kind) -> Cluster {
     let mut setup = Setup::new(kind, 1);
     setup.flags =
@@ -56,7 +57,7 @@ async fn allow(url: &str) {
 }
 
 #[tokio::test]
-async fn an_informer_logs_in_and_again_when_its_token_is_gone() {
+async fn an_informer_logs_in_again_when_its_token_expires() {
     for kind in kinds("users of the client on etcd") {
         let mut cluster = with_users(kind).await;
         let user = builder(cluster.urls()).user("op", "op's word").build().unwrap();
@@ -64,11 +65,11 @@ async fn an_informer_logs_in_and_again_when_its_token_is_gone() {
         informer.synced().await.unwrap();
         put(&user, "/c/1", "one").await;
         assert_eq!(informer.consistent().await.unwrap().len(), 1, "{kind:?}");
-        // Nobody uses it meanwhile, so it expires.
+        // Leave the token unused until it expires.
         tokio::time::sleep(Duration::from_secs(2 * TOKEN_SECONDS + 1)).await;
         put(&user, "/c/2", "two").await;
         assert_eq!(informer.consistent().await.unwrap().len(), 2, "{kind:?}");
-        // A server that starts again knows no token.
+        // A restarted server may have forgotten the token.
         cluster.kill(0).unwrap();
         cluster.launch(0).unwrap();
         let until = Instant::now() + PATIENCE;
@@ -83,7 +84,7 @@ async fn an_informer_logs_in_and_again_when_its_token_is_gone() {
 }
 
 #[tokio::test]
-async fn who_may_not_read_is_told_so_and_goes_on_trying() {
+async fn an_informer_reports_auth_errors_and_keeps_retrying() {
     for kind in kinds("users of the client on etcd") {
         let cluster = with_users(kind).await;
         for (name, password, reason) in [
@@ -100,7 +101,7 @@ async fn who_may_not_read_is_told_so_and_goes_on_trying() {
         let informer = client.informer(tailwater_client::KeyRange::prefix("/d/"), decode).start().unwrap();
         let status = until(&informer, |status| status.failure.is_some()).await;
         assert!(status.failure.as_ref().is_some_and(|text| text.contains("permission denied")), "{kind:?}: {status:?}");
-        // Once it may, it goes on.
+        // The informer recovers once it has permission.
         allow(cluster.url(0)).await;
         tokio::time::timeout(PATIENCE, informer.synced()).await.unwrap().unwrap();
         cluster.finish();

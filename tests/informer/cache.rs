@@ -1,4 +1,4 @@
-//! What one informer does without faults of the network: lists, waits, subscribers, and a server that leaves a change out.
+//! Informer tests without network faults: lists, waits, subscribers, and a server that drops an event.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use tailwater_tests::{Kind, Options, Server};
 use crate::kinds;
 use crate::support::{PATIENCE, cached, client, listed, put, texts, until};
 
-/// Streamed by a Tailwater, in pages by an etcd before 3.7, which answers that it does not know the method.
+/// Tailwater streams the list. etcd before 3.7 lacks that method, so the client falls back to pages.
 #[tokio::test]
-async fn a_list_is_whole_streamed_or_in_pages() {
+async fn streamed_and_paged_lists_are_complete() {
     for kind in kinds("lists of the client on etcd") {
         let server = Server::start(kind, &Options::default()).await.unwrap();
         let client = client(server.url());
@@ -26,13 +26,13 @@ async fn a_list_is_whole_streamed_or_in_pages() {
         let some: Vec<String> =
             snapshot.prefix(b"/c/24").map(|o| String::from_utf8_lossy(&o.key).into_owned()).collect();
         assert_eq!((some.len(), some[9].as_str()), (10, "/c/249"));
-        // A second one, of a client that knows by now how lists come here.
+        // By now the client knows which kind of list this server supports.
         assert_eq!(texts(&client).synced().await.unwrap().len(), 250);
     }
 }
 
 #[tokio::test]
-async fn a_consistent_read_has_what_was_written_before_and_does_not_wait_for_changes() {
+async fn a_consistent_read_sees_earlier_writes_without_waiting_for_changes() {
     for kind in kinds("consistent reads of the client on etcd") {
         let server = Server::start(kind, &Options::default()).await.unwrap();
         let client = client(server.url());
@@ -43,7 +43,7 @@ async fn a_consistent_read_has_what_was_written_before_and_does_not_wait_for_cha
             let revision = put(&client, &key, "mine").await;
             let snapshot = informer.consistent().await.unwrap();
             assert!(snapshot.revision() >= revision && snapshot.get(key.as_bytes()).is_some(), "{kind:?}");
-            // Nothing of this range changes: only progress can tell.
+            // This write is outside the range, so only a progress notification can advance the cache.
             let (elsewhere, begin) = (put(&client, "/other", "").await, Instant::now());
             assert!(informer.consistent().await.unwrap().revision() >= elsewhere);
             assert!(begin.elapsed() < Duration::from_secs(2), "{kind:?}: {:?}", begin.elapsed());
@@ -63,7 +63,8 @@ async fn a_slow_subscriber_holds_back_its_informer_and_no_other() {
         let prompt = texts(&client);
         slow.synced().await.unwrap();
         let mut changes = slow.subscribe();
-        // More than sockets and windows take: of the slow one the server has to keep the most.
+        // Write more than socket buffers and windows can hold, so that the server must keep most of it for the slow
+        // informer.
         let value = "x".repeat(100_000);
         let mut last = 0;
         for number in 0..200 {
@@ -71,12 +72,12 @@ async fn a_slow_subscriber_holds_back_its_informer_and_no_other() {
         }
         assert!(prompt.consistent().await.unwrap().revision() >= last, "{kind:?}");
         until(&slow, |status| status.phase == Phase::HeldBack).await;
-        // It is read as it is; what is not there yet can't be waited for.
+        // The cache stays readable, but waiting for a later revision fails.
         let held = slow.snapshot();
         assert!(held.revision() < last, "{kind:?}: at {} of {last}", held.revision());
         let error = slow.wait_for(last).await.unwrap_err();
         assert!(matches!(error, Error::Behind { is_held_back: true, .. }), "{error}");
-        // Queue, one answer, and what is not told of it.
+        // Drain the backlog: the queue, the response in progress, and everything still undelivered.
         let revisions = told_until(&mut changes, last).await;
         assert!(revisions.windows(2).all(|two| two[1] == two[0] + 1), "{kind:?}: {revisions:?}");
         assert_eq!(revisions.len(), 200);
@@ -85,7 +86,7 @@ async fn a_slow_subscriber_holds_back_its_informer_and_no_other() {
     }
 }
 
-/// The revisions of the changes up to the last one.
+/// Collects the revisions of all changes up to `last`.
 async fn told_until(changes: &mut tailwater_client::Subscription<String>, last: i64) -> Vec<i64> {
     let mut revisions = Vec::new();
     while revisions.last() != Some(&last) {
@@ -99,7 +100,7 @@ async fn told_until(changes: &mut tailwater_client::Subscription<String>, last: 
 }
 
 #[tokio::test]
-async fn who_subscribes_late_is_told_the_state_and_what_follows() {
+async fn a_late_subscriber_gets_the_state_and_later_changes() {
     let server = Server::start(Kind::Tailwater, &Options::default()).await.unwrap();
     let client = client(server.url());
     let informer = texts(&client);
@@ -123,20 +124,20 @@ async fn who_subscribes_late_is_told_the_state_and_what_follows() {
     assert!(matches!(&next, Change::Applied { old: Some(old), new } if old.value == "before" && new.value == "after"));
     let told = told_until(&mut early, last).await;
     assert_eq!(told.len(), 6);
-    // Both end with the informer.
+    // Dropping the informer ends both subscriptions.
     drop(informer);
     assert!(late.next().await.is_none() && early.next().await.is_none());
 }
 
 #[tokio::test]
-async fn what_no_server_has_seen_goes_to_another_endpoint() {
+async fn an_unsent_request_is_retried_on_another_endpoint() {
     let mut server = Server::start(Kind::Tailwater, &Options::default()).await.unwrap();
     let gone = {
         let mut gone = Server::start(Kind::Tailwater, &Options::default()).await.unwrap();
         gone.kill().unwrap();
         gone.url().to_owned()
     };
-    // In a random order: some of these begin with the one that is gone.
+    // Endpoints are tried in random order, so some of these clients start with the dead one.
     for number in 0..20 {
         let client = crate::support::builder([server.url().to_owned(), gone.clone()]).build().unwrap();
         put(&client, &format!("/c/{number:02}"), "written").await;
@@ -149,9 +150,9 @@ async fn what_no_server_has_seen_goes_to_another_endpoint() {
     assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
 }
 
-/// The watch begins again at the version that it holds, and finds what is missing with the next change of that key.
+/// The informer detects the version gap at the key's next change, and repairs its cache by listing again.
 #[tokio::test]
-async fn a_change_that_a_server_leaves_out_is_noticed_and_mended() {
+async fn a_dropped_event_is_detected_and_repaired() {
     for deviation in [Deviation::EventDropped, Deviation::EventDoubled, Deviation::EventReordered] {
         let server = Server::start(Kind::Tailwater, &Options::default()).await.unwrap();
         let proxy = Proxy::start(server.url(), deviation).await.unwrap();
@@ -161,10 +162,10 @@ async fn a_change_that_a_server_leaves_out_is_noticed_and_mended() {
         let mut changes = informer.subscribe();
         for number in 0..60 {
             let revision = put(&client, &format!("/c/{}", number % 3), &number.to_string()).await;
-            // Each in an answer of its own.
+            // Wait, so that each event arrives in a separate response.
             informer.wait_for(revision).await.ok();
         }
-        // With progress behind an event that was held back or left out, the cache is behind or wrong until the next one.
+        // If a progress notification skips a delayed or dropped event, the cache is wrong until that key changes again.
         put(&client, "/c/0", "60").await;
         put(&client, "/c/1", "61").await;
         put(&client, "/c/2", "62").await;

@@ -1,4 +1,4 @@
-//! The example of the crate, as a process of its own.
+//! Runs the client crate's `controller` example as a separate process.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -20,7 +20,7 @@ impl Drop for Running {
     }
 }
 
-/// `target/<profile>/examples/controller`, seen from `target/<profile>/deps/<this test>`.
+/// Finds `target/<profile>/examples/controller` relative to `target/<profile>/deps/<this test>`.
 fn built() -> PathBuf {
     let test = std::env::current_exe().expect("a test has a file");
     let path = test.ancestors().nth(2).expect("two folders").join("examples/controller");
@@ -37,7 +37,7 @@ async fn value(client: &Client, key: &str) -> Option<String> {
     answer.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
-/// Waits until a key has this value, or is gone.
+/// Waits until `key` has the value `wanted`. `None` waits for its deletion.
 async fn becomes(client: &Client, key: &str, wanted: Option<String>) {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -55,7 +55,7 @@ async fn delete(client: &Client, key: &str) {
 }
 
 #[tokio::test]
-async fn the_example_keeps_statuses_as_specs_ask() {
+async fn the_example_reconciles_statuses_with_specs() {
     for kind in kinds("the client's example on etcd") {
         let server = Server::start(kind, &Options::default()).await.unwrap();
         let client = client(server.url());
@@ -67,14 +67,14 @@ async fn the_example_keeps_statuses_as_specs_ask() {
         becomes(&client, "status/gone", None).await;
         let b = put(&client, "spec/b", r#"{"replicas": 1}"#).await;
         becomes(&client, "status/b", status(b, 1)).await;
-        // Somebody else's write is put right.
+        // The controller corrects another client's write.
         put(&client, "status/b", r#"{"observed_revision": 0, "replicas": 9}"#).await;
         becomes(&client, "status/b", status(b, 1)).await;
-        // What can't be read counts as gone, until it can.
+        // An undecodable spec counts as deleted until it is fixed.
         put(&client, "spec/b", "three").await;
         becomes(&client, "status/b", None).await;
         drop(controller);
-        // Changes while it is away.
+        // Make changes while the controller is down.
         delete(&client, "spec/a").await;
         let b = put(&client, "spec/b", r#"{"replicas": 2}"#).await;
         let _controller = start(server.url());

@@ -1,4 +1,4 @@
-//! The history of writes, and whether a subscriber was told just that.
+//! Checks that a subscriber received exactly the servers' history of writes.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -38,7 +38,7 @@ struct Written {
     now: Option<Held>,
 }
 
-/// All events under the prefix up to a revision, as a server's own history has them.
+/// All events under the prefix up to a revision, read directly from a server.
 #[derive(Debug)]
 pub(crate) struct History {
     events: Vec<Written>,
@@ -46,12 +46,13 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// The history of a store in which nothing was written yet.
+    /// The history of a new, empty store.
     pub(crate) fn new() -> Self {
         Self { events: Vec::new(), up_to: 1 }
     }
 
-    /// Reads on from a server, up to its revision of now, which it returns. To be called before a compaction.
+    /// Extends the history to the server's current revision, and returns that revision. Call this before each
+    /// compaction.
     pub(crate) async fn read_on(&mut self, url: &str) -> anyhow::Result<i64> {
         let channel = connect(url)?;
         let mut kv = pb::kv_client::KvClient::new(channel.clone());
@@ -94,14 +95,14 @@ impl History {
         Ok(self.up_to)
     }
 
-    /// Checks what one subscriber was told, from its begin to the end of this history; how many differences were among it.
+    /// Checks all changes that a subscriber received against this history. Returns the number of relists.
     ///
     /// # Errors
-    /// The first change that is missing, twice, out of order or different.
+    /// The first change that is missing, duplicated, out of order or wrong.
     pub(crate) fn judge(&self, told: &[Change<u64>]) -> anyhow::Result<usize> {
         let (mut belief, mut truth) = (State::new(), State::new());
         let mut events = self.events.iter().peekable();
-        // Whether what is told is a list or a difference; both end with `Synced`.
+        // Whether the changes belong to a list or a relist. Both end with `Synced`.
         let mut is_listed = true;
         let mut relists = 0;
         for change in told {
@@ -155,7 +156,7 @@ impl Written {
         Ok(Self { revision: kv.mod_revision, key: kv.key, now })
     }
 
-    /// The same of a change; what it says was before must be what was told before.
+    /// Converts a change, and checks that its old value matches the subscriber's state.
     fn told(change: &Change<u64>, belief: &State) -> anyhow::Result<Self> {
         let (revision, key, now, old) = match change {
             Change::Applied { old, new } => {
@@ -187,7 +188,7 @@ pub(crate) fn range() -> KeyRange {
 }
 
 #[test]
-fn the_judge_finds_what_is_missing_twice_or_out_of_order() {
+fn the_judge_finds_missing_duplicated_and_reordered_changes() {
     use std::sync::Arc;
     use tailwater_client::Object;
 

@@ -1,7 +1,12 @@
-//! The client library for operators, against server processes.
+//! Tests the client library's informer against server processes.
 //!
-//! * `ROUNDS=n` runs so many rounds of faults (5; with `ACCEPTANCE=1` 100); `SEED=n` repeats their choices, not the timing.
-//! * What runs on Tailwater runs on an etcd as well (`ETCD`, or `etcd` on PATH).
+//! The fault rounds kill and partition three members and a fanout under writes, and compact while the informer is cut
+//! off. Each subscriber's changes are compared with the servers' history: none may be missed or duplicated. Other tests
+//! cover expiring tokens, TLS, slow subscribers, dropped events and the example controller.
+//!
+//! * `ROUNDS=n` sets the number of fault rounds (default 5, or 100 with `ACCEPTANCE=1`).
+//! * `SEED=n` repeats the random choices, but not the timing.
+//! * Most tests also run against etcd (`ETCD`, or `etcd` on PATH).
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -15,7 +20,7 @@ mod support;
 
 use tailwater_tests::{Kind, left_out, program};
 
-/// The servers to run on; names what is left out.
+/// Returns the available servers, and reports missing ones as skipped.
 fn kinds(test: &str) -> Vec<Kind> {
     let is_there = |kind: &Kind| match program(*kind) {
         Ok(_) => true,

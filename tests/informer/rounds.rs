@@ -1,4 +1,5 @@
-//! Rounds of faults under writes: each subscriber is told every change once and in order, and the caches are what a list is.
+//! Rounds of faults under writes. Each subscriber must get every change once and in order, and the caches must end up
+//! equal to the servers' data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,26 +19,26 @@ use crate::support::{ALLOW_PINGS, PATIENCE, PREFIX, builder};
 
 /// The key that is written last.
 const END: &str = "/c/end";
-/// Writes that a fault lasts at least.
+/// Minimum number of writes during a fault.
 const WRITES: u64 = 60;
-/// How long packets are held: longer than the client takes to notice.
+/// How long traffic is held. This exceeds the client's keepalive timeout.
 const HELD: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// SIGKILL to the server that an informer uses.
+    /// The informer's server is killed.
     Killed,
-    /// All ways cut, and what is written meanwhile compacted.
+    /// All client links are cut, and the missed writes are compacted.
     Compacted,
-    /// The way to that server drops packets.
+    /// The link to the informer's server drops packets.
     Held,
-    /// That server is cut off from the others.
+    /// The informer's server is partitioned from the other servers.
     Isolated,
-    /// SIGKILL to all servers.
+    /// All servers are killed.
     AllKilled,
-    /// The way to that server is cut.
+    /// The link to the informer's server is cut.
     Cut,
-    /// All ways drop packets, and what is written meanwhile is compacted.
+    /// All client links drop packets, and the missed writes are compacted.
     HeldAndCompacted,
 }
 
@@ -56,14 +57,14 @@ struct World {
     cluster: Cluster,
     /// One per slot.
     gates: Vec<Gate>,
-    /// Past the gates.
+    /// A client that bypasses the gates.
     direct: Client,
     history: History,
     writer: Writer,
     rng: StdRng,
 }
 
-/// Writes all the time.
+/// A task that writes continuously.
 struct Writer {
     done: Arc<AtomicU64>,
     stops: Arc<AtomicBool>,
@@ -83,14 +84,14 @@ pub(crate) async fn run(kind: Kind) -> anyhow::Result<()> {
     let client = builder(world.gates.iter().map(|gate| gate.url().to_owned())).build()?;
     let decode = |_: &[u8], value: bytes::Bytes| anyhow::Ok(hash(&value));
     let prompt = client.informer(range(), decode).start()?;
-    // Holds its informer back now and then; asks for the version before, and for short pages.
+    // This informer has a subscriber that sometimes stalls it. It also uses `prev_kv` and small pages.
     let slow = client.informer(range(), decode).page_size(7).prev_kv(true).queue_changes_max(4).start()?;
     let collected =
         [tokio::spawn(collect(prompt.subscribe(), None)), tokio::spawn(collect(slow.subscribe(), Some(seed)))];
     let mut compactions = 0;
     for round in 0..rounds {
         let fault = FAULTS[round % FAULTS.len()];
-        // So that what is missed is this round's.
+        // Catch up first, so that any missed change belongs to this round.
         consistent(&prompt).await.with_context(|| format!("before round {round}, {fault:?}"))?;
         world.meet(fault, &prompt).await.with_context(|| format!("round {round}, {fault:?}"))?;
         compactions += usize::from(matches!(fault, Fault::Compacted | Fault::HeldAndCompacted));
@@ -131,7 +132,7 @@ fn of(snapshot: &Snapshot<u64>) -> State {
     snapshot.iter().map(|object| (object.key.clone(), (object.stamp, object.value))).collect()
 }
 
-/// A consistent read, once servers are there that answer it.
+/// Retries a consistent read until the servers are available.
 async fn consistent(informer: &Informer<u64>) -> anyhow::Result<Arc<Snapshot<u64>>> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -145,11 +146,11 @@ async fn consistent(informer: &Informer<u64>) -> anyhow::Result<Arc<Snapshot<u64
     }
 }
 
-/// All that a subscriber is told, up to the last key; a slow one is given the seed of its pauses.
+/// Collects a subscriber's changes up to the last key. For a slow subscriber, `slow` seeds the random pauses.
 async fn collect(mut changes: Subscription<u64>, slow: Option<u64>) -> Vec<Change<u64>> {
     let mut rng = slow.map(StdRng::seed_from_u64);
     let mut told = Vec::new();
-    // The last key may come with a list, which is whole when it ends.
+    // If the last key arrives as part of a list, read to the end of that list.
     let (mut is_listed, mut is_last) = (true, false);
     while let Some(change) = changes.next().await {
         match &change {
@@ -187,7 +188,7 @@ impl World {
         Ok(Self { cluster, gates, direct, history: History::new(), writer, rng: StdRng::seed_from_u64(seed) })
     }
 
-    /// One fault, and its end.
+    /// Injects one fault, then clears it.
     async fn meet(&mut self, fault: Fault, informer: &Informer<u64>) -> anyhow::Result<()> {
         let endpoint = informer.status().borrow().endpoint.clone();
         let used = self.gates.iter().position(|gate| gate.url() == endpoint).context("an endpoint is a gate")?;
@@ -230,7 +231,7 @@ impl World {
         self.cluster.heal().await
     }
 
-    /// Compacts what is written now.
+    /// Waits for more writes, then compacts at the current revision.
     async fn compact(&mut self) -> anyhow::Result<()> {
         self.writer.write_some().await?;
         let url = self.cluster.url(0).to_owned();
@@ -240,7 +241,7 @@ impl World {
         Ok(())
     }
 
-    /// Writes what nobody watches; the revision.
+    /// Writes a key outside the watched range, and returns the revision.
     async fn write(&self) -> anyhow::Result<i64> {
         let put = pb::PutRequest { key: "/other".into(), ..Default::default() };
         let until = Instant::now() + PATIENCE;
@@ -253,7 +254,7 @@ impl World {
         }
     }
 
-    /// Writes no more but the last key, and reads the history to its end.
+    /// Stops the writer, writes the last key, and reads the rest of the history.
     async fn finish(&mut self) -> anyhow::Result<()> {
         self.writer.stops.store(true, Ordering::Relaxed);
         (&mut self.writer.task).await?;
@@ -263,7 +264,7 @@ impl World {
         Ok(())
     }
 
-    /// The servers' content in the end.
+    /// Lists the servers' final contents.
     async fn list(&self) -> anyhow::Result<State> {
         let mut end = PREFIX.as_bytes().to_vec();
         *end.last_mut().context("no prefix")? += 1;
@@ -280,7 +281,7 @@ impl Writer {
         let task = tokio::spawn(async move {
             let mut rng = StdRng::seed_from_u64(seed);
             while !stopped.load(Ordering::Relaxed) {
-                // A write that failed is one that may be done or not: the history tells.
+                // A failed write may still have taken effect. The history shows whether it did.
                 if client.txn(txn(&mut rng)).await.is_ok() {
                     count.fetch_add(1, Ordering::Relaxed);
                 }
@@ -290,7 +291,7 @@ impl Writer {
         Self { done, stops, task }
     }
 
-    /// Waits until some more was written.
+    /// Waits for `WRITES` more writes.
     async fn write_some(&self) -> anyhow::Result<()> {
         let (enough, until) = (self.done.load(Ordering::Relaxed) + WRITES, Instant::now() + PATIENCE);
         while self.done.load(Ordering::Relaxed) < enough {
@@ -301,7 +302,7 @@ impl Writer {
     }
 }
 
-/// Some puts and deletes of different keys, and one that nobody watches.
+/// Returns a transaction that puts or deletes a few keys, sometimes including one outside the watched range.
 fn txn(rng: &mut StdRng) -> pb::TxnRequest {
     use pb::request_op::Request;
 
@@ -309,7 +310,7 @@ fn txn(rng: &mut StdRng) -> pb::TxnRequest {
     let mut success = Vec::new();
     for number in first..first + rng.random_range(1..4) {
         let key = format!("{PREFIX}{number:02}").into();
-        // Some are so big that a server that is asked for fragments sends them.
+        // Some values are large enough to make the server fragment its responses.
         let size = if rng.random_ratio(1, 50) { 400_000 } else { rng.random_range(0..1000) };
         let value: String = (0..8).map(|_| rng.random_range('a'..='z')).chain(std::iter::repeat_n('-', size)).collect();
         success.push(match rng.random_ratio(1, 4) {

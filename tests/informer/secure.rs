@@ -1,4 +1,4 @@
-//! TLS, with certificates on both sides.
+//! Mutual TLS.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::kinds;
 use crate::support::{ALLOW_PINGS, builder, cached, put, texts, until};
 
-/// An authority and one certificate of it, for both sides of a connection on this machine.
+/// Creates a certificate authority and one certificate that is valid for both the client and the server on loopback.
 fn certificates(dir: &Path, name: &str) -> anyhow::Result<TlsFiles> {
     let write = |part: &str, text: String| -> anyhow::Result<Option<PathBuf>> {
         let file = dir.join(format!("{name}-{part}.pem"));
@@ -30,7 +30,7 @@ fn certificates(dir: &Path, name: &str) -> anyhow::Result<TlsFiles> {
     Ok(TlsFiles { ca_file, cert_file: write("cert", cert.pem())?, key_file: write("key", key.serialize_pem())? })
 }
 
-/// A server that asks clients for certificates; killed when dropped.
+/// A server that requires client certificates. Dropping it kills the process.
 struct Secure {
     child: Child,
     url: String,
@@ -39,7 +39,7 @@ struct Secure {
 
 impl Drop for Secure {
     fn drop(&mut self) {
-        // Both fail only when it has ended already.
+        // Both fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
@@ -75,12 +75,12 @@ impl Secure {
 }
 
 #[tokio::test]
-async fn an_informer_speaks_tls_with_those_that_it_trusts_and_that_trust_it() {
+async fn an_informer_connects_over_tls_only_with_mutual_trust() {
     let dir = tempfile::tempdir().unwrap();
     let [ours, others] = ["ours", "others"].map(|name| certificates(dir.path(), name).unwrap());
     for kind in kinds("TLS of the client on etcd") {
         let server = Secure::start(kind, &ours).unwrap();
-        // Without a scheme: with TLS files it is https.
+        // With TLS configured, an address without a scheme uses https.
         let address = server.url.trim_start_matches("https://").to_owned();
         let client = builder([address]).tls(ours.clone()).build().unwrap();
         let informer = texts(&client);

@@ -19,15 +19,15 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// apiServer is an API server in a process of its own.
+// apiServer is an API server that runs as a separate process.
 type apiServer struct {
 	process
 	config  *rest.Config
-	plain   *http.Client // for paths that are no objects, without retries
+	plain   *http.Client // for non-resource paths; never retries
 	dynamic dynamic.Interface
 }
 
-// connection is what the process tells about itself once it serves.
+// connection holds the connection details that the process prints once it is ready.
 type connection struct {
 	Host, ServerName, Token string
 	CA                      []byte
@@ -76,7 +76,7 @@ func startAPIServer(t testing.TB, name string, endpoints []string, flags ...stri
 	return s
 }
 
-// get asks for a path and says whether it was answered with 200 within the limit.
+// get returns the body at path. It returns an error unless the server responds with 200 within the limit.
 func (s *apiServer) get(path string, limit time.Duration) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -125,8 +125,8 @@ lines:
 	return sum
 }
 
-// initializations counts how often the watch cache of a resource (of all, when it is empty) was filled from the store:
-// once, and once more for each relist.
+// initializations counts how often a resource's watch cache was filled from the store: once at startup and once per
+// relist. An empty resource counts all caches.
 func (s *apiServer) initializations(t testing.TB, resource string) float64 {
 	if resource == "" {
 		return s.metric(t, "apiserver_watch_cache_initializations_total")
@@ -134,8 +134,8 @@ func (s *apiServer) initializations(t testing.TB, resource string) float64 {
 	return s.metric(t, "apiserver_watch_cache_initializations_total", fmt.Sprintf("resource=%q", resource))
 }
 
-// gaps polls a health endpoint each 100 ms until stopped and gives the longest time without a good answer. A request
-// that waits counts from the last good answer on.
+// gaps polls a health endpoint every 100 ms. The stop function returns the longest time without a successful response,
+// including time spent waiting for slow requests.
 func (s *apiServer) gaps(path string) (stop func() time.Duration) {
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan time.Duration)

@@ -31,7 +31,7 @@ func init() {
 			panic(err)
 		}
 	}
-	// kube-apiserver has types of its own in memory; here these are the ones of the wire.
+	// kube-apiserver has separate internal types. Here the versioned types serve as both.
 	internal := func(group string) schema.GroupVersion {
 		return schema.GroupVersion{Group: group, Version: runtime.APIVersionInternal}
 	}
@@ -39,8 +39,8 @@ func init() {
 	scheme.AddKnownTypes(internal(coordination.GroupName), &coordination.Lease{}, &coordination.LeaseList{})
 }
 
-// installBuiltins adds events and leases. They are stored as kube-apiserver stores what is compiled into it: protobuf,
-// through the storage factory that obeys --etcd-servers-overrides, events with a lease of the store and no watch cache.
+// installBuiltins adds events and leases. As with kube-apiserver's built-in resources, they are stored as protobuf
+// through the storage factory that obeys --etcd-servers-overrides. Events use a lease in the store and no watch cache.
 func installBuiltins(server *genericapiserver.GenericAPIServer, etcd *genericoptions.EtcdOptions, eventTTL time.Duration) error {
 	factory := serverstorage.NewDefaultStorageFactory(etcd.StorageConfig, etcd.DefaultStorageMediaType, codecs,
 		serverstorage.NewDefaultResourceEncodingConfig(scheme), serverstorage.NewResourceConfig(), nil)
@@ -94,7 +94,7 @@ func newStore(getter generic.RESTOptionsGetter, resource schema.GroupResource, s
 	return s, nil
 }
 
-// strategy takes every object of a namespace as it is; what kube-apiserver checks in them is not the store's matter.
+// strategy accepts any namespaced object unchanged. Validation is irrelevant to the store.
 type strategy struct {
 	runtime.ObjectTyper
 	names.NameGenerator

@@ -10,11 +10,15 @@ import (
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// down is how long a group is down, at least.
+// down is the minimum downtime of a cell.
 const down = 4 * time.Second
 
-// TestCells puts leases and events into a group of their own, by --etcd-servers-overrides. While either group is down
-// no request for what the other one holds fails.
+// TestCells uses --etcd-servers-overrides to put leases and events in a separate cell, then kills each cell in turn. No
+// request for the other cell's resources may fail.
+//
+// Overrides only apply to built-in resources, not to custom resources or their definitions. The API server adds a
+// health check per cell, so /readyz and /livez fail while any cell is down. Load balancers must exclude those checks,
+// for example with /readyz?exclude=etcd-override-readiness-0.
 func TestCells(t *testing.T) {
 	if short() {
 		t.Skip("not in the shortest form")
@@ -39,7 +43,7 @@ func TestCells(t *testing.T) {
 			n.end(t, syscall.SIGKILL)
 		}
 		for end := time.Now().Add(down); time.Now().Before(end); {
-			// Reads of what the other holds: from its cache, from the store, all of it.
+			// A full, consistent list of the other cell's resource needs both the watch cache and the store.
 			_, err := api.in(other.resource).List(within(t), meta.ListOptions{})
 			check(t, err)
 			time.Sleep(100 * time.Millisecond)
@@ -66,7 +70,7 @@ func TestCells(t *testing.T) {
 	for _, l := range loads {
 		l.stop(t)
 		t.Logf("%s: %v", l.resource.Resource, l)
-		// Each fails, or waits until the group is back.
+		// Writes to a dead cell must either fail or wait until it is back.
 		if _, errors := l.counted(); errors == 0 && l.slowest < down {
 			t.Errorf("no write of %s noticed that its group was down", l.resource.Resource)
 		}

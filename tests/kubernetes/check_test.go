@@ -21,7 +21,7 @@ func equal[T comparable](t testing.TB, what string, got, want T) {
 	}
 }
 
-// eventually waits until the condition holds; it says by itself what is missing.
+// eventually waits until the condition holds. The condition also returns a description for the failure message.
 func eventually(t testing.TB, limit time.Duration, condition func() (string, bool)) {
 	t.Helper()
 	var missing string
@@ -34,7 +34,7 @@ func eventually(t testing.TB, limit time.Duration, condition func() (string, boo
 	t.Fatalf("not within %v: %s", limit, missing)
 }
 
-// number is the value of an environment variable, or otherwise.
+// number returns the integer in an environment variable, with otherwise as the default.
 func number(name string, otherwise int) int {
 	if value, err := strconv.Atoi(os.Getenv(name)); err == nil {
 		return value
@@ -42,5 +42,5 @@ func number(name string, otherwise int) int {
 	return otherwise
 }
 
-// short says whether only what every commit is tested with is asked for.
+// short reports whether to run only the subset that is tested on every commit (SHORT=1).
 func short() bool { return os.Getenv("SHORT") == "1" }

@@ -1,7 +1,12 @@
-// Package kubernetes runs a real Kubernetes API server on tailwater, or on etcd to check the tests themselves: the
-// library k8s.io/apiextensions-apiserver, whose storage and watch cache are those of kube-apiserver, with custom
-// resources and, beside them, events and leases stored as kube-apiserver stores them.
+// Package kubernetes runs real Kubernetes API servers on Tailwater. With STORE=etcd, it runs them on etcd to validate
+// the tests themselves.
 //
-// Each API server is a process of its own, since its metrics and feature gates belong to the process. It is this test
-// binary, started again (apiserver_test.go). run.sh says what the tests want from the environment.
+// The servers use k8s.io/apiextensions-apiserver, so custom resources go through kube-apiserver's registry, watch cache
+// and storage. Events and leases are added as built-in resources. Metrics and feature gates are global to a process, so
+// each API server is a separate copy of this test binary; see apiserver_test.go.
+//
+// The API servers only know the fanouts' URLs. On etcd, members take that role, and fanout faults hit a follower.
+// Expected keys and revisions are read directly from the store, and counts come from the API servers' metrics.
+//
+// run.sh documents the environment variables, including SHORT, FULL, OLDER and RUN.
 package kubernetes

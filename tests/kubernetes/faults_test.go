@@ -8,14 +8,14 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// fault breaks something, lets it be broken for a while and repairs it.
+// fault breaks part of the store for a while and then repairs it.
 type fault struct {
 	name  string
-	brief bool // part of the shortest form
-	// What must hold beyond that nothing is lost.
+	brief bool // also runs with SHORT=1
+	// Requirements in addition to losing no data.
 	noRelist  bool
-	noError   bool          // no write fails
-	readyWith time.Duration // longest time without a good /readyz; 0: any
+	noError   bool          // no write may fail
+	readyWith time.Duration // maximum time that /readyz may fail; 0 means no limit
 	strike    func(t *testing.T, s *store)
 }
 
@@ -47,7 +47,7 @@ var faults = []fault{
 	}},
 }
 
-// aFront gives something that API servers are connected to and that does not lead.
+// aFront returns a node that API servers connect to and that isn't the leader.
 func aFront(t testing.TB, s *store) *node {
 	if s.fronts[0] == s.members[0] {
 		return s.follower(t)
@@ -56,8 +56,15 @@ func aFront(t testing.TB, s *store) *node {
 	return s.fronts[int(time.Now().UnixNano())%fronts]
 }
 
-// TestFaults breaks parts of the store while two API servers write and watch, ROUNDS times each. After each time every
-// informer must have exactly what the store has, and what was acknowledged must be there.
+// TestFaults kills a fanout, drains a fanout, kills the leader and restarts the members one by one, while two API
+// servers write and watch. Each fault runs ROUNDS times (default 1, or 20 with FULL=1).
+//
+// After each fault, the store must hold exactly the acknowledged writes, and every informer must match the store.
+// Fanout faults must cause no relist, and a drain must cause no failed write. If nothing relisted, every handler must
+// have seen every acknowledged version.
+//
+// During member faults, /readyz is polled every 100 ms and may fail for at most 5 s (20 s with SHORT=1), plus an
+// allowance for machine load that is measured with /livez/ping.
 func TestFaults(t *testing.T) {
 	s := startStore(t, 3, 2)
 	flags := []string{"--etcd-compaction-interval=30s", "--consistency-check-period=10s"}
@@ -103,7 +110,7 @@ func (f *fault) run(t *testing.T, round int, s *store, apis []*apiServer, widget
 	for _, api := range apis {
 		gaps = append(gaps, api.gaps("/readyz"))
 	}
-	// What asks nothing of the store: how long a busy machine lets an answer wait.
+	// This endpoint doesn't use the store, so it measures the delays that machine load causes.
 	ping := apis[0].gaps("/livez/ping")
 	time.Sleep(time.Second)
 	f.strike(t, s)
@@ -136,7 +143,7 @@ func (f *fault) run(t *testing.T, round int, s *store, apis []*apiServer, widget
 	}
 	limit := f.readyWith
 	if short() {
-		// Debug builds, on machines that do other work: there an election takes as long as it takes.
+		// Short runs use debug builds on busy machines, where elections can be slow.
 		limit *= 4
 	}
 	if limit > 0 && unready > limit+2*waited {

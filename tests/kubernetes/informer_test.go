@@ -19,12 +19,12 @@ import (
 	"k8s.io/client-go/tools/cache"
 )
 
-// informer is client-go's, and notes which versions of which objects its handlers saw.
+// informer wraps a client-go informer and records the object versions that its handlers saw.
 type informer struct {
 	server   *apiServer
 	resource schema.GroupVersionResource
 	inner    cache.SharedIndexInformer
-	lists    atomic.Int64 // requests for all objects: lists, and watches that begin with all of them
+	lists    atomic.Int64 // number of lists, including watches with initial events
 
 	mutex    sync.Mutex
 	seen     map[string]map[int64]bool // name, resource version
@@ -39,7 +39,7 @@ func startInformer(t testing.TB, s *apiServer, resource schema.GroupVersionResou
 	client, err := dynamic.NewForConfig(config)
 	check(t, err)
 	i.inner = dynamicinformer.NewFilteredDynamicInformer(client, resource, namespace, 0, cache.Indexers{}, nil).Informer()
-	// Payloads are not compared, and many informers live in this process.
+	// Drop payloads to save memory: they aren't compared, and this process runs many informers.
 	check(t, i.inner.SetTransform(func(o any) (any, error) {
 		if custom, ok := o.(*unstructured.Unstructured); ok {
 			unstructured.RemoveNestedField(custom.Object, "spec", "payload")
@@ -100,7 +100,7 @@ func (c countLists) RoundTrip(request *http.Request) (*http.Response, error) {
 
 func version(o *unstructured.Unstructured) int64 { return number64(o.GetResourceVersion()) }
 
-// versions gives what the informer has: name and resource version.
+// versions returns the resource version of each cached object, keyed by name.
 func (i *informer) versions() map[string]int64 {
 	found := map[string]int64{}
 	for _, o := range i.inner.GetStore().List() {
@@ -124,8 +124,8 @@ func (i *informer) awaitEqual(t testing.TB, want map[string]int64) {
 	}
 }
 
-// unseen gives those of the acknowledged writes that no handler saw. Only an informer that never listed again, behind a
-// cache that never did, must have seen each.
+// unseen returns the acknowledged writes that no handler saw. The result only has to be empty if neither the informer
+// nor the watch cache relisted.
 func (i *informer) unseen(acknowledged []written) []written {
 	i.mutex.Lock()
 	defer i.mutex.Unlock()
@@ -138,7 +138,7 @@ func (i *informer) unseen(acknowledged []written) []written {
 	return missing
 }
 
-// difference says what is wrong with the second, or nothing.
+// difference describes how got differs from want. It returns "" if they are equal.
 func difference(want, got map[string]int64) string {
 	wrong := 0
 	first := ""

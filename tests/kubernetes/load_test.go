@@ -16,33 +16,33 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// written is a write that was acknowledged: the object and its version from then on.
+// written is an acknowledged write: the object's name and its new version.
 type written struct {
 	name    string
 	version int64
 }
 
-// load writes objects of one resource through several API servers. Each object has one writer, which therefore knows
-// what it must find: what was acknowledged, or, after an error that leaves it open, that or the write itself.
+// load writes objects of one resource through several API servers. Each object has a single writer. After an error,
+// that writer reads the object back, and must find either its last acknowledged write or the one that it attempted.
 type load struct {
 	servers  []*apiServer
 	resource schema.GroupVersionResource
-	pause    time.Duration // of each writer between two writes
+	pause    time.Duration // delay between two writes of a writer
 
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 
 	mutex        sync.Mutex
 	acknowledged []written
-	final        map[string]int64 // what is left when it has stopped: name and version
+	final        map[string]int64 // version of each remaining object after stop
 	problems     []string
 	slowest      time.Duration
 	inDoubt      atomic.Int64 // writes that ended with an error
 	failures     map[string]int
-	steps        []atomic.Int64 // of each writer: writes that are settled
+	steps        []atomic.Int64 // number of resolved writes per writer
 }
 
-// startLoad begins to write with that many writers, each of whom owns that many objects named after it.
+// startLoad starts the given number of writers. Each owns the given number of objects, which are named after it.
 func startLoad(t testing.TB, servers []*apiServer, resource schema.GroupVersionResource, name string, writers, objects int, pause time.Duration) *load {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -69,7 +69,7 @@ func startLoad(t testing.TB, servers []*apiServer, resource schema.GroupVersionR
 	return l
 }
 
-// stop ends it when the writes that are under way are settled, and fails the test if one went wrong.
+// stop ends the load once in-flight writes are resolved. It fails the test if any writer found an inconsistency.
 func (l *load) stop(t testing.TB) {
 	t.Helper()
 	l.cancel()
@@ -87,14 +87,14 @@ func (l *load) String() string {
 		len(l.acknowledged), l.inDoubt.Load(), l.slowest.Round(time.Millisecond), l.failures)
 }
 
-// author owns objects and knows each as it was acknowledged, nil when it is gone.
+// author is a writer. It tracks the last acknowledged state of each of its objects, or nil if the object doesn't exist.
 type author struct {
 	load   *load
 	server *apiServer
 	last   []*unstructured.Unstructured
 }
 
-// step makes the object if it is gone, and otherwise changes it or, now and then, deletes it.
+// step creates the object if it doesn't exist. Otherwise it updates the object, or occasionally deletes it.
 func (w *author) step(i int, name string) {
 	l := w.load
 	started := time.Now()
@@ -116,7 +116,7 @@ func (w *author) step(i int, name string) {
 		found := w.find(name)
 		switch {
 		case remove && found == nil, !remove && found != nil && count(found) == wanted:
-			// It was done all the same. The version of a delete is not known then.
+			// The write took effect despite the error. For a delete, the version is then unknown.
 			l.note(name, started, found)
 			w.last[i] = found
 			return
@@ -125,7 +125,7 @@ func (w *author) step(i int, name string) {
 			w.last[i] = found
 			return
 		case attempt == 0 && (apierrors.IsConflict(err) || apierrors.IsAlreadyExists(err) || apierrors.IsNotFound(err)):
-			// A later attempt may be refused because an earlier one comes through while it is under way.
+			// Only the first attempt counts, because a retry can conflict with a delayed earlier attempt.
 			l.problem(fmt.Sprintf("%s was refused although it is as it was acknowledged (%v): %v", name, describe(was), err))
 			return
 		}
@@ -149,7 +149,7 @@ func (w *author) try(name string, was *unstructured.Unstructured, wanted int64, 
 	return client.Update(ctx, changed, meta.UpdateOptions{})
 }
 
-// find reads the object until there is an answer.
+// find retries reading the object until it gets a definite result. It returns nil if the object doesn't exist.
 func (w *author) find(name string) *unstructured.Unstructured {
 	for {
 		ctx, cancel := context.WithTimeout(context.Background(), 15*time.Second)
@@ -165,7 +165,7 @@ func (w *author) find(name string) *unstructured.Unstructured {
 	}
 }
 
-// leave notes what the objects were at the end.
+// leave records the final versions of the writer's objects.
 func (w *author) leave() {
 	w.load.mutex.Lock()
 	defer w.load.mutex.Unlock()
@@ -176,7 +176,7 @@ func (w *author) leave() {
 	}
 }
 
-// awaitAll waits until every writer has settled a write that it began from now on, and gives how long that took.
+// awaitAll waits until every writer has completed a write that started after this call, and returns the time waited.
 func (l *load) awaitAll(t testing.TB) time.Duration {
 	t.Helper()
 	started := time.Now()
@@ -190,7 +190,7 @@ func (l *load) awaitAll(t testing.TB) time.Duration {
 	return time.Since(started)
 }
 
-// counted gives the numbers of acknowledged writes and of errors so far.
+// counted returns the numbers of acknowledged writes and errors so far.
 func (l *load) counted() (acknowledged int, errors int64) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()

@@ -28,7 +28,7 @@ var (
 	leases = schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
 )
 
-// define makes a custom resource, named by its plural, and waits until it is served.
+// define creates a custom resource with the given plural name, and waits until it is served.
 func define(t testing.TB, s *apiServer, plural string) schema.GroupVersionResource {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -61,7 +61,7 @@ func define(t testing.TB, s *apiServer, plural string) schema.GroupVersionResour
 	return resource
 }
 
-// awaitServed waits until a server knows the resource; those that did not define it learn of it by a watch.
+// awaitServed waits until a server serves the resource. Servers that didn't create it learn of it through a watch.
 func awaitServed(t testing.TB, s *apiServer, resource schema.GroupVersionResource) {
 	t.Helper()
 	eventually(t, time.Minute, func() (string, bool) {
@@ -72,12 +72,12 @@ func awaitServed(t testing.TB, s *apiServer, resource schema.GroupVersionResourc
 	})
 }
 
-// in gives the client of a resource in the namespace of all tests.
+// in returns a client for the resource in the test namespace.
 func (s *apiServer) in(resource schema.GroupVersionResource) dynamic.ResourceInterface {
 	return s.dynamic.Resource(resource).Namespace(namespace)
 }
 
-// prefix is where the store keeps the objects of a resource.
+// prefix returns the key prefix of a resource's objects in the store.
 func prefix(resource schema.GroupVersionResource) string {
 	if resource == leases {
 		return fmt.Sprintf("/registry/leases/%s/", namespace)
@@ -85,7 +85,7 @@ func prefix(resource schema.GroupVersionResource) string {
 	return fmt.Sprintf("/registry/%s/%s/%s/", resource.Group, resource.Resource, namespace)
 }
 
-// object is a custom object, or a lease, with a count and a payload of that many bytes.
+// object returns a custom object or a lease with the given count. Custom objects also get a payload of the given size.
 func object(resource schema.GroupVersionResource, name string, count int64, bytes int) *unstructured.Unstructured {
 	if resource == leases {
 		o := lease(name)
@@ -100,7 +100,7 @@ func object(resource schema.GroupVersionResource, name string, count int64, byte
 	}}
 }
 
-// text is random, so that nothing can compress it away.
+// text returns random text, which doesn't compress well.
 func text(bytes int) string {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
 	var builder strings.Builder
@@ -114,7 +114,7 @@ func text(bytes int) string {
 	return builder.String()
 }
 
-// objectBytes is a size as objects of Kubernetes have it: mostly some KiB, up to 15.
+// objectBytes returns a typical size for a Kubernetes object: usually a few KiB, and at most 15 KiB.
 func objectBytes() int {
 	return 1<<10 + rand.IntN(1<<10)*rand.IntN(14)
 }
@@ -132,8 +132,8 @@ func setCount(t testing.TB, o *unstructured.Unstructured, n int64) {
 	check(t, unstructured.SetNestedField(o.Object, n, "spec", "count"))
 }
 
-// pages lists everything in pages of one list and gives them; between is called after each page. Without it nothing changes
-// meanwhile, so a list that a compaction passes may end as the API server offers it, at the newest revision.
+// pages returns all pages of a list, and calls between after each page but the last. A nil between means that nothing
+// changes during the list. In that case, a list that expires through compaction continues at the newest revision.
 func pages(ctx context.Context, client dynamic.ResourceInterface, options meta.ListOptions, between func(page int)) ([]*unstructured.UnstructuredList, error) {
 	var all []*unstructured.UnstructuredList
 	for {
@@ -157,7 +157,7 @@ func pages(ctx context.Context, client dynamic.ResourceInterface, options meta.L
 	}
 }
 
-// restOf gives where a list goes on whose revision was compacted, if it was.
+// restOf returns the continue token from a "resource expired" error, or "" for any other error.
 func restOf(err error) string {
 	if status, ok := err.(apierrors.APIStatus); ok && apierrors.IsResourceExpired(err) {
 		return status.Status().Continue

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// process is a program that a test starts, kills and starts again with the same arguments.
+// process is a program that a test can start, kill and restart with the same arguments.
 type process struct {
 	name    string
 	program string
@@ -29,8 +29,8 @@ type process struct {
 	exited  chan struct{}
 }
 
-// spawns runs on one thread that never ends: children ask the kernel to be killed when their parent dies, and for the
-// kernel the parent is the thread that started them.
+// spawns runs functions on a thread that never exits. Child processes are set to die with their parent, and the kernel
+// treats the thread that started them as the parent.
 var spawns = make(chan func())
 
 func init() {
@@ -59,7 +59,7 @@ func (p *process) start(t testing.TB) {
 	check(t, <-failed)
 	p.command, p.exited = command, make(chan struct{})
 	go func(exited chan struct{}) {
-		// How it ended stands in its log; who waits only wants to know that it has.
+		// Ignore the exit status. Waiters only need to know that the process exited, and its log says why.
 		_, _ = command.Process.Wait()
 		close(exited)
 	}(p.exited)
@@ -77,7 +77,7 @@ func (p *process) running() bool {
 	}
 }
 
-// end sends the signal and waits until the process is gone.
+// end sends the signal and waits for the process to exit.
 func (p *process) end(t testing.TB, signal syscall.Signal) {
 	t.Helper()
 	if !p.running() {
@@ -92,7 +92,7 @@ func (p *process) end(t testing.TB, signal syscall.Signal) {
 	}
 }
 
-// tail gives the last lines of the log.
+// tail returns the last lines of the log.
 func (p *process) tail() string {
 	text, err := os.ReadFile(p.log)
 	if err != nil {
@@ -102,7 +102,7 @@ func (p *process) tail() string {
 	return strings.Join(lines[max(0, len(lines)-25):], "\n")
 }
 
-// directory gives a place for data and logs that goes with the test when it passes and stays when it fails.
+// directory returns a temporary directory for data and logs. It is kept if the test fails.
 func directory(t testing.TB) string {
 	t.Helper()
 	path, err := os.MkdirTemp("", "k8s-"+strings.ReplaceAll(t.Name(), "/", "-")+"-")
@@ -117,8 +117,8 @@ func directory(t testing.TB) string {
 	return path
 }
 
-// lastPort is below the range from which the kernel takes ports for connections, so that a port stays free for a
-// server that is started again.
+// lastPort counts the ports tried so far. They are below the ephemeral range, so they stay free while a server
+// restarts.
 var lastPort atomic.Int32
 
 func freePort(t testing.TB) int {
@@ -138,7 +138,7 @@ func freePort(t testing.TB) int {
 // node is a member or a fanout of a store.
 type node struct {
 	process
-	url string // where clients reach it
+	url string // client URL
 }
 
 func (n *node) ready() bool {
@@ -164,7 +164,7 @@ func (n *node) awaitReady(t testing.TB) {
 	t.Fatalf("%s does not serve; the end of its log:\n%s", n.name, n.tail())
 }
 
-// restart starts it again and waits until it serves.
+// restart starts the node again and waits until it is ready.
 func (n *node) restart(t testing.TB) {
 	t.Helper()
 	n.start(t)
@@ -173,7 +173,7 @@ func (n *node) restart(t testing.TB) {
 
 func onEtcd() bool { return os.Getenv("STORE") == "etcd" }
 
-// storeProgram gives the server to test, or skips the test when there is none.
+// storeProgram returns the server binary to test. It fails the test if none is configured.
 func storeProgram(t testing.TB) string {
 	t.Helper()
 	variable := "TAILWATER_BIN"

@@ -10,8 +10,12 @@ import (
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// TestScale fills the store with OBJECTS objects and writes on for SECONDS_OF_LOAD, while two API servers compact it, compare
-// their caches with it, and feed informers; then everything must be equal.
+// TestScale stores OBJECTS objects of 1 to 15 KiB, then runs writers, informers and consistent lists for
+// SECONDS_OF_LOAD. The defaults are 2,000 objects and 15 s, or 50,000 and 120 s with FULL=1.
+//
+// Every 3 s, two API servers compact the store and compare their caches with it. No comparison may fail, no cache may
+// relist, and health checks may not fail for more than 5 s. Compacted versions must be reported as expired, and every
+// informer must end up matching the store.
 func TestScale(t *testing.T) {
 	if short() {
 		t.Skip("not in the shortest form")
@@ -39,8 +43,8 @@ func TestScale(t *testing.T) {
 	makeMany(t, apis[0], widgets, "object", objects)
 	t.Logf("%d objects created in %v", objects, time.Since(started).Round(time.Second))
 	l := startLoad(t, apis, widgets, "churn", 8, 20, 5*time.Millisecond)
-	// These begin with all objects, while others change; an API server may end the watch of one that takes them slowly,
-	// which then begins again.
+	// These informers load all objects during the writes. If one reads too slowly, the API server may end its watch, and
+	// the informer then starts over.
 	for _, api := range apis {
 		informers = append(informers, startInformer(t, api, widgets))
 	}
@@ -79,7 +83,7 @@ func TestScale(t *testing.T) {
 	}
 	for _, i := range informers[:2] {
 		if i.lists.Load() > 1 {
-			// That is between it and an API server that finds it slow; its store was compared all the same.
+			// The API server dropped a slow informer, which isn't the store's fault. Its contents were still checked above.
 			t.Logf("the informer at %s listed %d times", i.server.name, i.lists.Load())
 			continue
 		}
@@ -100,7 +104,7 @@ func TestScale(t *testing.T) {
 		t.Fatalf("a list in pages: %s", missing)
 	}
 
-	// The history of before is gone, and the API server says so in its own way.
+	// The old revision has been compacted, which the API server reports as expired.
 	eventually(t, 20*time.Second, func() (string, bool) {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 		defer cancel()

@@ -20,10 +20,10 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// apiServerVariable makes this binary an API server whose flags are the arguments.
+// If apiServerVariable is set, this binary runs as an API server and treats its arguments as the server's flags.
 const apiServerVariable = "KUBERNETES_TEST_API_SERVER"
 
-// fakeKubeconfig names a main API server that the flags of an extension server ask for and nothing here needs.
+// fakeKubeconfig points to a nonexistent main API server. Extension servers require one, but these tests never use it.
 const fakeKubeconfig = `{"apiVersion":"v1","kind":"Config","current-context":"none",
 "clusters":[{"name":"none","cluster":{"server":"http://127.0.0.1:1"}}],
 "contexts":[{"name":"none","context":{"cluster":"none","user":"none"}}],"users":[{"name":"none","user":{}}]}`
@@ -40,8 +40,8 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// serve is what the main program of k8s.io/apiextensions-apiserver does, with events and leases added, and with a
-// word to the test once it serves.
+// serve mirrors the main program of k8s.io/apiextensions-apiserver. It also adds events and leases, and prints its
+// connection details once it is ready.
 func serve(ctx context.Context, arguments []string) error {
 	place, err := os.MkdirTemp("", "k8s-apiserver-")
 	if err != nil {
@@ -62,7 +62,7 @@ func serve(ctx context.Context, arguments []string) error {
 		"--kubeconfig=" + kubeconfig, "--authentication-kubeconfig=" + kubeconfig,
 		"--authorization-kubeconfig=" + kubeconfig, "--authentication-skip-lookup",
 		"--cert-dir=" + place, "--bind-address=127.0.0.1",
-		// What needs the main API server; and no limits of its own in the way of the store's.
+		// Disable features that need the main API server, and request limits that would hide the store's limits.
 		"--enable-priority-and-fairness=false", "--max-requests-inflight=0", "--max-mutating-requests-inflight=0",
 		"--disable-admission-plugins=NamespaceLifecycle,MutatingAdmissionWebhook,ValidatingAdmissionWebhook," +
 			"ValidatingAdmissionPolicy,MutatingAdmissionPolicy",
@@ -106,11 +106,11 @@ func build(o *options.CustomResourceDefinitionsServerOptions, eventTTL time.Dura
 	if err != nil {
 		return nil, err
 	}
-	// Their schemas are not in this library.
+	// This library has no OpenAPI schemas for events and leases.
 	openAPI := config.GenericConfig.OpenAPIV3Config
 	openAPI.IgnorePrefixes = append(openAPI.IgnorePrefixes, "/api/v1", "/apis/coordination.k8s.io")
 	config.GenericConfig.SkipOpenAPIInstallation = true
-	// Readiness waits for informers of the main API server, which there is not; of this factory nobody asks for any.
+	// Readiness would wait for informers on the nonexistent main API server, so substitute a factory without any.
 	client, err := kubernetes.NewForConfig(config.GenericConfig.LoopbackClientConfig)
 	if err != nil {
 		return nil, err

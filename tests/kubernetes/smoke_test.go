@@ -17,8 +17,8 @@ import (
 	"k8s.io/client-go/util/retry"
 )
 
-// TestSmoke is what one API server does with a quiet store: each kind of request, and the features that depend on the
-// store's promises (consistent lists from the cache, lists that come as a watch, exact lists, TTL).
+// TestSmoke runs one API server on a store without faults. It covers each kind of request, and the features that depend
+// on the store's guarantees: consistent lists from the cache, streaming lists, exact lists and TTLs.
 func TestSmoke(t *testing.T) {
 	s := startStore(t, 3, 2)
 	api := startAPIServer(t, "api", s.endpoints(), "--event-ttl=5s")
@@ -43,7 +43,7 @@ func TestSmoke(t *testing.T) {
 	}
 }
 
-// within gives every part a deadline, so that what does not answer fails it.
+// within returns a context with a deadline, so that a hung request fails the test.
 func within(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
@@ -97,7 +97,7 @@ func testObjects(t *testing.T, s *store, api *apiServer, widgets schema.GroupVer
 	equal(t, "objects that are left", len(list.Items), 0)
 }
 
-// Many clients increment one number, each by reading and writing it again when another was faster.
+// Eight clients increment one counter, retrying on conflicts.
 func testConflicts(t *testing.T, _ *store, api *apiServer, widgets schema.GroupVersionResource) {
 	const clients, increments = 8, 25
 	ctx, client := within(t), api.in(widgets)
@@ -165,7 +165,7 @@ func testFinalizers(t *testing.T, _ *store, api *apiServer, widgets schema.Group
 	}
 }
 
-// next gives the object of the next event, which must be of that type; bookmarks are passed over.
+// next returns the object of the next event, which must have the wanted type. Unwanted bookmarks are skipped.
 func next(t testing.TB, watcher watch.Interface, want watch.EventType) *unstructured.Unstructured {
 	t.Helper()
 	for {
@@ -215,12 +215,12 @@ func makeMany(t testing.TB, api *apiServer, resource schema.GroupVersionResource
 	}
 }
 
-// A list in pages is one list as of its first page, whatever is written between the pages.
+// All pages of a list reflect the revision of the first page, even with writes between pages.
 func testPages(t *testing.T, s *store, api *apiServer, widgets schema.GroupVersionResource) {
 	const objects, limit = 57, 10
 	ctx, client := within(t), api.in(widgets)
 	makeMany(t, api, widgets, "page", objects)
-	// "0" takes the cache, which may be pages of a snapshot; "" must be as new as the store.
+	// "0" reads from the cache, possibly in pages of a snapshot. "" must be as fresh as the store.
 	for _, from := range []string{"", "0"} {
 		want := s.versions(t, prefix(widgets))
 		seen := 0
@@ -238,7 +238,7 @@ func testPages(t *testing.T, s *store, api *apiServer, widgets schema.GroupVersi
 		for i, page := range all {
 			equal(t, "version of each page", page.GetResourceVersion(), all[0].GetResourceVersion())
 			seen += len(page.Items)
-			// With resourceVersion=0 a server may answer with all at once.
+			// With resourceVersion=0, a server may return everything in one page.
 			if left := page.GetRemainingItemCount(); left != nil {
 				equal(t, fmt.Sprintf("what is left after page %d", i), *left, int64(len(want)-seen))
 			} else {
@@ -288,7 +288,7 @@ func testExact(t *testing.T, _ *store, api *apiServer, widgets schema.GroupVersi
 			equal(t, "objects of an exact list", found, i+1)
 		}
 	}
-	// Without a client, which would try again.
+	// Bypass client-go, which would retry.
 	_, err := api.get(fmt.Sprintf("/apis/%s/v1/namespaces/%s/widgets?resourceVersionMatch=Exact&resourceVersion=%d",
 		group, namespace, version(&lists[4].Items[4])+1_000_000), 30*time.Second)
 	if err == nil || !strings.Contains(err.Error(), "504") || !strings.Contains(err.Error(), "Too large resource version") {
@@ -297,8 +297,8 @@ func testExact(t *testing.T, _ *store, api *apiServer, widgets schema.GroupVersi
 	check(t, client.DeleteCollection(ctx, meta.DeleteOptions{}, meta.ListOptions{}))
 }
 
-// A list without a version sees every write that was acknowledged before it, and is answered by the watch cache: the
-// API server asks the store for its revision and, over the watch, for progress.
+// A list without a version sees every earlier acknowledged write, and is served from the watch cache. To do that, the
+// API server gets the store's revision and requests progress on its watch. No list may fall back to the store.
 func testConsistent(t *testing.T, _ *store, api *apiServer, widgets schema.GroupVersionResource) {
 	const rounds = 60
 	ctx, client := within(t), api.in(widgets)
@@ -311,7 +311,7 @@ func testConsistent(t *testing.T, _ *store, api *apiServer, widgets schema.Group
 	for i := range rounds {
 		_, err := client.Create(ctx, object(widgets, fmt.Sprintf("fresh-%02d", i), 0, 100), meta.CreateOptions{})
 		check(t, err)
-		// What another resource writes moves the store's revision without an event of this one: only progress tells.
+		// Writing another resource advances the revision without a widget event, so the cache needs a progress notification.
 		_, err = api.in(leases).Create(ctx, lease(fmt.Sprintf("other-%02d", i)), meta.CreateOptions{})
 		check(t, err)
 		list, err := client.List(ctx, meta.ListOptions{})
@@ -331,6 +331,7 @@ func testConsistent(t *testing.T, _ *store, api *apiServer, widgets schema.Group
 	check(t, api.in(leases).DeleteCollection(ctx, meta.DeleteOptions{}, meta.ListOptions{}))
 }
 
+// A streaming list delivers all objects and ends with a bookmark. Later changes follow on the same watch.
 func testWatchList(t *testing.T, s *store, api *apiServer, widgets schema.GroupVersionResource) {
 	const objects = 40
 	ctx, client := within(t), api.in(widgets)
@@ -359,6 +360,7 @@ func testWatchList(t *testing.T, s *store, api *apiServer, widgets schema.GroupV
 	check(t, client.DeleteCollection(ctx, meta.DeleteOptions{}, meta.ListOptions{}))
 }
 
+// An informer sees every version of every object without listing again.
 func testInformer(t *testing.T, s *store, api *apiServer, widgets schema.GroupVersionResource) {
 	makeMany(t, api, widgets, "informed", 30)
 	i := startInformer(t, api, widgets)
@@ -376,7 +378,7 @@ func testInformer(t *testing.T, s *store, api *apiServer, widgets schema.GroupVe
 	i.awaitEqual(t, map[string]int64{})
 }
 
-// Events live as long as the store's lease that they are written with. Their end is an event of the watch.
+// Events expire with their lease in the store, and watchers see the deletions.
 func testEvents(t *testing.T, s *store, api *apiServer, _ schema.GroupVersionResource) {
 	const objects, ttl = 20, 5 * time.Second
 	ctx, client := within(t), api.in(events)
@@ -405,7 +407,7 @@ func testEvents(t *testing.T, s *store, api *apiServer, _ schema.GroupVersionRes
 			t.Fatalf("%s expired after %v at most", deleted.GetName(), age)
 		}
 	}
-	// A lease is used again for a while, with the TTL counted from its grant and made longer for that.
+	// The API server reuses a lease for a while and extends its TTL to compensate, so events may expire late.
 	if age := time.Since(last); age > ttl+10*time.Second {
 		t.Fatalf("the events expired after %v", age)
 	}

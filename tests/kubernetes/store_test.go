@@ -13,14 +13,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// store is one group of members and the fanouts that follow it. On etcd it has no fanouts, and members stand for them.
+// store is one cell and the fanouts that follow it. On etcd, the members take the place of the fanouts.
 type store struct {
 	members []*node
-	fronts  []*node // what API servers connect to
+	fronts  []*node // the nodes that API servers connect to
 	client  *clientv3.Client
 }
 
-// startStore starts a group and waits until all of it serves.
+// startStore starts a cell and its fanouts, and waits until all nodes are ready.
 func startStore(t testing.TB, members, fanouts int) *store {
 	t.Helper()
 	program, place := storeProgram(t), directory(t)
@@ -33,7 +33,7 @@ func startStore(t testing.TB, members, fanouts int) *store {
 	add := func(name string, args ...string) *node {
 		url := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
 		args = append([]string{"--name=" + name, "--listen-client-urls=" + url, "--advertise-client-urls=" + url,
-			// What kubeadm sets.
+			// The value that kubeadm sets.
 			"--watch-progress-notify-interval=5s"}, args...)
 		if !onEtcd() {
 			args = append([]string{"serve"}, args...)
@@ -79,7 +79,7 @@ func (s *store) nodes() []*node {
 
 func (s *store) memberURLs() []string { return urls(s.members) }
 
-// endpoints is what --etcd-servers says.
+// endpoints returns the URLs for --etcd-servers.
 func (s *store) endpoints() []string { return urls(s.fronts) }
 
 func urls(nodes []*node) []string {
@@ -90,7 +90,7 @@ func urls(nodes []*node) []string {
 	return list
 }
 
-// leader gives the member that leads, and follower one that does not.
+// leader returns the current leader, and follower returns another member.
 func (s *store) leader(t testing.TB) *node { return s.member(t, true) }
 
 func (s *store) follower(t testing.TB) *node { return s.member(t, false) }
@@ -111,7 +111,8 @@ func (s *store) member(t testing.TB, leads bool) *node {
 	return nil
 }
 
-// versions reads what lies under a prefix from the store itself, as of one revision: key and revision of its last change.
+// versions reads a prefix directly from the store at a single revision. It maps each key, without the prefix, to its
+// mod revision.
 func (s *store) versions(t testing.TB, prefix string) map[string]int64 {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)

@@ -1,4 +1,4 @@
-//! Snapshots of the servers under test, restored by this server's tool and by etcd's.
+//! Checks that snapshots of the servers under test restore correctly into Tailwater and etcd.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,8 @@ use tailwater_tests::{Kind, Options, Server, program, tool};
 
 use crate::state::{self, State};
 
-/// Saves a snapshot of the server at `url`, restores it into a new server, and compares that one's data.
+/// Saves a snapshot of the server at `url`, restores it into a new server, and compares the restored data with
+/// `wanted`.
 pub(crate) async fn check(url: &str, wanted: &State, compacted: i64, kind: Kind) -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("snapshot");

@@ -1,13 +1,13 @@
-//! Draws sizes, numbers, keys and names from one seed. Most lie at an edge: a limit of the API, of an encoding, or of a
-//! file format that holds the data later.
+//! Draws sizes, numbers, keys and names from a seed. Most are at a limit of the API, of an encoding, or of a file
+//! format that later stores the data.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 const SIZES_SMALL: [usize; 6] = [0, 1, 127, 128, 255, 256];
-/// 32,768 bytes is the longest key of etcd's file format.
+/// 32,768 bytes is the maximum key length in etcd's file format.
 const SIZES_MEDIUM: [usize; 7] = [4095, 16_384, 32_767, 32_768, 32_769, 65_535, 65_536];
-/// Bytes of a request beside its largest value, roughly.
+/// Estimates of a request's size without its largest value.
 const REST_BYTES: [usize; 5] = [0, 16, 64, 300, 4096];
 const NUMBERS: [i64; 18] = [
     0,
@@ -46,13 +46,13 @@ const KEYS: [&[u8]; 12] = [
 const NAMES: [&str; 12] =
     ["u", " ", "a b", "a/b", "a\"b", "\\", "\0", "\u{1b}[31m", "line\nline", "\u{e9}\u{1f980}", "\u{feff}", "%s{}"];
 
-/// Draws from one seed. Large sizes come out of an allowance, so that a batch stays affordable.
+/// A seeded generator. Large sizes count against a budget that limits the size of a batch.
 pub(crate) struct Draw {
     random: StdRng,
     request_bytes_max: usize,
     bytes_left: usize,
     names: usize,
-    /// Whether only things that exist are named.
+    /// Whether to refer only to things that exist.
     pub(crate) is_careful: bool,
 }
 
@@ -61,12 +61,12 @@ impl Draw {
         Self { random: StdRng::seed_from_u64(seed), request_bytes_max, bytes_left: 0, names: 0, is_careful: false }
     }
 
-    /// Sets how many bytes large sizes may take together from now on.
+    /// Resets the budget for large sizes to `bytes`.
     pub(crate) fn allow(&mut self, bytes: usize) {
         self.bytes_left = bytes;
     }
 
-    /// True once in `n`.
+    /// Returns `true` with probability 1/`n`.
     pub(crate) fn one_in(&mut self, n: u32) -> bool {
         self.random.random_range(0..n) == 0
     }
@@ -79,7 +79,7 @@ impl Draw {
         all[self.below(all.len())]
     }
 
-    /// One of `known`, or `other` when there is none, and once in a while all the same.
+    /// Usually picks from `known`. Calls `other` occasionally, and whenever `known` is empty.
     pub(crate) fn known<T: Clone>(&mut self, known: &[T], other: impl FnOnce(&mut Self) -> T) -> T {
         if known.is_empty() || !self.is_careful && self.one_in(20) {
             other(self)
@@ -112,7 +112,7 @@ impl Draw {
         if self.affords(size) { size } else { self.pick(&SIZES_SMALL) }
     }
 
-    /// Takes `size` bytes out of the allowance. False if less is left; small sizes cost nothing.
+    /// Deducts `size` bytes from the budget, or returns `false` if too little is left. Small sizes are free.
     pub(crate) fn affords(&mut self, size: usize) -> bool {
         let cost = if size > SIZES_SMALL[SIZES_SMALL.len() - 1] { size } else { 0 };
         let left = self.bytes_left.checked_sub(cost);
@@ -125,7 +125,7 @@ impl Draw {
         vec![filling; self.size()]
     }
 
-    /// A key that probably doesn't exist yet; mostly short.
+    /// Returns a key that probably doesn't exist yet. Most are short.
     pub(crate) fn key(&mut self) -> Vec<u8> {
         let mut key = self.pick(&KEYS).to_vec();
         if self.one_in(2) {
@@ -138,7 +138,7 @@ impl Draw {
         key
     }
 
-    /// A key of exactly this size, if it is not very short.
+    /// Returns a unique key, padded to `size` bytes.
     pub(crate) fn key_of(&mut self, size: usize) -> Vec<u8> {
         self.names += 1;
         let mut key = format!("k{}/", self.names).into_bytes();
@@ -151,7 +151,7 @@ impl Draw {
         key.resize(size.max(key.len()), filling);
     }
 
-    /// The end of a range that begins at `key`, of any kind: one key, a prefix, everything behind it, or empty.
+    /// Returns a range end for `key`. The range may be a single key, a prefix, open-ended or empty.
     pub(crate) fn range_end(&mut self, key: &[u8]) -> Vec<u8> {
         match self.below(8) {
             0..3 => Vec::new(),
@@ -163,13 +163,13 @@ impl Draw {
         }
     }
 
-    /// A name that nothing has yet; mostly short.
+    /// Returns an unused name. Most are short.
     pub(crate) fn name(&mut self) -> String {
         let size = if self.one_in(8) { self.size() } else { 0 };
         self.name_of(size)
     }
 
-    /// A name of about this size in bytes that nothing has yet.
+    /// Returns an unused name of about `size` bytes.
     pub(crate) fn name_of(&mut self, size: usize) -> String {
         self.names += 1;
         let mut name = format!("{}{}", self.pick(&NAMES), self.names);

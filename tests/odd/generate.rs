@@ -1,4 +1,4 @@
-//! Draws requests that the API allows, over all of its methods.
+//! Generates valid requests across the whole API.
 
 mod auth;
 mod cluster;
@@ -12,14 +12,14 @@ use crate::draw::Draw;
 use crate::known::Known;
 use crate::request::Request;
 
-/// Above this much data, a batch begins with nothing: later checks read all of it several times.
+/// Above this much stored data, a batch first deletes everything, because the checks read all data several times.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
-/// The requests of one seed.
+/// Generates the requests for one seed.
 pub(crate) struct Generator {
     draw: Draw,
     pub(crate) known: Known,
-    /// Nodes that requests go to.
+    /// Number of nodes to send requests to.
     slots: usize,
 }
 
@@ -28,7 +28,7 @@ impl Generator {
         Self { draw: Draw::new(seed, request_bytes_max), known: Known::default(), slots }
     }
 
-    /// About `count` requests, whose large parts take at most `bytes` together.
+    /// Returns about `count` requests, whose large parts total at most `bytes`.
     pub(crate) fn batch(&mut self, count: usize, bytes: usize) -> Vec<Request> {
         self.draw.allow(bytes);
         let mut batch = if self.known.bytes > STORED_BYTES_MAX { self.delete_all() } else { Vec::new() };
@@ -42,7 +42,7 @@ impl Generator {
         batch
     }
 
-    /// A few requests that belong together, mostly one.
+    /// Returns one request, or occasionally a few related ones.
     fn some(&mut self) -> Vec<Request> {
         match self.draw.below(100) {
             0..25 => vec![self.put()],
@@ -60,7 +60,7 @@ impl Generator {
         }
     }
 
-    /// 0, a revision that can be read, or once in a while any number.
+    /// Returns 0, a readable revision, or occasionally an arbitrary number.
     fn revision(&mut self) -> i64 {
         match self.draw.below(10) {
             0..6 => 0,
@@ -73,7 +73,7 @@ impl Generator {
         }
     }
 
-    /// Mostly a short one, as a txn may name a hundred.
+    /// Picks a known key. Most are short, because a transaction may contain a hundred.
     fn known_key(&mut self) -> Vec<u8> {
         for _ in 0..10 {
             let key = self.draw.known(&self.known.keys, Draw::key);

@@ -1,9 +1,9 @@
-//! What exists on the servers, as far as the generator knows. Most requests name something that exists, since most others
-//! would be refused, and what is refused can't hurt later.
+//! Tracks what the generator believes to exist on the servers. Most requests refer to existing things, because others
+//! are usually rejected, and a rejected request can't cause trouble later.
 
 use tailwater_api::etcdserverpb as pb;
 
-/// Entries of each kind that are remembered between two looks at the servers.
+/// Maximum number of entries of each kind to track between two reads of the servers' state.
 const ENTRIES_MAX: usize = 2000;
 
 #[derive(Clone, Debug, Default)]
@@ -16,16 +16,16 @@ pub(crate) struct Known {
     pub(crate) permissions: Vec<(String, Vec<u8>, Vec<u8>)>,
     /// Voters and learners, by id.
     pub(crate) members: Vec<pb::Member>,
-    /// A revision that exists by now, not always the newest.
+    /// An existing revision, not necessarily the newest.
     pub(crate) revision: i64,
     pub(crate) compacted: i64,
     puts: u32,
-    /// Keys, values and names together.
+    /// Total size of all keys, values and names.
     pub(crate) bytes: usize,
 }
 
 impl Known {
-    /// Notes a put. Some are refused, so only every other one counts as a revision.
+    /// Records a put. Some puts are rejected, so only every second one is counted as a revision.
     pub(crate) fn note_put(&mut self, key: Vec<u8>) {
         self.puts += 1;
         self.revision += i64::from(self.puts.is_multiple_of(2));
@@ -33,7 +33,7 @@ impl Known {
     }
 }
 
-/// Adds an entry. A request that names one that was refused after all is refused too, which does no harm.
+/// Adds an entry. If creating it actually failed, later requests for it are rejected, which is harmless.
 pub(crate) fn note<T>(known: &mut Vec<T>, entry: T) {
     if known.len() < ENTRIES_MAX {
         known.push(entry);

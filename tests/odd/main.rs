@@ -1,9 +1,20 @@
-//! Requests that the API allows and hardly anybody sends: values at every limit, deep txns, odd names and numbers. What was
-//! accepted once must not hurt a server later. So after each batch the servers run, agree, start again after kill -9, let a
-//! new member join, and their snapshot restores to the same data.
+//! Sends valid but unusual requests, and checks that nothing a server accepts can harm it later.
 //!
-//! Everything that is sent depends on the seed: `SEED=n` replays it. A short run sends one batch; `ODD_SECONDS=n` or
-//! `ACCEPTANCE=1` (an hour) goes on with larger ones, and then says how many requests were accepted and refused.
+//! The requests use keys, values, names and URLs at every limit, nested transactions, 128 operations per list, extreme
+//! numbers and every option. They go over gRPC and JSON, to a single member and to three members with a fanout. After
+//! each batch:
+//!
+//! * All processes are running, none has panicked, and every request got a response.
+//! * Each node serves a put and a linearizable read. All have the same keys, history, leases, users, roles and HashKV.
+//! * A new member can join by copying the state, has the same keys, and can leave.
+//! * A snapshot restores to the same data. Long runs also restore into etcd, given `ETCDUTL` and `ETCD`.
+//! * After `kill -9` of all nodes, they restart with the same data.
+//!
+//! A short run sends one batch. `ODD_SECONDS=n` or `ACCEPTANCE=1` (one hour) selects a long run, with larger batches
+//! and many large items of one kind. Runs print how many requests per method were accepted, refused and undecided.
+//!
+//! `SEED=n` replays a run. To replay a long run, also set `ODD_SECONDS`. A long run that fails shrinks its requests on
+//! new servers and prints those that matter. `requests.log` in the servers' directory lists every request and outcome.
 
 mod backup;
 mod draw;
@@ -34,11 +45,11 @@ fn plan(members: usize) -> Plan {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_requests_do_a_single_member_no_harm() -> anyhow::Result<()> {
+async fn a_single_member_survives_odd_requests() -> anyhow::Result<()> {
     run::run(plan(1)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_requests_do_three_members_and_a_fanout_no_harm() -> anyhow::Result<()> {
+async fn three_members_and_a_fanout_survive_odd_requests() -> anyhow::Result<()> {
     run::run(plan(3)).await
 }

@@ -1,4 +1,4 @@
-//! One request, as gRPC and as JSON.
+//! A request that can be sent as gRPC or JSON.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -8,9 +8,9 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, SerializeOptions};
 use tailwater_tests::{Method, methods};
 
-/// Bytes of a request that a report shows.
+/// Maximum size of a request that a report prints in full.
 const SHOWN_BYTES_MAX: usize = 300;
-/// Methods by their gRPC paths without the package, and their JSON paths. Streams that the client may keep open have none.
+/// Maps `Service/Method` names to JSON paths. Streaming methods are omitted.
 const JSON: &[(&str, &str)] = &[
     ("KV/Range", "kv/range"),
     ("KV/Put", "kv/put"),
@@ -56,7 +56,7 @@ const JSON: &[(&str, &str)] = &[
     ("Lock/Unlock", "lock/unlock"),
 ];
 
-/// Methods by their paths without the package.
+/// All methods, keyed by `Service/Method`.
 static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
     let short = |method: &Method| method.path.rsplit_once('.').map_or("", |(_, name)| name).to_owned();
     methods().into_iter().map(|method| (short(&method), method)).collect()
@@ -67,40 +67,41 @@ static METHODS: LazyLock<HashMap<String, Method>> = LazyLock::new(|| {
 pub(crate) struct Request {
     /// Service and method, for example `KV/Put`.
     pub(crate) method: &'static str,
-    /// The messages; more than one only where the client sends a stream.
+    /// The encoded messages. Only client streams have more than one.
     messages: Vec<Vec<u8>>,
-    /// Number of txns around the message, which is a txn as well unless this is 0.
+    /// Number of transactions to wrap the message in. Unless this is 0, the message is a transaction itself.
     levels: usize,
-    /// The node that it goes to.
+    /// The node to send the request to.
     pub(crate) slot: usize,
     pub(crate) as_json: bool,
-    /// Whether it names the learner that was added last. The server chooses that one's id.
+    /// Whether the request targets the most recently added learner, whose ID the server chooses.
     pub(crate) is_for_learner: bool,
 }
 
 impl Request {
-    /// Over gRPC to the first node.
+    /// Creates a gRPC request to the first node.
     pub(crate) fn new(method: &'static str, message: &impl Message) -> Self {
         Self::stream(method, std::slice::from_ref(message))
     }
 
-    /// A stream of messages.
+    /// Creates a request that streams `messages`.
     pub(crate) fn stream<M: Message>(method: &'static str, messages: &[M]) -> Self {
         let messages = messages.iter().map(Message::encode_to_vec).collect();
         Self { method, messages, levels: 0, slot: 0, as_json: false, is_for_learner: false }
     }
 
-    /// The same txn inside `levels` others.
+    /// Nests this transaction inside `levels` others.
     pub(crate) fn within(self, levels: usize) -> Self {
         Self { levels, ..self }
     }
 
-    /// The same request for the learner that is added last before it is sent.
+    /// Makes the request target whichever learner was added last when it is sent.
     pub(crate) fn for_learner(self) -> Self {
         Self { is_for_learner: true, ..self }
     }
 
-    /// Puts in the id of a member: field 1 of each request that names one. The last value of a field counts.
+    /// Sets the member ID by appending field 1, which holds it in all such requests. In protobuf, a field's last value
+    /// wins.
     pub(crate) fn set_member(&mut self, id: u64) {
         for message in &mut self.messages {
             message.push(0x08);
@@ -108,7 +109,7 @@ impl Request {
         }
     }
 
-    /// Whether there is a JSON path for it that answers with one message.
+    /// Whether the method has a unary JSON endpoint.
     pub(crate) fn has_json(&self) -> bool {
         JSON.iter().any(|(method, _)| *method == self.method)
     }
@@ -142,7 +143,7 @@ impl Request {
     }
 }
 
-/// The txn in `message` inside `levels` others.
+/// Nests the transaction in `message` inside `levels` others.
 fn nested(mut message: Vec<u8>, levels: usize) -> Vec<u8> {
     /// Field 2 of a txn (`success`) and field 4 of its operations (`request_txn`).
     const TAGS: [u8; 2] = [0x22, 0x12];

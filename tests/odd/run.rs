@@ -1,4 +1,4 @@
-//! Batches of requests, one after the other, on one set of servers after the other.
+//! Sends batches of requests in sequence, periodically switching to fresh servers.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -18,9 +18,9 @@ use crate::world::{Shape, World};
 
 /// The default of `--max-request-bytes`.
 const REQUEST_BYTES_MAX: usize = 1_572_864;
-/// Requests that a failure shows.
+/// Number of recent requests that a failure prints.
 const SHOWN: usize = 8;
-/// Batches until new servers take over, in a long run.
+/// Number of batches per set of servers in a long run.
 const BATCHES: usize = 5;
 
 /// The plan of a run.
@@ -28,7 +28,7 @@ const BATCHES: usize = 5;
 pub(crate) struct Plan {
     pub(crate) members: usize,
     pub(crate) seed: u64,
-    /// None: one short batch.
+    /// Duration of a long run, or `None` for one short batch.
     pub(crate) seconds: Option<u64>,
 }
 
@@ -36,18 +36,18 @@ pub(crate) struct Plan {
 #[derive(Clone, Copy, Debug)]
 struct Amount {
     batches: usize,
-    /// In a batch.
+    /// Number of requests per batch.
     requests: usize,
-    /// Bytes of all large values and names of a batch together.
+    /// Total size of the large values and names in a batch.
     bytes: usize,
-    /// Large things of one kind in a batch.
+    /// Total size of the extra large items of one kind in a batch.
     many_bytes: usize,
 }
 
 /// Runs the plan.
 ///
 /// # Errors
-/// The rule that is broken, with the seed.
+/// The first failed check, with the seed.
 pub(crate) async fn run(plan: Plan) -> anyhow::Result<()> {
     let until = plan.seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let mut tally = Tally::default();
@@ -94,7 +94,7 @@ async fn one_world(members: usize, seed: u64, until: Option<Instant>, tally: &mu
             Ok(known) => generator.known = known,
             Err(error) => {
                 drop(world);
-                // A short run has no time for it.
+                // Shrinking takes too long for a short run.
                 let cause = if until.is_some() {
                     eprintln!("SEED={seed}, batch {batch}: {error:#}\nlooking for the requests that matter");
                     shrunk(shape, sent).await
@@ -112,7 +112,7 @@ async fn one_world(members: usize, seed: u64, until: Option<Instant>, tally: &mu
     Ok(())
 }
 
-/// Sends a batch and checks the servers. Returns what they have then.
+/// Sends a batch, checks the servers, and returns their resulting contents.
 pub(crate) async fn one_batch(
     world: &mut World,
     requests: Vec<Request>,
@@ -130,7 +130,7 @@ pub(crate) async fn one_batch(
     })
 }
 
-/// Sends the requests one after the other. Each is written down before it is sent.
+/// Sends the requests in sequence, logging each one first.
 async fn send_all(
     world: &mut World,
     requests: Vec<Request>,
@@ -156,7 +156,7 @@ async fn send_all(
     world.must_run()
 }
 
-/// Checks all rules after a batch.
+/// Runs all checks after a batch.
 async fn after_batch(world: &mut World, batch: usize) -> anyhow::Result<Known> {
     world.settle().await.context("settling")?;
     let (state, known) = world.check().await?;

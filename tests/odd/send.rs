@@ -1,4 +1,4 @@
-//! Sends requests, and counts what came of them.
+//! Sends requests and counts their outcomes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,13 +16,13 @@ use tower::ServiceExt;
 
 use crate::request::Request;
 
-/// No request waits for anything but the servers, so an answer comes within this time on a busy machine, too.
+/// Timeout for a response. No request blocks on another client, so this is enough even on a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// How long answers of a stream are waited for that may never come.
+/// How long to wait on a stream that may never respond.
 const STREAM_PATIENCE: Duration = Duration::from_millis(300);
-/// gRPC's codes for a call that was not decided: cancelled, deadline exceeded, internal, unavailable.
+/// gRPC codes that leave the outcome unknown: Cancelled, DeadlineExceeded, Internal and Unavailable.
 const UNDECIDED: [i32; 4] = [1, 4, 13, 14];
-/// Streams that stay open at a time.
+/// Maximum number of streams to keep open.
 const STREAMS_MAX: usize = 30;
 
 /// The outcome of a request.
@@ -30,11 +30,11 @@ const STREAMS_MAX: usize = 30;
 pub(crate) enum Outcome {
     Accepted,
     Refused(String),
-    /// The answer doesn't say whether it was accepted.
+    /// The response doesn't show whether the request took effect.
     Undecided(String),
 }
 
-/// Requests by method: accepted, refused, undecided.
+/// Counts accepted, refused and undecided requests per method.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     by_method: BTreeMap<&'static str, [u64; 3]>,
@@ -95,7 +95,7 @@ pub(crate) struct Sender {
     clients: Vec<RawClient>,
     /// The learner that was added last.
     learner: Option<u64>,
-    /// Streams that stay open and are read on.
+    /// Tasks that keep reading the open streams.
     open: JoinSet<()>,
     pub(crate) tally: Tally,
 }
@@ -111,10 +111,10 @@ impl Sender {
         self.open = JoinSet::new();
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     ///
     /// # Errors
-    /// There is none in time.
+    /// When the request times out.
     pub(crate) async fn send(&mut self, mut request: Request) -> anyhow::Result<Outcome> {
         if let Some(id) = self.learner.filter(|_| request.is_for_learner) {
             request.set_member(id);
@@ -145,11 +145,11 @@ impl Sender {
         Ok(answer.map_or_else(|Failure { code, message }| failed(code, message), |()| Outcome::Accepted))
     }
 
-    /// Opens a stream in both directions, which then stays open.
+    /// Opens a bidirectional stream and leaves it open.
     async fn stream(&mut self, client: &RawClient, path: &str, messages: Vec<Bytes>) -> Result<(), Failure> {
         let requests = futures_util::stream::iter(messages).chain(futures_util::stream::pending());
         let opening = client.streaming(path, requests);
-        // The server may wait with its headers until it has an answer.
+        // The server may delay its headers until its first response.
         let Ok(opened) = tokio::time::timeout(STREAM_PATIENCE, opening).await else { return Ok(()) };
         let mut answers = opened?.into_inner();
         if let Ok(Some(answer)) = tokio::time::timeout(STREAM_PATIENCE, answers.next()).await {
@@ -166,7 +166,7 @@ fn failed(code: i32, message: String) -> Outcome {
     if UNDECIDED.contains(&code) { Outcome::Undecided(message) } else { Outcome::Refused(message) }
 }
 
-/// Sends one message, and reads all that come back.
+/// Sends one message and reads the whole response stream.
 async fn whole_stream(client: &RawClient, path: &str, messages: Vec<Bytes>) -> Result<(), Failure> {
     let mut answers = client.streaming(path, futures_util::stream::iter(messages)).await?.into_inner();
     while let Some(answer) = answers.next().await {

@@ -1,4 +1,4 @@
-//! Finds the few requests among many that do the harm.
+//! Reduces a failing sequence to the few requests that cause the failure.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::world::{Shape, World};
 
 const SECONDS_MAX: u64 = 900;
 
-/// The requests that are left when those that don't matter are left out, as text.
+/// Removes requests that aren't needed to reproduce the failure, and describes the rest.
 pub(crate) async fn shrunk(shape: Shape, mut requests: Vec<Request>) -> String {
     if !does_harm(shape, requests.clone()).await {
         return ", which did no harm when it was sent again".to_owned();

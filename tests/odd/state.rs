@@ -18,13 +18,13 @@ use tonic::transport::Channel;
 use crate::known::Known;
 
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
-/// How long a node may take for the next part of its history.
+/// Timeout for each watch response while reading a node's history.
 const EVENTS_PATIENCE: Duration = Duration::from_secs(60);
-/// Differences that a report shows.
+/// Maximum number of differences in a report.
 const DIFFERENCES_MAX: usize = 5;
 const NAME_BYTES_SHOWN: usize = 60;
 
-/// The content of each thing as bytes, by its kind and name.
+/// The encoded content of each item, keyed by its kind and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct State(BTreeMap<String, Vec<u8>>);
 
@@ -39,8 +39,10 @@ impl State {
         self.0.insert(label, content);
     }
 
+    /// Compares this state with `wanted`.
+    ///
     /// # Errors
-    /// The two differ; the first differences are in the text.
+    /// When the states differ. The message lists the first differences.
     pub(crate) fn must_be(&self, wanted: &Self, whose: &str) -> anyhow::Result<()> {
         let missing =
             wanted.0.iter().filter(|(name, _)| !self.0.contains_key(*name)).map(|(name, _)| format!("without {name}"));
@@ -59,7 +61,7 @@ impl State {
         Ok(())
     }
 
-    /// Only the keys.
+    /// Returns a copy that contains only the keys.
     pub(crate) fn keys(&self) -> Self {
         Self(
             self.0
@@ -92,7 +94,7 @@ pub(crate) async fn read_keys(channel: Channel) -> anyhow::Result<State> {
     Ok(state)
 }
 
-/// HashKV of a member at `revision`, and the revision that it has compacted.
+/// Returns a member's HashKV at `revision`, and its compacted revision.
 pub(crate) async fn hash_kv(channel: Channel, revision: i64) -> anyhow::Result<(u32, i64)> {
     let answer = MaintenanceClient::new(channel).hash_kv(pb::HashKvRequest { revision }).await?.into_inner();
     Ok((answer.hash, answer.compact_revision.max(0)))
@@ -116,7 +118,7 @@ pub(crate) async fn read(channel: Channel, compacted: i64) -> anyhow::Result<(St
     Ok((state, known))
 }
 
-/// Every event of these revisions, with what was before it.
+/// Adds all events from `compacted` to `to`, with `prev_kv`.
 async fn events(state: &mut State, channel: Channel, compacted: i64, to: i64) -> anyhow::Result<()> {
     let create = pb::WatchCreateRequest {
         key: vec![0].into(),

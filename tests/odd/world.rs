@@ -16,9 +16,9 @@ use tonic::Status;
 use crate::known::Known;
 use crate::state::{self, State};
 
-/// How long anything may be refused or take after a start or a change of leader, on a busy machine.
+/// Limit for waits and retries after a restart or a leader change, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Leases that may end during a check are revoked before it.
+/// Leases with a shorter TTL are revoked before the checks, so that none expires during them.
 const TTL_SECONDS_MIN: i64 = 4000;
 
 /// How the servers are started.
@@ -28,7 +28,7 @@ pub(crate) struct Shape {
     pub(crate) request_bytes_max: usize,
 }
 
-/// Members, and a fanout beside them if there are several.
+/// The members, plus a fanout if there is more than one member.
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
 }
@@ -39,7 +39,7 @@ impl World {
         let mut setup = Setup::new(Kind::Tailwater, members);
         setup.tailwater_flags = vec![
             format!("--max-request-bytes={request_bytes_max}"),
-            // A member that joins later finds too little of it, and copies the state.
+            // A short raft log forces new members to copy the state.
             "--raft-log-bytes=262144".to_owned(),
             "--bcrypt-cost=4".to_owned(),
         ];
@@ -51,13 +51,15 @@ impl World {
         Ok(Self { cluster })
     }
 
-    /// Where the logs of all processes are.
+    /// The directory that holds the logs of all processes.
     pub(crate) fn directory(&self) -> PathBuf {
         self.cluster.data(0).ancestors().nth(2).expect("the data lies in the cluster's directory").to_owned()
     }
 
+    /// Checks that all nodes are running.
+    ///
     /// # Errors
-    /// A process has ended, or has panicked.
+    /// When a process has exited or panicked.
     pub(crate) fn must_run(&mut self) -> anyhow::Result<()> {
         for slot in 0..self.cluster.slots() {
             anyhow::ensure!(self.cluster.is_running(slot), "the process of node {slot} has ended");
@@ -73,7 +75,8 @@ impl World {
         Ok(ClusterClient::new(self.cluster.channel(0)?).member_list(list).await?.into_inner().members)
     }
 
-    /// Takes back what may change by itself or stops writes: alarms, learners that never start, short leases.
+    /// Removes anything that could block writes or change during the checks: alarms, unstarted learners and short
+    /// leases.
     pub(crate) async fn settle(&mut self) -> anyhow::Result<()> {
         let channel = self.cluster.channel(0)?;
         let mut maintenance = MaintenanceClient::new(channel.clone());
@@ -89,14 +92,14 @@ impl World {
         for pb::LeaseStatus { id } in leases.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases {
             let told = leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }).await?.into_inner();
             if told.granted_ttl < TTL_SECONDS_MIN {
-                // It may have ended by itself.
+                // The lease may already have expired.
                 let _gone = leases.lease_revoke(pb::LeaseRevokeRequest { id }).await;
             }
         }
         Ok(())
     }
 
-    /// Writes and reads through each node, and compares what they have. Returns the common state.
+    /// Writes and reads through each node, checks that their states are equal, and returns that state.
     pub(crate) async fn check(&mut self) -> anyhow::Result<(State, Known)> {
         for slot in 0..self.cluster.slots() {
             let value = format!("{:?}", Instant::now());
@@ -129,7 +132,7 @@ impl World {
         Ok((state, known))
     }
 
-    /// Kills all processes and starts them on the same data.
+    /// Kills and restarts all processes, and checks their data.
     pub(crate) async fn restart(&mut self, wanted: &State, compacted: i64) -> anyhow::Result<()> {
         self.cluster.kill_all()?;
         self.cluster.heal().await.context("after kill -9 of all")?;
@@ -142,7 +145,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets a new member join by a copy of the state, and leave again.
+    /// Adds a member that joins by copying the state, checks its keys, and removes it.
     pub(crate) async fn join(&mut self, wanted: &State) -> anyhow::Result<()> {
         let (slot, url) = self.cluster.add_member().await?;
         let client = ClusterClient::new(self.cluster.channel(0)?);
@@ -172,7 +175,7 @@ impl World {
     async fn remove_member(&self, id: u64) -> anyhow::Result<()> {
         let client = ClusterClient::new(self.cluster.channel(0)?);
         retried(async || match client.clone().member_remove(pb::MemberRemoveRequest { id }).await {
-            // An attempt whose answer was lost has done it.
+            // An earlier attempt succeeded, but its response was lost.
             Err(status) if status.message().contains("not found") => Ok(tonic::Response::new(Default::default())),
             other => other,
         })
@@ -186,7 +189,7 @@ fn last_lines(log: &str) -> String {
     lines[lines.len().saturating_sub(3)..].join("\n")
 }
 
-/// Repeats a call while it is refused, as it may be after a change of leader.
+/// Retries a failing call. Calls may fail for a while after a leader change.
 async fn retried<T>(call: impl AsyncFn() -> Result<tonic::Response<T>, Status>) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {

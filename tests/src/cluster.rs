@@ -1,10 +1,10 @@
-//! Several members of one cluster on this machine, and the faults that they meet.
+//! Runs the members of a cluster on this machine and injects faults.
 //!
-//! Each member is a process with a data directory and ports of its own. What members send each other goes through
-//! [`Links`], so that any direction between two of them can be held, delayed or cut. Clients connect directly, or through
-//! a [`Gate`].
-//! A member keeps its *slot* (0, 1, …) over restarts and also when another member takes its place. Fanouts that are added
-//! beside the members take the slots behind them.
+//! Each member is a process with its own data directory and ports. Peer traffic goes through [`Links`], so either
+//! direction between two members can be held, delayed or cut. Clients connect directly or through a [`Gate`].
+//!
+//! A member keeps its *slot* (0, 1, …) across restarts, and a replacement inherits it. Fanouts take the slots after
+//! those of the members.
 
 mod fanout;
 mod gate;
@@ -37,32 +37,32 @@ pub use sick_disk::Sickness;
 
 use crate::{Kind, program};
 
-/// How long a member may take until it serves, on a busy machine.
+/// Maximum time for a member to start serving, allowing for a busy machine.
 const START_SECONDS_MAX: u64 = 60;
-/// Lines of each member's log that a failure shows.
+/// Number of lines of each member's log that a failing test prints.
 const LOG_LINES: usize = 40;
 
 /// Settings of a cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Which server the members are.
+    /// The server program that the members run.
     pub kind: Kind,
-    /// How many members.
+    /// Number of members.
     pub members: usize,
-    /// Further flags, for both kinds of server.
+    /// Extra flags for both kinds of server.
     pub flags: Vec<String>,
-    /// Further flags that only an etcd takes.
+    /// Extra flags for etcd only.
     pub etcd_flags: Vec<String>,
-    /// Further flags that only a Tailwater takes.
+    /// Extra flags for Tailwater only.
     pub tailwater_flags: Vec<String>,
-    /// Whether members' disks can get sick; see [`Cluster::make_sick`].
+    /// Whether disk faults can be injected; see [`Cluster::make_sick`].
     pub sick_disks: bool,
-    /// Whether members speak TLS with each other. Flags name the certificates.
+    /// Whether peer connections use TLS. The certificates are passed as flags.
     pub secure_peers: bool,
 }
 
 impl Setup {
-    /// `members` members of `kind` with default flags.
+    /// Returns a setup with default flags.
     #[must_use]
     pub fn new(kind: Kind, members: usize) -> Self {
         Self {
@@ -97,12 +97,12 @@ struct Member {
     proxy: PeerProxy,
     /// `--initial-cluster` and `--initial-cluster-state`.
     initial: (String, &'static str),
-    /// Its kind, if it is no member.
+    /// Fanout settings, or `None` for a member.
     fanout: Option<Fanout>,
     environment: Vec<(String, String)>,
-    /// If it can get sick.
+    /// Set if disk faults can be injected.
     disk: Option<SickDisk>,
-    /// Instead of the one that the tests are run with.
+    /// Program to run instead of the one under test.
     program: Option<PathBuf>,
     child: Option<Child>,
     lives: usize,
@@ -127,7 +127,7 @@ impl Cluster {
     /// Like [`Cluster::start`], with no member started yet.
     ///
     /// # Errors
-    /// When no ports or directories are to be had.
+    /// When ports or directories can't be allocated.
     pub async fn new(setup: Setup) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-cluster-").tempdir()?;
         let links = Links::new(setup.secure_peers);
@@ -147,19 +147,19 @@ impl Cluster {
         Ok(Self { setup, dir, links, members, replaced: 0, passed: false })
     }
 
-    /// Number of members, whose slots are the first.
+    /// Number of members. They occupy the first slots.
     #[must_use]
     pub fn size(&self) -> usize {
         self.setup.members
     }
 
-    /// Number of slots, with those of fanouts.
+    /// Number of slots, including fanouts.
     #[must_use]
     pub fn slots(&self) -> usize {
         self.members.len()
     }
 
-    /// Which server the members are.
+    /// The server program that the members run.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.setup.kind
@@ -171,7 +171,7 @@ impl Cluster {
         &self.links
     }
 
-    /// Where clients of `slot` connect.
+    /// The client URL of `slot`.
     #[must_use]
     pub fn url(&self, slot: usize) -> &str {
         &self.members[slot].client
@@ -189,18 +189,19 @@ impl Cluster {
         &self.members[slot].data
     }
 
-    /// Puts the data directory of `slot`, which has not been started yet, elsewhere.
+    /// Overrides the data directory of `slot`. Must be called before its first start.
     pub fn place_data(&mut self, slot: usize, data: PathBuf) {
         assert_eq!(self.members[slot].lives, 0, "a member keeps its data directory");
         self.members[slot].data = data;
     }
 
-    /// Sets what the process of `slot` finds in its environment when it is started next.
+    /// Sets the environment variables for the next start of `slot`.
     pub fn set_environment(&mut self, slot: usize, environment: Vec<(String, String)>) {
         self.members[slot].environment = environment;
     }
 
-    /// Sets the program that `slot` is started with next, as a process of the same kind; `None`: the one under test.
+    /// Sets the program for the next start of `slot`. It must be the same kind of server. `None` selects the program
+    /// under test.
     pub fn set_program(&mut self, slot: usize, program: Option<PathBuf>) {
         self.members[slot].program = program;
     }
@@ -211,7 +212,7 @@ impl Cluster {
         Ok(Command::new(own.map_or_else(|| program(self.setup.kind), Ok)?))
     }
 
-    /// The member's log of its last life.
+    /// Returns the member's log since its last start.
     #[must_use]
     pub fn log(&self, slot: usize) -> String {
         std::fs::read_to_string(self.members[slot].log(self.dir.path())).unwrap_or_default()
@@ -225,7 +226,7 @@ impl Cluster {
         connect(self.url(slot))
     }
 
-    /// Holds or opens both directions between `slot` and all others.
+    /// Sets the links in both directions between `slot` and all other members.
     pub fn isolate(&self, slot: usize, link: Link) {
         self.set_outbound(slot, link);
         self.set_inbound(slot, link);
@@ -241,7 +242,7 @@ impl Cluster {
         self.others(slot).for_each(|other| self.links.set(other, slot, link));
     }
 
-    /// All slots but `slot`.
+    /// The slots of all members except `slot`.
     pub fn others(&self, slot: usize) -> impl Iterator<Item = usize> + use<> {
         (0..self.size()).filter(move |other| *other != slot)
     }
@@ -251,12 +252,12 @@ impl Cluster {
         self.members[slot].child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// How the process of `slot` ended, if it has ended by itself.
+    /// Returns the exit status of the process in `slot`, if it exited by itself.
     pub fn exit_status(&mut self, slot: usize) -> Option<ExitStatus> {
         self.members[slot].child.as_mut()?.try_wait().ok()?
     }
 
-    /// SIGKILL to the process of `slot`, if it runs.
+    /// Sends SIGKILL to the process in `slot`, if it is running.
     ///
     /// # Errors
     /// When the signal can't be sent.
@@ -269,7 +270,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL to all processes before the end of any is waited for.
+    /// Sends SIGKILL to all processes first, then waits for them to exit.
     ///
     /// # Errors
     /// When a signal can't be sent.
@@ -280,10 +281,10 @@ impl Cluster {
         (0..self.slots()).try_for_each(|slot| self.kill(slot))
     }
 
-    /// SIGTERM; returns when the process has ended.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// When it does not run, or not end within 30 s.
+    /// When the process isn't running, or doesn't exit within 30 s.
     pub async fn stop(&mut self, slot: usize) -> anyhow::Result<()> {
         self.signal(slot, "TERM")?;
         let mut child = self.members[slot].child.take().context("the member does not run")?;
@@ -300,18 +301,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGSTOP.
+    /// Sends SIGSTOP.
     ///
     /// # Errors
-    /// When it does not run.
+    /// When the process isn't running.
     pub fn pause(&self, slot: usize) -> anyhow::Result<()> {
         self.signal(slot, "STOP")
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     ///
     /// # Errors
-    /// When it does not run.
+    /// When the process isn't running.
     pub fn resume(&self, slot: usize) -> anyhow::Result<()> {
         self.signal(slot, "CONT")
     }
@@ -323,7 +324,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts the process of `slot`, which does not run, without waiting for it.
+    /// Starts a new process in `slot` without waiting for it to serve.
     ///
     /// # Errors
     /// When the program is missing.
@@ -377,17 +378,17 @@ impl Cluster {
         Ok(command)
     }
 
-    /// Whether clients are served at [`Cluster::url`] of `slot`: not by members that were started without the gateway.
+    /// Whether `slot` serves clients at [`Cluster::url`]. Members without the gateway role don't.
     #[must_use]
     pub fn serves_clients(&self, slot: usize) -> bool {
         let is_without = self.setup.tailwater_flags.iter().any(|flag| flag == "--roles=consensus");
         self.members[slot].fanout.is_some() || self.kind() != Kind::Tailwater || !is_without
     }
 
-    /// Waits until `slot` answers a linearizable read; not if it serves no clients.
+    /// Waits until `slot` answers a linearizable read. Returns immediately if it doesn't serve clients.
     ///
     /// # Errors
-    /// When its process ends or 60 s pass.
+    /// When the process exits, or after 60 s.
     pub async fn wait_until_serving(&mut self, slot: usize) -> anyhow::Result<()> {
         if !self.serves_clients(slot) {
             return Ok(());
@@ -406,20 +407,20 @@ impl Cluster {
         }
     }
 
-    /// The process of `slot`, if it has been started.
+    /// The process ID of `slot`, if it has been started.
     #[must_use]
     pub fn process(&self, slot: usize) -> Option<u32> {
         self.members[slot].child.as_ref().map(Child::id)
     }
 
-    /// Returns the status that `slot` gives, if it answers within a second.
+    /// Returns the status of `slot`, if it responds within a second.
     pub async fn status(&self, slot: usize) -> Option<pb::StatusResponse> {
         let mut client = pb::maintenance_client::MaintenanceClient::new(self.channel(slot).ok()?);
         let answer = client.status(pb::StatusRequest::default());
         Some(tokio::time::timeout(Duration::from_secs(1), answer).await.ok()?.ok()?.into_inner())
     }
 
-    /// The slot that leads in the highest term that any of `slots` knows.
+    /// Returns the slot of the leader in the highest term that any of `slots` reports.
     pub async fn leader_among(&self, slots: &[usize]) -> Option<usize> {
         let mut newest: Option<(u64, u64)> = None;
         let mut ids = Vec::new();
@@ -435,16 +436,16 @@ impl Cluster {
         ids.into_iter().find(|(id, _)| *id == leader).map(|(_, slot)| slot)
     }
 
-    /// Waits until the running members know a leader, and says which slot.
+    /// Waits until the running members have a leader, and returns its slot.
     ///
     /// # Errors
-    /// After 30 s without one.
+    /// After 30 s without a leader.
     pub async fn leader(&mut self) -> anyhow::Result<usize> {
         let running: Vec<usize> = (0..self.size()).filter(|slot| self.is_running(*slot)).collect();
         self.wait_for_leader(&running).await
     }
 
-    /// Like [`Cluster::leader`], of and from `slots` only.
+    /// Like [`Cluster::leader`], but only asks `slots`, and the leader must be one of them.
     ///
     /// # Errors
     /// See [`Cluster::leader`].
@@ -459,7 +460,7 @@ impl Cluster {
         bail!("members {slots:?} have no leader after 30 s")
     }
 
-    /// Opens all links, makes all disks well, continues what is paused, starts what does not run, and waits until all serve.
+    /// Clears all link and disk faults, resumes paused nodes, starts stopped ones, and waits until all of them serve.
     ///
     /// # Errors
     /// When a member does not come back.
@@ -479,11 +480,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Prepares another member, with an empty data directory, a name and a peer URL of its own, in the place of `slot`,
-    /// whose process does not run; clients find it where its predecessor was. The peer URL, for MemberAdd.
+    /// Prepares a replacement for the stopped member in `slot`. It has an empty data directory, a new name and a new
+    /// peer URL, but the same client URL. Returns the peer URL for MemberAdd.
     ///
     /// # Errors
-    /// When no ports are to be had.
+    /// When no port is free.
     pub async fn replace(&mut self, slot: usize) -> anyhow::Result<String> {
         anyhow::ensure!(!self.is_running(slot), "member {slot} still runs");
         self.replaced += 1;
@@ -495,10 +496,10 @@ impl Cluster {
         Ok(self.members[slot].proxy.url())
     }
 
-    /// Makes the data directory of `slot`, which must not have one, from a snapshot.
+    /// Restores a snapshot into the data directory of `slot`, which must not exist yet.
     ///
     /// # Errors
-    /// When the tool refuses; what it printed is in the error.
+    /// When the restore fails. The error includes the tool's output.
     pub fn restore(&mut self, slot: usize, file: &Path) -> anyhow::Result<()> {
         let member = &self.members[slot];
         let mut command = Command::new(program(Kind::Tailwater)?);
@@ -511,12 +512,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// The test has passed: nothing is kept or shown.
+    /// Marks the test as passed, so no files are kept and no logs are printed.
     pub fn finish(mut self) {
         self.keep_nothing();
     }
 
-    /// Nothing is kept or shown also when the test fails: it is meant to.
+    /// Keeps no files and prints no logs even on failure. For runs that are expected to fail.
     pub fn keep_nothing(&mut self) {
         self.passed = true;
     }
@@ -581,14 +582,14 @@ async fn peer_side(slot: usize, links: &Links) -> anyhow::Result<(SocketAddr, Pe
     Ok((peer, PeerProxy::start(listener, slot, peer, links.clone())?))
 }
 
-/// Lets `command` say what it says to a new file.
+/// Redirects the output of `command` to a new file.
 fn write_log(command: &mut Command, file: &Path) -> anyhow::Result<()> {
     let log = File::create(file)?;
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     Ok(())
 }
 
-/// A lazily connecting client of `url` that gives up a connection attempt after a second.
+/// Returns a lazily connecting client for `url` with a connect timeout of one second.
 ///
 /// # Errors
 /// When `url` is not a URL.
@@ -597,8 +598,8 @@ pub fn connect(url: &str) -> anyhow::Result<Channel> {
     Ok(endpoint.tcp_nodelay(true).connect_timeout(Duration::from_secs(1)).connect_lazy())
 }
 
-/// A loopback address below the ports that the kernel hands out by itself, and that no other test of this process gets:
-/// nobody takes it while its member is down, or before it is up.
+/// Returns a loopback address that no other test in this process gets. The port is below the ephemeral range, so the
+/// kernel won't reuse it while its member is down or not yet started.
 fn free_address() -> anyhow::Result<SocketAddr> {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
     for _ in 0..1000 {

@@ -1,4 +1,8 @@
-//! The storage layer of `dropsync.c`, from the test's side.
+//! Simulates power cuts with `crash/dropsync.c`.
+//!
+//! That library is preloaded into the server and maintains a copy of the data directory. File contents reach the copy
+//! when the file is synced, and names when the directory is synced. A cut replaces the directory with the copy, plus a
+//! random part of the unsynced writes. With `DROPSYNC_IGNORE=1`, syncs preserve nothing.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -11,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::preload;
 
-/// Keeps what was synced below `root` in a copy, which takes its place at a cut.
+/// Keeps a copy of the synced data under `root`. A power cut replaces `root` with that copy.
 pub struct SyncedDisk {
     root: PathBuf,
     dir: TempDir,
@@ -19,21 +23,21 @@ pub struct SyncedDisk {
     delay: Duration,
 }
 
-/// Decides what is torn.
+/// Decides which writes a power cut tears.
 pub struct Cut<'a> {
-    /// Where the decisions come from.
+    /// Source of the random decisions.
     pub random: &'a mut StdRng,
 }
 
 impl SyncedDisk {
-    /// Compiles the layer.
+    /// Compiles the library to preload.
     pub fn new(root: PathBuf, ignore_syncs: bool) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-synced-").tempdir()?;
         preload::compile("crash/dropsync.c", &dir.path().join("dropsync.so"))?;
         Ok(Self { root, dir, ignore_syncs, delay: Duration::ZERO })
     }
 
-    /// Makes each sync take so much longer.
+    /// Adds `delay` to each sync.
     #[must_use]
     pub fn with_delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
@@ -56,7 +60,7 @@ impl SyncedDisk {
         ]
     }
 
-    /// Everything that is there now counts as synced.
+    /// Treats all existing data as synced.
     pub fn reset(&self) -> anyhow::Result<()> {
         if self.shadow().exists() {
             std::fs::remove_dir_all(self.shadow())?;
@@ -81,7 +85,7 @@ impl SyncedDisk {
         Ok(())
     }
 
-    /// After the kill: what was not synced is gone, but for what a torn write may have left.
+    /// Discards unsynced data, except for the remains of torn writes. Call this after killing the server.
     pub fn cut(&self, cut: &mut Cut<'_>) -> anyhow::Result<()> {
         let tree = self.shadow().join("tree");
         cut.tear(&self.root, &tree)?;
@@ -91,8 +95,8 @@ impl SyncedDisk {
 }
 
 impl Cut<'_> {
-    /// Writes to some synced files a part of what was written behind what was synced; in the raft log, whose records carry
-    /// checksums for it, perhaps with wrong bytes.
+    /// Adds part of the unsynced data to some of the synced files. In the raft log, whose records have checksums for
+    /// this case, the added bytes may also be corrupt.
     fn tear(&mut self, written: &Path, synced: &Path) -> anyhow::Result<()> {
         for entry in std::fs::read_dir(synced)? {
             let entry = entry?;
@@ -104,7 +108,7 @@ impl Cut<'_> {
             let Ok(mut file) = std::fs::File::open(&original) else { continue };
             let is_raft_log = original.parent().is_some_and(|parent| parent.ends_with("raft"));
             let have = match is_raft_log {
-                // Room made ahead is zeros in both: what was not synced lies before the end.
+                // Both files end in preallocated zeros, so unsynced data starts before the end of the file.
                 true => first_difference(&std::fs::read(entry.path())?, &std::fs::read(&original)?),
                 false => Some(entry.metadata()?.len()),
             };
@@ -124,14 +128,14 @@ impl Cut<'_> {
     }
 }
 
-/// Where two files begin to differ; `None`: they don't.
+/// Returns the first offset at which two files differ, or `None` if they are equal.
 fn first_difference(one: &[u8], other: &[u8]) -> Option<u64> {
     let differs = one.iter().zip(other).position(|(one, other)| one != other);
     let at = differs.or_else(|| (one.len() != other.len()).then(|| one.len().min(other.len())))?;
     u64::try_from(at).ok()
 }
 
-/// The end of what was written to a file: the zeros behind it may be room that was made ahead.
+/// Returns the length of a file without its trailing zeros, which may be preallocated space.
 pub fn written_end(path: &Path) -> std::io::Result<u64> {
     Ok(std::fs::read(path)?.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1))
 }

@@ -1,13 +1,13 @@
-//! Shared support for the tests of the whole system: server processes, a disk that forgets what was not synced, a client
-//! that sends raw bytes, and a proxy that plants one deviation.
+//! Shared support for the system tests: server processes, a disk that loses unsynced data, a client that sends raw
+//! bytes, and a proxy that plants a bug.
 //!
-//! * [`Server`] starts a Tailwater or an etcd on free loopback ports with a fresh data directory.
-//! * [`Node`] is a Tailwater that is killed and started again on the same directory.
-//! * [`cluster`] starts several members and puts faults between and into them.
-//! * [`SyncedDisk`] keeps what a power cut would leave of that directory.
-//! * [`WallClock`] is the time of day that a server sees, which may be wrong.
-//! * [`RawClient`] calls any method with any bytes, so that malformed requests can be sent.
-//! * [`proxy`] forwards every call and changes answers in one chosen way; it shows that a test can fail.
+//! * [`Server`] starts Tailwater or etcd on free loopback ports with a fresh data directory.
+//! * [`Node`] is a Tailwater server that can be killed and restarted on the same directory.
+//! * [`SyncedDisk`] tracks which data in that directory would survive a power cut.
+//! * [`cluster`] starts several members and injects network, process and disk faults.
+//! * [`WallClock`] skews the time of day that a server sees.
+//! * [`RawClient`] calls any method with arbitrary bytes, so tests can send malformed requests.
+//! * [`proxy`] forwards every call and corrupts responses in one chosen way, to prove that a test can fail.
 
 pub mod cluster;
 mod disk;

@@ -14,12 +14,12 @@ const SERVICES: [&str; 9] = [
     "grpc.health.v1.Health",
 ];
 
-/// A method.
+/// A gRPC method.
 #[derive(Clone, Debug)]
 pub struct Method {
     /// `/package.Service/Method`.
     pub path: String,
-    /// The type of its requests.
+    /// The request type.
     pub input: MessageDescriptor,
     /// Whether the client sends a stream.
     pub client_streams: bool,
@@ -28,7 +28,7 @@ pub struct Method {
 }
 
 impl Method {
-    /// Whether the server may wait for as long as it likes before it answers.
+    /// Whether the call may block indefinitely.
     #[must_use]
     pub fn may_wait(&self) -> bool {
         let waits = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign", "/v3electionpb.Election/Resign"];

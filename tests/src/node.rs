@@ -1,4 +1,4 @@
-//! One server on a directory that survives it.
+//! A single server whose data directory survives restarts.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::Kind;
 use crate::process::{command, free_urls};
 
-/// A server that is started, killed and started again on the same data and ports.
+/// A server that can be killed and restarted with the same data and ports.
 pub struct Node {
     dir: TempDir,
     client: String,
@@ -20,7 +20,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Not started yet.
+    /// Creates the node without starting it.
     pub fn new() -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-crash-").tempdir()?;
         std::fs::create_dir(dir.path().join("root"))?;
@@ -35,10 +35,10 @@ impl Node {
         self
     }
 
-    /// A figure of `/proc/PID/status` in bytes, e.g. `VmRSS` or `VmHWM`.
+    /// Returns a field of `/proc/PID/status` in bytes, such as `VmRSS` or `VmHWM`.
     ///
     /// # Errors
-    /// The server does not run.
+    /// When the server isn't running.
     pub fn memory_bytes(&self, name: &str) -> anyhow::Result<u64> {
         let id = self.child.as_ref().context("the server does not run")?.id();
         let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
@@ -57,23 +57,23 @@ impl Node {
         self.root().join("data")
     }
 
-    /// Returns the server's log of its last life.
+    /// Returns the server's log since its last start.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
-    /// Where clients connect.
+    /// The client URL.
     pub fn endpoint(&self) -> &str {
         &self.client
     }
 
-    /// Starts it and waits until it serves.
+    /// Starts the server and waits until it is ready.
     pub async fn start(&mut self, environment: Vec<(String, String)>) -> anyhow::Result<()> {
         anyhow::ensure!(self.try_start(environment).await?, "the server ended at its start:\n{}", self.log());
         Ok(())
     }
 
-    /// Like [`Node::start`]; `false` when the server refused to start.
+    /// Like [`Node::start`], but returns `false` if the server refuses to start.
     pub async fn try_start(&mut self, environment: Vec<(String, String)>) -> anyhow::Result<bool> {
         let log = self.dir.path().join("log");
         let mut command = command(Kind::Tailwater, &self.data(), &self.client, &self.peer, &log)?;
@@ -95,7 +95,7 @@ impl Node {
         Ok(true)
     }
 
-    /// SIGKILL.
+    /// Sends SIGKILL and waits for the server to exit.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
@@ -104,7 +104,7 @@ impl Node {
         Ok(())
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the server to exit.
     pub fn terminate(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
             Command::new("kill").args(["-TERM", &child.id().to_string()]).status()?;

@@ -8,7 +8,7 @@ use anyhow::Context;
 /// Compiles `source`, a C file of this crate, into `library`. That needs a C compiler, as the server's own build does.
 ///
 /// # Errors
-/// When there is no compiler, or it refuses the file.
+/// When there is no compiler, or compilation fails.
 pub(crate) fn compile(source: &str, library: &Path) -> anyhow::Result<()> {
     let built = Command::new("cc")
         .args(["-O2", "-shared", "-fPIC", "-o"])

@@ -18,25 +18,25 @@ use crate::RawClient;
 
 const START_SECONDS_MAX: u64 = 30;
 
-/// Which server a process is.
+/// The server program that a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// This project's server.
     Tailwater,
-    /// The server whose API is served.
+    /// etcd, the reference implementation.
     Etcd,
 }
 
-/// How a server is started beyond addresses and data directory.
+/// Server options other than the addresses and the data directory.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Further flags, for both kinds of server.
+    /// Extra flags for both kinds of server.
     pub flags: Vec<String>,
-    /// Further flags that only an etcd takes.
+    /// Extra flags for etcd only.
     pub etcd_flags: Vec<String>,
 }
 
-/// A running server with a data directory of its own; killed when dropped.
+/// A running server with a temporary data directory. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Server {
     kind: Kind,
@@ -46,15 +46,15 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the program of env `TAILWATER`, or the one built in this workspace, and waits until it serves.
+    /// Starts `$TAILWATER`, or else the program built in this workspace, and waits until it serves.
     ///
     /// # Errors
-    /// When the program is missing, ends, or does not serve within 30 s; its log is in the error.
+    /// When the program is missing, exits, or doesn't serve within 30 s. The error includes its log.
     pub async fn tailwater(options: &Options) -> anyhow::Result<Self> {
         Self::start(Kind::Tailwater, options).await
     }
 
-    /// Starts the program of env `ETCD`, or `etcd` on PATH, and waits until it serves.
+    /// Starts `$ETCD`, or else `etcd` on PATH, and waits until it serves.
     ///
     /// # Errors
     /// See [`Server::tailwater`].
@@ -70,11 +70,11 @@ impl Server {
         Self::start_on(kind, options, |_, _| Ok(())).await
     }
 
-    /// Starts a server of `kind` on what `prepare` has made of its data directory, which it is given together with the
-    /// server's peer URL, and waits until it serves. Its name is "default".
+    /// Calls `prepare` with the data directory and the peer URL, then starts a server of `kind` and waits until it
+    /// serves. The member's name is "default".
     ///
     /// # Errors
-    /// See [`Server::tailwater`]; and those of `prepare`.
+    /// See [`Server::tailwater`]. Also returns errors from `prepare`.
     pub async fn start_on(
         kind: Kind,
         options: &Options,
@@ -106,10 +106,10 @@ impl Server {
         self.dir.path().join("data")
     }
 
-    /// Ends the process at once; the data directory stays.
+    /// Kills the process but keeps the data directory.
     ///
     /// # Errors
-    /// It can't be ended.
+    /// When the process can't be killed.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -137,7 +137,7 @@ impl Server {
     /// Resident memory in bytes.
     ///
     /// # Errors
-    /// Where /proc does not tell it.
+    /// When /proc doesn't report the value.
     pub fn resident_bytes(&self) -> anyhow::Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).context("no VmRSS in /proc")?;
@@ -148,7 +148,7 @@ impl Server {
     async fn wait_until_serving(&mut self) -> anyhow::Result<()> {
         let client = RawClient::new(&self.url)?;
         let deadline = Instant::now() + Duration::from_secs(START_SECONDS_MAX);
-        // A linearizable read of the key "a": it is answered only with a leader.
+        // A linearizable read of the key "a", which only succeeds once there is a leader.
         let read = Bytes::from_static(b"\x0a\x01a");
         loop {
             if let Some(status) = self.child.try_wait()? {
@@ -157,7 +157,7 @@ impl Server {
             let call = client.unary("/etcdserverpb.KV/Range", read.clone());
             match tokio::time::timeout(Duration::from_secs(2), call).await {
                 Ok(Ok(_)) => return Ok(()),
-                // Restored with users who matter: it asks who reads, and so it serves.
+                // The restored data has auth enabled. This error shows that the server is up.
                 Ok(Err(failure)) if failure.message.contains("user name is empty") => return Ok(()),
                 _ => {}
             }
@@ -177,7 +177,7 @@ impl Drop for Server {
     }
 }
 
-/// The command that serves `data`, alone in its cluster, at two URLs, and writes what it says to a new file `log`.
+/// Builds the command for a single-member cluster that serves `data` and logs to the new file `log`.
 pub(crate) fn command(kind: Kind, data: &Path, client: &str, peer: &str, log: &Path) -> anyhow::Result<Command> {
     let mut command = Command::new(program(kind)?);
     if kind == Kind::Tailwater {
@@ -198,10 +198,10 @@ pub(crate) fn command(kind: Kind, data: &Path, client: &str, peer: &str, log: &P
     Ok(command)
 }
 
-/// The program of `kind`: env `TAILWATER` or `ETCD`; else `tailwater` of this build, or `etcd` on PATH.
+/// Finds the program for `kind`: `$TAILWATER` or `$ETCD` if set, otherwise this build's `tailwater` or `etcd` on PATH.
 ///
 /// # Errors
-/// When there is none; the text says what to do.
+/// When the program isn't found. The message explains the fix.
 pub fn program(kind: Kind) -> anyhow::Result<PathBuf> {
     let (variable, found) = match kind {
         Kind::Tailwater => ("TAILWATER", built()),
@@ -216,29 +216,29 @@ pub fn program(kind: Kind) -> anyhow::Result<PathBuf> {
     })
 }
 
-/// Says that a test is left out because `reason`; the lines are shown again at the end of `make test`.
+/// Reports that a test is skipped, and why. `make test` repeats these lines at the end.
 ///
 /// # Panics
-/// When `CI` is `true`: there a test that cannot run is a failure.
+/// When `CI` is `true`, because a skipped test counts as a failure in CI.
 pub fn left_out(test: &str, reason: &str) {
     let line = format!("LEFT OUT: {test}: {reason}");
     assert!(std::env::var("CI").as_deref() != Ok("true"), "{line}");
-    // Not through a print macro: the test runner would keep its output to itself when the test passes.
+    // Avoid the print macros: the test runner hides their output when a test passes.
     let mut out = std::io::stderr();
     writeln!(out, "{line}").expect("standard error can be written");
 }
 
-/// `target/<profile>/tailwater`, seen from `target/<profile>/deps/<this test>`.
+/// Finds `target/<profile>/tailwater` relative to `target/<profile>/deps/<this test>`.
 fn built() -> Option<PathBuf> {
     let test = std::env::current_exe().ok()?;
     let path = test.parent()?.parent()?.join("tailwater");
     path.is_file().then_some(path)
 }
 
-/// A program of etcd's beside the server, by env or on PATH: `etcdutl` by `ETCDUTL`.
+/// Finds a tool through its environment variable (`ETCDUTL` for `etcdutl`), or else on PATH.
 ///
 /// # Errors
-/// When there is none; the text says what to do.
+/// When the tool isn't found. The message explains the fix.
 pub fn tool(name: &str) -> anyhow::Result<PathBuf> {
     let variable = name.to_uppercase();
     match std::env::var_os(&variable).filter(|path| !path.is_empty()) {
@@ -252,11 +252,11 @@ fn on_path(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file: &PathBuf| Path::is_file(file))
 }
 
-/// A loopback port that was free a moment ago. It lies below those that connections get at their own end, so that none takes
-/// it before a server does.
+/// Returns a loopback port that was free a moment ago. It is below the ephemeral range, so no outgoing connection takes
+/// it before the server does.
 ///
 /// # Panics
-/// There is none.
+/// When no port is free.
 #[must_use]
 pub fn free_port() -> u16 {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));

@@ -1,6 +1,6 @@
-//! A proxy in front of a server that plants one deviation.
+//! A proxy that makes a server appear to have one specific bug.
 //!
-//! Calls are forwarded as bytes in both directions; only the messages that a [`Deviation`] is about are decoded.
+//! Calls are forwarded as bytes in both directions. Only messages that a [`Deviation`] affects are decoded.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -26,43 +26,43 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::raw::MESSAGE_BYTES_MAX;
 use crate::{BytesCodec, RawClient};
 
-/// Messages on their way through one call.
+/// Maximum number of messages queued in each direction of a call.
 const CALL_MESSAGES_MAX: usize = 64;
 
-/// One way to be wrong.
+/// A bug that the proxy can plant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deviation {
-    /// None: the proxy alone must make no difference.
+    /// No bug. The proxy itself must not change any result.
     Nothing,
     /// `count` of a range is at most its `limit`.
     CountLimited,
-    /// A keys_only range answers with lease 0.
+    /// A keys_only range reports lease 0.
     KeysOnlyWithoutLease,
     /// A watch from the compacted revision misses the deletes of that revision.
     TombstoneMissing,
-    /// An answer to a progress request is one revision too high.
+    /// The response to a progress request is one revision too high.
     ProgressTooHigh,
-    /// A key that was deleted and made again goes on counting its versions.
+    /// A key's version isn't reset when the key is deleted and recreated.
     VersionNotReset,
-    /// A role's rights are told as if each were of one key.
+    /// A role's permissions are reported without their range ends.
     RightWithoutEnd,
-    /// The key of a lock has its lease in capitals.
+    /// The lease ID in a lock's key is in upper case.
     LockKeyInCapitals,
-    /// An observer sees who leads, and not what they proclaim later.
+    /// An observer sees new leaders, but not their later proclamations.
     ProclamationUnobserved,
-    /// Status does not tell alarms.
+    /// Status omits alarms.
     StatusWithoutAlarms,
-    /// HashKV says that nothing was compacted.
+    /// HashKV reports that nothing was compacted.
     HashOfNothingCompacted,
-    /// One event does not come, to one of its watchers.
+    /// One watcher misses one event.
     EventDropped,
-    /// One event comes twice.
+    /// One event is delivered twice.
     EventDoubled,
-    /// One event comes after its successor.
+    /// One event is delivered after its successor.
     EventReordered,
-    /// One event lacks its key's version before.
+    /// One event lacks its `prev_kv`.
     EventWithoutPrevious,
-    /// One read is answered as the one before it was.
+    /// An occasional read gets the response to an earlier read.
     ReadStale,
 }
 
@@ -86,10 +86,10 @@ impl Proxy {
         let task = tokio::spawn(async move {
             let server = tonic::transport::Server::builder();
             let connections = TcpListenerStream::new(listener).map(|connection| {
-                // Else small messages wait for the client's acknowledgements, 40 ms each.
+                // Otherwise each small message waits 40 ms for the client's ACK.
                 connection.and_then(|stream| stream.set_nodelay(true).map(|()| stream))
             });
-            // It ends only with the listener, which nothing closes.
+            // This only returns if the listener closes, which never happens.
             drop(server.serve_with_incoming(forward, connections).await);
         });
         Ok(Self { url, task })
@@ -108,19 +108,19 @@ impl Drop for Proxy {
     }
 }
 
-/// The proxy's memory of earlier calls, which it needs to deviate.
+/// State from earlier calls that some deviations need.
 #[derive(Debug, Default)]
 struct Memory {
     compacted: i64,
-    /// By key: create revision, and the highest version seen of it or of its earlier lives.
+    /// For each key, its create revision and the highest versions seen before and since it was recreated.
     versions: HashMap<Bytes, Life>,
-    /// Watch answers with events, and reads, that came through.
+    /// Numbers of forwarded watch responses with events, and of forwarded reads.
     answers: u64,
     reads: u64,
     range_before: Option<RangeResponse>,
 }
 
-/// The answer that one planted fault is in: far enough from the begin that there is something to compare it with.
+/// Number of the watch response that gets the fault. It is late enough for a checker to have earlier data to compare.
 const FAULTY: u64 = 40;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -144,7 +144,7 @@ impl Memory {
     }
 }
 
-/// One call's requests as far as its answers depend on them.
+/// The parts of a call's requests that are needed to alter its responses.
 #[derive(Debug, Default)]
 struct Call {
     range: Option<RangeRequest>,
@@ -163,12 +163,13 @@ struct Forward {
 type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 impl Forward {
-    /// Forwards one call. The answer begins at once, because a server's headers may come only with its first message.
+    /// Forwards one call. The response starts immediately, because a server may delay its headers until its first
+    /// message.
     fn call(self, path: String, requests: Streaming<Bytes>) -> Answers {
         let (to_client, answers) = mpsc::channel(CALL_MESSAGES_MAX);
         tokio::spawn(async move {
             if let Err(status) = self.run(&path, requests, &to_client).await {
-                // Fails when the client has left; then nobody waits for the status.
+                // This only fails if the client is gone, and then the status isn't needed.
                 drop(to_client.send(Err(status)).await);
             }
         });
@@ -210,7 +211,7 @@ impl Forward {
         }
     }
 
-    /// The answer that the client gets, or none.
+    /// Returns the response to send to the client, or `None` to drop it.
     fn change(&self, path: &str, body: Bytes, call: &mut Call) -> Option<Bytes> {
         let mut memory = self.memory.lock().expect("no holder panics");
         if let Some(revision) = call.compaction {
@@ -228,7 +229,7 @@ impl Forward {
                     }
                     Deviation::ReadStale => {
                         memory.reads += 1;
-                        // Long enough before that a write lies between.
+                        // Replay a response that is old enough for a write to have happened since.
                         match (memory.reads % 100, memory.range_before.take()) {
                             (0, Some(before)) => range = before,
                             (50, None) => memory.range_before = Some(range.clone()),
@@ -268,7 +269,7 @@ impl Forward {
     }
 }
 
-/// Changes the first event of the one faulty answer, on its way to one watcher.
+/// Applies the deviation to the first event of the faulty watch response.
 fn plant(deviation: Deviation, is_faulty: bool, answer: &mut WatchResponse, held: &mut Option<Event>) {
     answer.events.extend(held.take());
     if !is_faulty {
@@ -283,7 +284,7 @@ fn plant(deviation: Deviation, is_faulty: bool, answer: &mut WatchResponse, held
     }
 }
 
-/// Like [`Forward::change`], where the one message alone decides.
+/// Like [`Forward::change`], for deviations that need no state.
 fn changed_message(deviation: Deviation, path: &str, body: Bytes) -> Option<Bytes> {
     fn changed<M: Message + Default>(body: Bytes, change: impl FnOnce(&mut M)) -> Option<Bytes> {
         let mut message = M::decode(body).ok()?;

@@ -7,7 +7,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Large enough for every answer of these tests; the default of 4 MiB is not.
+/// Large enough for every response in these tests, unlike the default of 4 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 /// A codec that passes message bytes through.
@@ -52,9 +52,9 @@ impl Decoder for BytesCodec {
 /// Why a call failed, as the server sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// gRPC's number of the code.
+    /// The numeric gRPC status code.
     pub code: i32,
-    /// The text, byte for byte.
+    /// The exact status message.
     pub message: String,
 }
 
@@ -84,15 +84,15 @@ impl RawClient {
         Ok(Self { channel: endpoint.connect_lazy(), token: None })
     }
 
-    /// The same connection, for calls that show this token.
+    /// Returns a client that shares this connection and sends `token` with each call.
     ///
     /// # Errors
-    /// When `token` can't stand in a header.
+    /// When `token` is not a valid header value.
     pub fn with_token(&self, token: &str) -> anyhow::Result<Self> {
         Ok(Self { channel: self.channel.clone(), token: Some(token.parse()?) })
     }
 
-    /// The token of `from` on the connection of `to`.
+    /// Returns a client with the token of `from` and the connection of `to`.
     #[must_use]
     pub fn moved(from: &Self, to: &Self) -> Self {
         Self { channel: to.channel.clone(), token: from.token.clone() }
@@ -115,18 +115,18 @@ impl RawClient {
     /// Sends one message to `path` (`/package.Service/Method`) and waits for one message.
     ///
     /// # Errors
-    /// The server's answer.
+    /// The error status from the server.
     pub async fn unary(&self, path: &str, body: Bytes) -> Result<Bytes, Failure> {
         let mut grpc = self.grpc().await?;
         let path = path.parse().map_err(|_| Status::internal("not a path"))?;
         Ok(grpc.unary(self.request(body), path, BytesCodec).await?.into_inner())
     }
 
-    /// Sends the messages of `bodies` to `path`. Returns when the server has sent its headers, which may be only
-    /// with its first message.
+    /// Sends the messages of `bodies` to `path`. Returns once the server sends its headers, which it may delay until
+    /// its first message.
     ///
     /// # Errors
-    /// The server's answer instead of messages.
+    /// The error status, if the server fails the call before sending a message.
     pub async fn streaming<S>(&self, path: &str, bodies: S) -> Result<Response<Streaming<Bytes>>, Status>
     where
         S: Stream<Item = Bytes> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The time of day as one server sees it: the test's side of `clock.c`.
+//! Controls the time of day that a server sees, using `clock.c`.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,15 +12,15 @@ use crate::preload;
 #[derive(Debug)]
 pub struct WallClock {
     dir: TempDir,
-    /// The server has it mapped.
+    /// Holds the offset in seconds. The server maps this file into memory.
     ahead: File,
 }
 
 impl WallClock {
-    /// A clock that is ahead by this many seconds, or behind if they are negative.
+    /// Returns a clock that is ahead by `seconds`, or behind if the value is negative.
     ///
     /// # Errors
-    /// When there is no C compiler, or no room for files.
+    /// When there is no C compiler, or the files can't be created.
     pub fn ahead_by(seconds: i64) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-clock-").tempdir()?;
         preload::compile("cluster/clock.c", &dir.path().join("clock.so"))?;
@@ -29,7 +29,7 @@ impl WallClock {
         Ok(clock)
     }
 
-    /// Sets the clock; a server that runs sees it at once.
+    /// Sets the offset. A running server sees the change immediately.
     ///
     /// # Errors
     /// When the file can't be written.

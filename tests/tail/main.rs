@@ -1,5 +1,7 @@
-//! A fanout that follows over the network gives its clients what one in the core's process gives: the same random
-//! worlds and the same oracles, with sources that are restarted, stalled and switched meanwhile.
+//! A fanout that follows over the network must behave like one inside a member's process. These tests reuse the fanout
+//! crate's random worlds and oracles, while sources are restarted, stalled and switched.
+//!
+//! `SEEDS=n` sets the number of worlds. `SEED=n` replays one world of the remote-source test.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 #[path = "../../crates/fanout/tests/support/mod.rs"]
@@ -27,7 +29,7 @@ use tokio::runtime::{Builder, Runtime};
 const SEEDS: u64 = 40;
 const READER: MemberId = MemberId(99);
 
-/// A process that serves a source; dropping it breaks every connection.
+/// A server for a source, standing in for a process. Dropping it breaks all its connections.
 struct Node {
     address: SocketAddr,
     service: TailService,
@@ -39,7 +41,7 @@ impl Node {
         Self::start_at("127.0.0.1:0".parse().unwrap(), source, word)
     }
 
-    /// Waits until the port is free.
+    /// Starts the node at `address`, once that port is free.
     fn start_at(address: SocketAddr, source: Arc<dyn Source>, word: CoreWord) -> Self {
         Self::serve(address, Box::new(move || source.clone()), Box::new(move || word.clone()), None)
     }
@@ -104,7 +106,7 @@ fn remote_config(urls: Vec<String>, reader: MemberId) -> RemoteSourceConfig {
     config
 }
 
-/// Two processes serve the world; at each disturbance one of them dies and comes back.
+/// Serves the world from two nodes. Each disturbance restarts one of them.
 fn attach(world: &Arc<World>, config: FanoutConfig) -> Reader {
     let nodes: Vec<Node> = (0..2).map(|_| Node::start(world.clone(), core_word())).collect();
     let source = remote(nodes.iter().map(Node::url).collect());
@@ -141,7 +143,7 @@ fn watchers_behind_a_remote_source_get_what_etcd_guarantees() {
 }
 
 #[test]
-fn a_fanout_outlives_its_only_source_and_goes_on_where_it_was() {
+fn a_fanout_resumes_after_its_only_source_restarts() {
     let world = World::new();
     let node = Node::start(world.clone(), core_word());
     let address = node.address;
@@ -163,14 +165,14 @@ fn a_fanout_outlives_its_only_source_and_goes_on_where_it_was() {
     fanout.stop();
 }
 
-/// A source that can reach nobody else is still a source; one among others that is cut off from the core is not.
+/// A fanout leaves a source that is cut off from the cell, or that follows the fanout itself, if it has an alternative.
 #[test]
-fn a_source_that_is_cut_off_or_below_its_reader_is_left_for_another() {
+fn a_fanout_leaves_a_source_that_is_cut_off_or_downstream() {
     let (stale, fresh) = (World::new(), World::new());
     for world in [&stale, &fresh] {
         world.put("a", b"1");
     }
-    // What is read at one is read on at the other, which is further.
+    // Both worlds share their early history, so a reader can continue on `fresh`, which is ahead.
     fresh.tell(vec![]);
     fresh.put("c", b"1");
     let old = CoreWord { path: vec![1], age: Duration::from_secs(9), ..Default::default() };
@@ -181,7 +183,7 @@ fn a_source_that_is_cut_off_or_below_its_reader_is_left_for_another() {
         fresh.settle(&fanout);
         fanout.stop();
     }
-    // Without a leader for long.
+    // A source that stays without a leader is also abandoned.
     let (behind, good) = (Node::start(stale.clone(), core_word()), Node::start(fresh.clone(), core_word()));
     let fanout = Fanout::start(config(), Arc::new(remote(vec![behind.url(), good.url()])));
     stale.settle(&fanout);
@@ -192,7 +194,7 @@ fn a_source_that_is_cut_off_or_below_its_reader_is_left_for_another() {
 }
 
 #[test]
-fn reads_at_every_revision_are_those_of_a_fanout_in_the_cores_process() {
+fn remote_and_local_fanouts_agree_at_every_revision() {
     let world = World::new();
     for n in 0..300 {
         let key = format!("key/{:02}", n * 7 % 40);
@@ -204,7 +206,7 @@ fn reads_at_every_revision_are_those_of_a_fanout_in_the_cores_process() {
     }
     world.compact(60);
     let node = Node::start(world.clone(), core_word());
-    // Little memory, so that most reads need the source's history.
+    // Use a small window, so that most reads need the source's history.
     let small = FanoutConfig { window_bytes_max: 2000, ..config() };
     let near = Fanout::start(small.clone(), world.clone());
     let far = Fanout::start(small, Arc::new(remote(vec![node.url()])));

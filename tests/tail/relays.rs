@@ -1,4 +1,4 @@
-//! Fanouts behind fanouts, over the network: trees that lose their parts, circles, parts of the keys.
+//! Fanouts that follow other fanouts over the network: trees with failing nodes, cycles, and partial key ranges.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use super::support::worlds::{Reader, part, run};
 use super::support::{World, config, wait_until};
 use super::{Node, READER, core_word, remote, remote_config};
 
-/// A fanout in a process of its own, and what it serves to others.
+/// A fanout, and the server through which others follow it.
 struct Relay {
     address: SocketAddr,
     source: Arc<RemoteSource>,
     fanout: Fanout,
-    /// Let go of first.
+    /// Dropped before the other fields.
     node: Option<Node>,
 }
 
-/// A port that nobody has now.
+/// Returns a free loopback address.
 fn port() -> SocketAddr {
     ([127, 0, 0, 1], tailwater_tests::free_port()).into()
 }
@@ -67,7 +67,7 @@ impl Drop for Relay {
     }
 }
 
-/// Two relays, one behind the other, before the reader; they and the core's node die now and then.
+/// Connects the reader through a chain of two relays. Each disturbance restarts a relay or the node at the root.
 fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
     let ranges = if scoped { vec![part()] } else { Vec::new() };
     let addresses = [port(), port(), port()];
@@ -112,7 +112,7 @@ fn watchers_behind_relays_get_what_etcd_guarantees() {
 }
 
 #[test]
-fn a_circle_of_relays_is_never_its_own_core() {
+fn a_cycle_of_relays_never_feeds_itself() {
     let world = World::new();
     world.put("a", b"1");
     let (address, ports) = (port(), [port(), port(), port()]);
@@ -130,7 +130,7 @@ fn a_circle_of_relays_is_never_its_own_core() {
         assert_eq!((first.path(), second.path()), (vec![1, 11], vec![1, 11, 12]));
         std::thread::sleep(Duration::from_millis(5));
     }
-    // Each adds the time since it heard from the one before.
+    // Each relay adds the time since its last message from upstream.
     let age = |relay: &Relay| relay.source.core_word().unwrap().age;
     assert!(age(&first) > Duration::from_millis(1300) && age(&third) > Duration::from_millis(1200));
     core = Some(Node::start_at(address, world.clone(), core_word()));
@@ -143,7 +143,7 @@ fn a_circle_of_relays_is_never_its_own_core() {
 }
 
 #[test]
-fn a_reader_goes_past_a_relay_that_does_not_hold_what_it_wants() {
+fn a_reader_skips_a_relay_that_lacks_its_range() {
     let world = World::new();
     for key in ["a", "b1", "b2", "c"] {
         world.put(key, b"v");
@@ -170,7 +170,7 @@ fn a_reader_goes_past_a_relay_that_does_not_hold_what_it_wants() {
 }
 
 #[test]
-fn a_source_that_is_not_where_reads_wait_for_is_left() {
+fn a_fanout_leaves_a_lagging_source_when_reads_are_waiting() {
     let (stale, fresh) = (World::new(), World::new());
     for world in [&stale, &fresh] {
         world.put("a", b"1");

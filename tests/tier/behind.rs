@@ -1,4 +1,4 @@
-//! A watch that starts far back, while writes go on.
+//! A watch that starts far in the past while writes continue.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,17 +12,17 @@ use crate::load::{Puts, Shape, channels, fill, greatest_rate};
 use crate::run::{Plan, acceptance, number, say, scaled};
 
 const LIVE_MAX: Duration = Duration::from_secs(60);
-/// A watch is live when an event is no older than that.
+/// A watch counts as live once it receives an event younger than this.
 const LIVE_AGE: Duration = Duration::from_millis(500);
 
-/// How a watch caught up.
+/// Measurements of a watch catching up.
 struct CaughtUp {
     rate: u64,
     revisions: i64,
     after: Duration,
 }
 
-/// Since the event's value was made.
+/// Returns the time since the event's value was generated.
 fn age(event: &Event) -> anyhow::Result<Duration> {
     let value = &event.kv.as_ref().context("an event has a key")?.value;
     let text = std::str::from_utf8(value.get(..20).context("values begin with the time")?)?;
@@ -30,7 +30,8 @@ fn age(event: &Event) -> anyhow::Result<Duration> {
     Ok(SystemTime::now().duration_since(sent).unwrap_or_default())
 }
 
-/// Fills through `members`, then watches from the first revision at `replica` while they take half of what they can.
+/// Fills the store through `members`. Then watches from the first revision on `replica`, while writing at half the
+/// maximum rate.
 async fn catch_up(members: &[String], replica: &str) -> anyhow::Result<CaughtUp> {
     let shape = Shape { prefix: "/b/", groups: 10, keys: 100, value_bytes: scaled(256, 1024), mixed: false };
     let writers = channels(members)?;
@@ -71,7 +72,9 @@ fn row(name: &str, caught_up: &CaughtUp) {
     ));
 }
 
-/// A watch far back on a fanout, whose window holds little of that, is soon live; in full beside etcd's.
+/// A watch of all revisions on a fanout with a 1 MiB window must miss nothing and be live within 60 s, under writes.
+///
+/// It starts 5,000 revisions back (full run: 200,000; or `TIER_REVISIONS=n`). The full run also prints etcd's rate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_far_back_is_soon_live() -> anyhow::Result<()> {
     let plan = Plan::new("a_watch_far_back_is_soon_live").alone();
@@ -101,7 +104,7 @@ async fn beside_etcd() -> anyhow::Result<()> {
     let cluster = Cluster::start(Setup::new(Kind::Etcd, 3)).await?;
     match catch_up(&cluster.urls(), cluster.url(0)).await {
         Ok(theirs) => row("etcd", &theirs),
-        // Their rate stands beside ours; that they make it is not our test.
+        // etcd's rate is only for comparison, so an error there doesn't fail the test.
         Err(error) => say(&format!("| etcd | | | | {error:#} |")),
     }
     cluster.finish();

@@ -1,4 +1,4 @@
-//! Short forms of what clients ask.
+//! Helpers for client requests.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// How long a watch may be silent where something must come.
+/// Timeout for an expected watch response.
 const SILENCE_SECONDS_MAX: u64 = 30;
 
-/// A client of the KV service that takes long answers.
+/// Returns a KV client that accepts large responses.
 pub(crate) fn kv(channel: &Channel) -> pb::kv_client::KvClient<Channel> {
     pb::kv_client::KvClient::new(channel.clone()).max_decoding_message_size(1 << 30)
 }
@@ -24,45 +24,45 @@ pub(crate) fn prefix(prefix: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: prefix.to_owned().into(), range_end: end_of(prefix).into(), ..Default::default() }
 }
 
-/// The end of the range of everything under `prefix`, whose last byte is not 0xff.
+/// Returns the range end for `prefix`. The last byte of `prefix` must not be 0xff.
 pub(crate) fn end_of(prefix: &str) -> Vec<u8> {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("a prefix is not empty") += 1;
     end
 }
 
-/// The revision of an answer.
+/// Returns the revision from a response header.
 ///
 /// # Errors
-/// When it has no header.
+/// When the header is missing.
 pub(crate) fn revision(header: Option<&pb::ResponseHeader>) -> anyhow::Result<i64> {
     Ok(header.context("an answer has a header")?.revision)
 }
 
-/// Puts; the revision.
+/// Puts a key and returns the revision.
 ///
 /// # Errors
-/// The server's.
+/// When the request fails.
 pub(crate) async fn put(channel: &Channel, key: &str, value: &str) -> anyhow::Result<i64> {
     let put = pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
     let answer = kv(channel).put(put).await?.into_inner();
     revision(answer.header.as_ref())
 }
 
-/// Deletes one key; the revision.
+/// Deletes a key and returns the revision.
 ///
 /// # Errors
-/// The server's.
+/// When the request fails.
 pub(crate) async fn delete(channel: &Channel, key: &str) -> anyhow::Result<i64> {
     let delete = pb::DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
     let answer = kv(channel).delete_range(delete).await?.into_inner();
     revision(answer.header.as_ref())
 }
 
-/// Lists; the pairs, and the revision of the list.
+/// Returns the key-value pairs in `range`, and the response's revision.
 ///
 /// # Errors
-/// The server's.
+/// When the request fails.
 pub(crate) async fn list(channel: &Channel, range: pb::RangeRequest) -> anyhow::Result<(Vec<KeyValue>, i64)> {
     let answer = kv(channel).range(range).await?.into_inner();
     let at = revision(answer.header.as_ref())?;
@@ -76,10 +76,10 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Opens a watch of `range` from `start` on (0: from now on) and takes the `created` answer.
+    /// Watches `range` from revision `start` (0 means now), and waits for the `created` response.
     ///
     /// # Errors
-    /// When the stream breaks before; a gRPC status is inside.
+    /// When the watch isn't created. If the stream broke, the error wraps its gRPC status.
     pub(crate) async fn open(channel: &Channel, range: pb::RangeRequest, start: i64) -> anyhow::Result<Self> {
         let create = pb::WatchCreateRequest {
             key: range.key,
@@ -97,16 +97,16 @@ impl Watch {
         Ok(Self { requests, answers })
     }
 
-    /// The next answer.
+    /// Returns the next response.
     ///
     /// # Errors
-    /// When the stream ends, or nothing comes for 30 s.
+    /// When the stream ends, or after 30 s without a response.
     pub(crate) async fn next(&mut self) -> anyhow::Result<pb::WatchResponse> {
         let next = tokio::time::timeout(Duration::from_secs(SILENCE_SECONDS_MAX), self.answers.message()).await;
         next.context("nothing came for 30 s")??.context("the stream ended")
     }
 
-    /// The events of the next answer that has some.
+    /// Returns the next non-empty batch of events.
     ///
     /// # Errors
     /// Like [`Watch::next`]; also if the watch is canceled.
@@ -123,7 +123,7 @@ impl Watch {
     /// Asks for progress.
     ///
     /// # Errors
-    /// When earlier questions have not left yet.
+    /// When the request queue is full.
     pub(crate) fn ask_for_progress(&self) -> anyhow::Result<()> {
         Ok(self.requests.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})))?)
     }

@@ -1,4 +1,4 @@
-//! A tier whose members serve no clients: the whole API is the fanouts'.
+//! A tier in which only the fanouts serve clients.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::client::{Watch, kv, list, prefix, put};
 use crate::load::channels;
 use crate::run::Plan;
 
-/// Leases, membership, status and the headers, asked of fanouts alone.
+/// The members run with `--roles=consensus`. Two fanouts must serve reads, writes, watches, leases, the member list and
+/// status, with correct IDs in the headers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fanouts_serve_the_api_of_members_that_do_not() -> anyhow::Result<()> {
     let plan = Plan::new("fanouts_serve_the_api_of_members_that_do_not")
@@ -35,7 +36,7 @@ async fn fanouts_serve_the_api_of_members_that_do_not() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A lease that is granted here, kept there and revoked here takes its key with it.
+/// Grants a lease on one fanout, renews it on the other and revokes it on the first. Its key must be deleted.
 async fn lease(here: &Channel, there: &Channel, watch: &mut Watch) -> anyhow::Result<()> {
     let [mut here_leases, mut there_leases] =
         [here, there].map(|channel| pb::lease_client::LeaseClient::new(channel.clone()));
@@ -55,7 +56,7 @@ async fn lease(here: &Channel, there: &Channel, watch: &mut Watch) -> anyhow::Re
     Ok(())
 }
 
-/// The fanouts' statements about themselves and about the members.
+/// Checks what the fanouts report about themselves and the members.
 async fn describe(tier: &crate::run::Tier, fanouts: &[Channel]) -> anyhow::Result<()> {
     let mut ids = Vec::new();
     for (slot, channel) in tier.fanouts.iter().zip(fanouts) {

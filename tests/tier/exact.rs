@@ -1,4 +1,4 @@
-//! A client that changes replicas goes on exactly where it ended.
+//! A client that switches replicas continues exactly where it left off.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::run::{Plan, Tier, say, scaled, seed};
 
 const PREFIX: &str = "/e/";
 
-/// A tier with a relay and a fanout behind it, and a fanout beside it.
+/// A tier with a relay, a fanout that follows the relay, and a fanout that follows the members.
 fn plan(test: &'static str) -> Plan {
     Plan::new(test)
         .fanout(Fanout::following([1, 2, 0]).as_relay())
@@ -31,7 +31,7 @@ fn replicas(tier: &Tier) -> anyhow::Result<Vec<Channel>> {
     channels(&tier.urls(&tier.members.iter().chain(&tier.fanouts).copied().collect::<Vec<_>>()))
 }
 
-/// The state of all keys, kept up by a watch.
+/// The state of all keys, kept up to date by a watch.
 #[derive(Debug, PartialEq)]
 struct State(BTreeMap<Vec<u8>, KeyValue>);
 
@@ -40,7 +40,7 @@ impl State {
         Self(list.into_iter().map(|kv| (kv.key.to_vec(), kv)).collect())
     }
 
-    /// Applies the events of one answer.
+    /// Applies the events of one response.
     fn apply(&mut self, events: Vec<tailwater_api::mvccpb::Event>, after: &mut i64) -> anyhow::Result<()> {
         let first = events.first().and_then(|event| event.kv.as_ref()).context("an event has a key")?.mod_revision;
         anyhow::ensure!(first > *after, "revision {first} comes after {after}");
@@ -53,7 +53,7 @@ impl State {
                 anyhow::ensure!(before == Some(prev), "prev_kv {prev:?}, but the state has {before:?}");
             }
             if event.r#type == 0 {
-                // Each version follows the last one: nothing is missing, nothing comes twice.
+                // Versions must be consecutive, which rules out gaps and duplicates.
                 let version = before.map_or(0, |kv| kv.version) + 1;
                 anyhow::ensure!(kv.version == version, "version {} of {kv:?} where {version} is next", kv.version);
                 self.0.insert(kv.key.to_vec(), kv);
@@ -65,7 +65,7 @@ impl State {
     }
 }
 
-/// A list, asked for again while the replica says that it is unavailable, as clients do: a busy machine loses its leader.
+/// Lists, and retries on Unavailable as real clients do. On a busy machine, the cell can lose its leader.
 async fn patient(channel: &Channel, range: pb::RangeRequest) -> anyhow::Result<(Vec<KeyValue>, i64)> {
     let begin = Instant::now();
     loop {
@@ -82,7 +82,7 @@ fn is_unavailable(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable)
 }
 
-/// One client: lists here, watches there, and compares with a list later on.
+/// Lists on `here` and watches on `there`, then compares the result with a later list.
 async fn list_here_watch_there(here: Channel, there: Channel, serializable: bool) -> anyhow::Result<usize> {
     let (pairs, mut at) = patient(&here, pb::RangeRequest { serializable, ..prefix(PREFIX) }).await?;
     let mut state = State::of(pairs);
@@ -99,10 +99,11 @@ async fn list_here_watch_there(here: Channel, there: Channel, serializable: bool
     Ok(events)
 }
 
-/// List on replica A at R, watch on replica B from R+1: every change exactly once.
+/// Lists on one replica at revision R and watches on another from R+1, under mixed writes. Versions must be
+/// consecutive, prev_kv must match, and the watched state must equal a later list. Uses 48 clients (full run: 2,400).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_goes_on_as_a_watch_on_any_other_replica() -> anyhow::Result<()> {
-    let Some(tier) = plan("a_list_goes_on_as_a_watch_on_any_other_replica").start().await? else { return Ok(()) };
+async fn a_watch_continues_a_list_from_any_other_replica() -> anyhow::Result<()> {
+    let Some(tier) = plan("a_watch_continues_a_list_from_any_other_replica").start().await? else { return Ok(()) };
     let mut random = StdRng::seed_from_u64(seed());
     let shape = Shape { prefix: PREFIX, groups: 5, keys: 4, value_bytes: 64, mixed: true };
     let replicas = replicas(&tier)?;
@@ -132,7 +133,8 @@ async fn a_list_goes_on_as_a_watch_on_any_other_replica() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// A compaction that has been acknowledged is effective for every read that starts later, on every replica.
+/// Once a compaction is acknowledged, every replica must reject reads below that revision and serve reads at it.
+/// Compacts 15 times (full run: 500), through each replica in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_is_effective_everywhere_once_it_is_acknowledged() -> anyhow::Result<()> {
     let plan = plan("a_compaction_is_effective_everywhere_once_it_is_acknowledged");
@@ -159,7 +161,7 @@ async fn a_compaction_is_effective_everywhere_once_it_is_acknowledged() -> anyho
     Ok(())
 }
 
-/// Reads below `revision` say that they are too late, reads at it are answered, and so are watches.
+/// Checks that reads and watches below `revision` fail as compacted, and that those at `revision` succeed.
 async fn compacted_on(replica: &Channel, revision: i64) -> anyhow::Result<()> {
     for serializable in [false, true] {
         let below = pb::RangeRequest { revision: revision - 1, serializable, ..prefix(PREFIX) };
@@ -184,7 +186,7 @@ async fn compacted_on(replica: &Channel, revision: i64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Progress on every replica speaks of what was sent: with nothing to match it reaches the newest write.
+/// On every replica, a watch that matches no events must still get progress up to the newest write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn progress_reaches_every_replica() -> anyhow::Result<()> {
     let Some(tier) = plan("progress_reaches_every_replica").start().await? else { return Ok(()) };

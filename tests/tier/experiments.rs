@@ -1,4 +1,5 @@
-//! The load generator's experiments on the tier, small: that they run, and what does not depend on how busy a machine is.
+//! Runs small versions of the load generator's tier experiments, and checks the results that don't depend on machine
+//! load.
 
 use std::path::PathBuf;
 
@@ -8,7 +9,7 @@ use tokio::process::Command;
 
 use crate::run::{Plan, Standing, say, standing};
 
-/// `tailwater-bench`: env `TAILWATER_BENCH`, or the one of this build.
+/// Finds `$TAILWATER_BENCH`, or else this build's `tailwater-bench`.
 fn bench() -> Option<PathBuf> {
     if let Some(path) = std::env::var_os("TAILWATER_BENCH").filter(|path| !path.is_empty()) {
         return Some(path.into());
@@ -18,7 +19,7 @@ fn bench() -> Option<PathBuf> {
     path.is_file().then_some(path)
 }
 
-/// The experiment's output; none when it can't run here, which has been said then.
+/// Runs an experiment and returns its output, or `None` if it is skipped.
 async fn run(experiment: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
     if standing() != Standing::Fanouts {
         return Ok(None);
@@ -40,7 +41,7 @@ async fn run(experiment: &str, arguments: &[&str]) -> anyhow::Result<Option<Stri
     Ok(Some(said.into_owned()))
 }
 
-/// Stalled watches and lists hold no more than the bound, and get everything when they read on.
+/// Stalled watches and lists stay within the memory bound, and get all their data once they resume reading.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_clients_stay_within_the_bound() -> anyhow::Result<()> {
     let small = ["--watch-memory-bytes=16777216", "--streams=100", "--lists=10", "--listed=1000", "--ranges=40"];
@@ -50,7 +51,7 @@ async fn stalled_clients_stay_within_the_bound() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The leader sends as much for four fanouts behind one relay as for one fanout.
+/// The leader sends as many bytes for a relay with four fanouts as for a single fanout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relay_costs_the_leader_as_much_as_one_fanout() -> anyhow::Result<()> {
     let small = ["--rounds=1", "--seconds=1", "--rate=100", "--members=1"];

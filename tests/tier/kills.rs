@@ -1,4 +1,4 @@
-//! Fanouts and what they follow are killed and stopped at random, while clients watch and write.
+//! Kills and stops fanouts and their upstreams at random, while clients watch and write.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::run::{Plan, Tier, acceptance, number, say, scaled, seed};
 use crate::watchers::{Amount, Interruption, Watchers, build};
 
 const PREFIX: &str = "/w/";
-/// How long a victim is away, at least.
+/// Minimum downtime of a killed or stopped node.
 const AWAY: Duration = Duration::from_millis(400);
-/// When it is asked how long the watchers of a drained fanout were not live: longer than that would still be seen.
+/// Time after a drain at which the watchers' interruptions are collected. Longer interruptions are counted as silent.
 const SETTLED_AFTER: Duration = Duration::from_millis(2500);
 
-/// The events of a round.
+/// The fault that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     KillFanout,
@@ -29,7 +29,7 @@ enum Fault {
     StopRelay,
     KillMember,
     StopMember,
-    /// A fanout and one of its sources at once.
+    /// Kills a fanout and one of its sources at once.
     KillBoth,
 }
 
@@ -43,10 +43,11 @@ const FAULTS: [Fault; 7] = [
     Fault::KillBoth,
 ];
 
-/// The tier: a relay at slot 3, and behind it three fanouts that clients use: behind the relay first, or beside it.
+/// The tier has a relay in slot 3 and three fanouts for clients. Two of them prefer the relay, and one prefers the
+/// members.
 ///
-/// Without a leader for three election timeouts watches that require one end, as etcd's do. A build for tests on a machine
-/// that does other things beside may take that long for an election at the default of a second.
+/// As in etcd, watches that require a leader end after three election timeouts without one. With the default of one
+/// second, a debug build on a busy machine may need that long for an election, so the short run doubles the timeout.
 fn plan() -> Plan {
     let patience = scaled("--election-timeout=2000", "--election-timeout=1000");
     let fanout = |upstream: &[usize]| Fanout::following(upstream.iter().copied()).with(&[patience]);
@@ -62,7 +63,7 @@ struct Run {
     tier: Tier,
     watchers: Watchers,
     random: StdRng,
-    /// Fanouts that were hit so far.
+    /// Number of fanout faults so far.
     hits: usize,
     interruptions: Vec<Interruption>,
 }
@@ -84,7 +85,7 @@ impl Run {
     async fn round(&mut self, fault: Fault) -> anyhow::Result<()> {
         let members = self.tier.members.clone();
         let member = self.one_of(&members);
-        // By turns: in a few rounds chance might spare all that have watchers.
+        // Pick fanouts in turn. In a short run, random picks might miss all those that have watchers.
         let fanout = self.serving()[self.hits % self.serving().len()];
         self.hits += usize::from(matches!(fault, Fault::KillFanout | Fault::DrainFanout | Fault::KillBoth));
         let source = if self.random.random_bool(0.5) { self.relay() } else { member };
@@ -119,7 +120,7 @@ impl Run {
         self.tier.cluster.restart(slot).await
     }
 
-    /// SIGTERM to a fanout with watchers; notes how long they were not live.
+    /// Sends SIGTERM to a fanout, and records how long its watchers were interrupted.
     async fn drain(&mut self, slot: usize) -> anyhow::Result<()> {
         let status = self.tier.cluster.status(slot).await.context("it serves")?;
         let id = status.header.context("an answer has a header")?.member_id;
@@ -132,7 +133,7 @@ impl Run {
     }
 }
 
-/// The faults of all rounds: each kind as often, in any order.
+/// Returns one fault per round, evenly distributed over the kinds and shuffled.
 fn faults(rounds: usize, random: &mut StdRng) -> Vec<Fault> {
     let mut faults: Vec<Fault> = FAULTS.iter().copied().cycle().take(rounds).collect();
     faults.shuffle(random);
@@ -154,8 +155,14 @@ fn report(interruptions: &[Interruption]) -> Option<u64> {
     Some(median)
 }
 
-/// Random kill -9 and SIGTERM of fanouts, of relays and of members: no watcher misses, gets twice or out of order, or is
-/// ended so that Kubernetes lists again.
+/// Sends SIGKILL or SIGTERM to fanouts, a relay and members, one or two at a time, while writing through all nodes.
+///
+/// The watchers use Go's clientv3 as Kubernetes does: they require a leader, use prev_kv and request progress. Their
+/// events are compared with a member's log. None may be missed, duplicated, reordered, altered, split from its revision
+/// or sent after a progress notification that covers it. No watch may end in a way that makes Kubernetes list again.
+/// After a drain, the median of the watchers' longest event delays must be at most 2 s (full run: 1 s).
+///
+/// Runs 7 rounds with 50 watchers (full run: 100 rounds with 1,000). `TIER_ROUNDS=n` sets the number of rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_of_killed_fanouts_lose_nothing() -> anyhow::Result<()> {
     let Some(program) = build()? else {
@@ -199,12 +206,12 @@ async fn watchers_of_killed_fanouts_lose_nothing() -> anyhow::Result<()> {
     ));
     anyhow::ensure!(verdict.moves > 0, "no watcher ever lost its replica: this tested nothing");
     match report(&run.interruptions) {
-        // A build for tests on a machine that does other things beside is only looked at roughly.
+        // The short run has a looser limit, to allow for a debug build on a busy machine.
         Some(median) => anyhow::ensure!(
             median <= scaled(2000, 1000),
             "after a drain watchers were live again after {median} ms in the median"
         ),
-        // Of few rounds the one drain may meet the fanout that all watchers have just left.
+        // The only drain of a short run may hit a fanout that all watchers have just left.
         None => anyhow::ensure!(!acceptance(), "no fanout that was drained had watchers"),
     }
     run.tier.cluster.finish();

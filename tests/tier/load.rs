@@ -1,4 +1,4 @@
-//! Puts at a fixed rate, whatever becomes of those before; and as many as a cluster takes.
+//! Write loads: open-loop at a fixed rate, or as fast as the cluster allows.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -15,21 +15,21 @@ use crate::client::{kv, revision};
 
 /// How long a request may take.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// Requests that may be under way; more would only hide that they wait.
+/// Maximum number of requests in flight. A higher limit would only hide a backlog.
 const UNDER_WAY_MAX: usize = 4096;
-/// Digits of the time of sending with which each value begins.
+/// Length of the send timestamp at the start of each value.
 const TIME_DIGITS: usize = 20;
 
-/// The value of all puts.
+/// The keys and values that a load writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
     /// Keys are `{prefix}{group:03}/{key:03}`.
     pub(crate) prefix: &'static str,
     pub(crate) groups: u64,
-    /// In each group.
+    /// Number of keys per `{group}` prefix.
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
-    /// Some write two keys of a group, and some delete one.
+    /// Whether to mix in two-key writes and deletes.
     pub(crate) mixed: bool,
 }
 
@@ -55,7 +55,7 @@ impl Shape {
     }
 }
 
-/// A value that begins with the time.
+/// Returns a value that starts with the current time.
 pub(crate) fn value(length: usize) -> Bytes {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is after 1970");
     let mut value = format!("{:0TIME_DIGITS$}", since.as_nanos()).into_bytes();
@@ -67,12 +67,12 @@ pub(crate) fn value(length: usize) -> Bytes {
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) answered: AtomicU64,
-    /// The newest revision that a writer was told of.
+    /// The newest acknowledged revision.
     pub(crate) newest: AtomicI64,
     failed: Mutex<BTreeMap<String, u64>>,
 }
 
-/// Writers while they run.
+/// The running writers.
 pub(crate) struct Puts {
     stop: Arc<AtomicBool>,
     pub(crate) counts: Arc<Counts>,
@@ -80,17 +80,17 @@ pub(crate) struct Puts {
 }
 
 impl Puts {
-    /// Sends `per_second` writes by turns through `channels`.
+    /// Sends `per_second` writes per second, round-robin over `channels`.
     pub(crate) fn start(channels: Vec<Channel>, per_second: u64, shape: Shape) -> Self {
         let (stop, counts) = (Arc::new(AtomicBool::new(false)), Arc::new(Counts::default()));
         let task = tokio::spawn(open(channels, per_second, shape, Arc::clone(&stop), Arc::clone(&counts)));
         Self { stop, counts, task }
     }
 
-    /// Stops; how many were answered, and the errors by text.
+    /// Stops the load. Returns the number of successful writes, and the count of each error message.
     ///
     /// # Errors
-    /// When requests did not end, or too many waited.
+    /// When a request task failed, or too many requests were in flight.
     pub(crate) async fn end(self) -> anyhow::Result<(u64, BTreeMap<String, u64>)> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await??;
@@ -139,10 +139,10 @@ async fn open(
     Ok(())
 }
 
-/// Writes per second that as many writers as there are lanes reach, each waiting for its answer.
+/// Measures the writes per second of 64 writers that each wait for their response.
 ///
 /// # Errors
-/// A write's.
+/// When a write fails.
 pub(crate) async fn greatest_rate(channels: &[Channel], time: Duration, shape: &Shape) -> anyhow::Result<u64> {
     const LANES: u64 = 64;
     let begin = Instant::now();
@@ -166,10 +166,10 @@ pub(crate) async fn greatest_rate(channels: &[Channel], time: Duration, shape: &
     Ok(count * 1000 / u64::try_from(begin.elapsed().as_millis())?.max(1))
 }
 
-/// Writes `count` revisions of `shape`, as fast as they are taken; the first and the last.
+/// Writes `count` revisions of `shape` as fast as possible. Returns the first and the last revision.
 ///
 /// # Errors
-/// A write's.
+/// When a write fails.
 pub(crate) async fn fill(channels: &[Channel], count: u64, shape: &Shape) -> anyhow::Result<(i64, i64)> {
     const LANES: u64 = 64;
     let mut lanes = JoinSet::new();
@@ -194,10 +194,10 @@ pub(crate) async fn fill(channels: &[Channel], count: u64, shape: &Shape) -> any
     Ok(ends)
 }
 
-/// Waits until a write that is sent from now on is answered.
+/// Waits until one more write is acknowledged.
 ///
 /// # Errors
-/// After `limit`.
+/// When no write is acknowledged within `limit`.
 pub(crate) async fn next_write(counts: &Counts, limit: Duration) -> anyhow::Result<()> {
     let (begin, before) = (Instant::now(), counts.answered.load(Ordering::Relaxed));
     while counts.answered.load(Ordering::Relaxed) <= before {
@@ -207,10 +207,10 @@ pub(crate) async fn next_write(counts: &Counts, limit: Duration) -> anyhow::Resu
     Ok(())
 }
 
-/// `channels` of `urls`.
+/// Returns a channel for each URL.
 ///
 /// # Errors
-/// When one is not a URL.
+/// When a URL is invalid.
 pub(crate) fn channels(urls: &[String]) -> anyhow::Result<Vec<Channel>> {
     urls.iter().map(|url| tailwater_tests::cluster::connect(url).context("a channel")).collect()
 }

@@ -1,9 +1,15 @@
-//! Members, fanouts and relays as processes of their own, seen through public clients.
+//! Runs three members, fanouts and relays as separate processes on localhost, and tests them through public clients.
+//! Links between nodes go through the same proxies as in `tests/cluster`.
 //!
-//! * `ACCEPTANCE=1` runs the full counts of issue 4; `TIER_ROUNDS=n` another number of kills.
-//! * `TIER=members` puts plain members in the place of fanouts, `TIER=etcd` members of a real etcd (`ETCD`, or `etcd` on
-//!   PATH): what is true of fanouts in these tests is true there too, but for what only fanouts can do, which is left out.
-//! * `SEED=n` repeats the choices, though not the timing.
+//! * `ACCEPTANCE=1` selects the full run. Use a release build (`TAILWATER=target/release/tailwater`), and pass
+//!   `--nocapture` to see the measurements.
+//! * `TIER_ROUNDS`, `TIER_KEYS` and `TIER_REVISIONS` set the size of the tests in `kills`, `start` and `behind`.
+//! * `TIER=members` replaces the fanouts with members. `TIER=etcd` uses etcd members throughout (`ETCD`, or `etcd` on
+//!   PATH). The same checks apply, but tests of fanout-only features are skipped.
+//! * `SEED=n` repeats the random choices, such as the order of faults, but not the timing.
+//!
+//! The timed tests in `region`, `start` and `behind` don't run alongside other tests of this suite. Even so, a missed
+//! time limit means little if the machine is busy with other work.
 
 mod behind;
 mod client;

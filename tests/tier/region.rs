@@ -1,4 +1,5 @@
-//! A region far away: a relay behind 80 ms, and a fanout behind the relay that the region's clients use.
+//! A remote region: a relay with an 80 ms round trip to the members, and a fanout that follows it and serves local
+//! clients.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +10,13 @@ use tonic::transport::Channel;
 use crate::client::{Watch, kv, list, prefix, put};
 use crate::run::{Plan, Tier, say, scaled};
 
-/// There and back, half of it each way.
+/// Round-trip time to the region, split evenly between the directions.
 const ROUND_TRIP: Duration = Duration::from_millis(80);
-/// A local answer takes less than half of the way there. (A busy machine of two CPUs takes that long to do nothing.)
+/// Limit for a local response: half the one-way delay. A busy two-CPU machine can take that long just to schedule a
+/// process.
 const LOCAL_MAX: Duration = Duration::from_millis(20);
 
-/// Sets the way between the region's `relay` and each of `core`.
+/// Sets the links in both directions between `relay` and every member.
 fn set_distance(tier: &Tier, relay: usize, link: Link) {
     for member in &tier.members {
         tier.cluster.links().set(relay, *member, link);
@@ -40,7 +42,7 @@ async fn reads(channel: &Channel, count: usize, serializable: bool) -> anyhow::R
     Ok(median(times))
 }
 
-/// The median times of opening a watch from now on, and of resuming one and getting the events since.
+/// Returns the median time to create a watch, and the median time to resume one and get the missed events.
 async fn watches(channel: &Channel, count: usize, from: i64, events: usize) -> anyhow::Result<(Duration, Duration)> {
     let (mut created, mut resumed) = (Vec::new(), Vec::new());
     for _ in 0..count {
@@ -58,7 +60,7 @@ async fn watches(channel: &Channel, count: usize, from: i64, events: usize) -> a
     Ok((median(created), median(resumed)))
 }
 
-/// The median times from sending a put at `writer` to its answer there and to its event at `reader`.
+/// Returns the median time from sending a put to its response at `writer`, and to its event at `reader`.
 async fn events(writer: &Channel, reader: &Channel, count: usize) -> anyhow::Result<(Duration, Duration)> {
     let mut watch = Watch::open(reader, prefix("/r/"), 0).await?;
     let (mut answers, mut arrivals) = (Vec::new(), Vec::new());
@@ -75,10 +77,12 @@ async fn events(writer: &Channel, reader: &Channel, count: usize) -> anyhow::Res
     Ok((median(answers), median(arrivals)))
 }
 
-/// Serializable reads, watches and resumes are local in the region; a linearizable read costs one round trip.
+/// In the region, serializable reads and new or resumed watches must take less than 20 ms. Linearizable reads, puts and
+/// their events need one round trip, and must take less than 2 (full run: 1.5). Local reads must continue while the
+/// link is held for a second. Each time is the median of 11 samples (full run: 101).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_reads_and_watches_locally() -> anyhow::Result<()> {
-    // Where members stand for fanouts the one that clients use is the far one itself.
+    // If members replace the fanouts, clients connect directly to the one remote member.
     let plan = Plan::new("a_region_reads_and_watches_locally").alone().fanout(Fanout::following([1, 2, 0]).as_relay());
     let plan = if crate::run::standing() == crate::run::Standing::Fanouts {
         plan.fanout(Fanout::following([3]))
@@ -95,7 +99,7 @@ async fn a_region_reads_and_watches_locally() -> anyhow::Result<()> {
     }
     list(&region, prefix("/r/")).await?;
     set_distance(&tier, relay, Link::Delayed(ROUND_TRIP / 2));
-    // What is under way over the short way, and the measured time of heartbeats, settle.
+    // Let in-flight messages arrive and the heartbeat timings adjust to the delay.
     tokio::time::sleep(Duration::from_millis(500)).await;
 
     let count = scaled(11, 101);
@@ -119,7 +123,7 @@ async fn a_region_reads_and_watches_locally() -> anyhow::Result<()> {
     for (name, time) in [("serializable read", serializable), ("new watch", created), ("resumed watch", resumed)] {
         anyhow::ensure!(time < LOCAL_MAX, "a {name} takes {time:?}: it is not local");
     }
-    // On a machine that does other things beside, a build for tests is only held to less than two.
+    // The short run allows two round trips, for a debug build on a busy machine.
     let most = ROUND_TRIP * scaled(4, 3) / 2;
     anyhow::ensure!(
         linearizable >= ROUND_TRIP,
@@ -137,7 +141,7 @@ async fn a_region_reads_and_watches_locally() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// While nothing passes between region and core for less than three election timeouts, the region goes on reading.
+/// Checks that the region keeps serving reads while it is cut off for less than three election timeouts.
 async fn silence(tier: &Tier, relay: usize, region: &Channel, from: i64) -> anyhow::Result<()> {
     set_distance(tier, relay, Link::Held);
     let until = Instant::now() + Duration::from_secs(1);
@@ -145,7 +149,7 @@ async fn silence(tier: &Tier, relay: usize, region: &Channel, from: i64) -> anyh
         let serializable = reads(region, 3, true).await?;
         let (created, resumed) = watches(region, 3, from, 20).await?;
         for time in [serializable, created, resumed] {
-            // Whatever waits for the core waits until the link is opened again.
+            // A request that needed the members would block until the link reopens.
             anyhow::ensure!(time < Duration::from_millis(500), "cut off, the region reads in {time:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! Starting a tier, and how much of everything a run does.
+//! Starts a tier and reads the run's settings from the environment.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tailwater_tests::{Kind, left_out, program};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Tiers that run at a time: those that do not measure mostly wait.
+/// Number of tiers that run concurrently. Tests that don't measure are mostly idle.
 const TIERS: u32 = 2;
 static TURNS: Semaphore = Semaphore::const_new(TIERS as usize);
 
-/// The kind of process that stands where the tests put fanouts.
+/// The kind of process that runs in the fanout slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Standing {
     Fanouts,
@@ -19,7 +19,7 @@ pub(crate) enum Standing {
     Etcd,
 }
 
-/// The kind that this run is asked to put there.
+/// Returns the kind that `TIER` selects.
 pub(crate) fn standing() -> Standing {
     match std::env::var("TIER").as_deref() {
         Ok("members") => Standing::Members,
@@ -28,12 +28,12 @@ pub(crate) fn standing() -> Standing {
     }
 }
 
-/// Whether the full counts are asked for.
+/// Whether this is a full run (`ACCEPTANCE=1`).
 pub(crate) fn acceptance() -> bool {
     std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
 }
 
-/// `short`, or with ACCEPTANCE=1 `full`.
+/// Returns `full` with `ACCEPTANCE=1`, and `short` otherwise.
 pub(crate) fn scaled<T>(short: T, full: T) -> T {
     if acceptance() { full } else { short }
 }
@@ -48,23 +48,23 @@ pub(crate) fn seed() -> u64 {
     number("SEED", rand::random())
 }
 
-/// Says something about a run that passes; the figures tell what the pass is worth.
+/// Prints measurements, which show how much a passing run covered.
 #[expect(clippy::print_stdout, reason = "the result of a run")]
 pub(crate) fn say(text: &str) {
     println!("{text}");
 }
 
-/// Members with their leader and, behind them, replicas that clients use.
+/// The members, and the fanouts that clients use.
 pub(crate) struct Tier {
     pub(crate) cluster: Cluster,
-    /// Slots of the members that stay members in every form.
+    /// Slots of the regular members, excluding any that replace fanouts.
     pub(crate) members: Vec<usize>,
-    /// Slots of the fanouts, in the order in which they were asked for.
+    /// Slots of the fanouts, in the order of the plan.
     pub(crate) fanouts: Vec<usize>,
     _turn: SemaphorePermit<'static>,
 }
 
-/// How a tier is asked for.
+/// Builder for a tier.
 pub(crate) struct Plan {
     test: &'static str,
     fanouts: Vec<Fanout>,
@@ -74,43 +74,44 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Three members for `test`.
+    /// Plans a tier of three members for `test`.
     pub(crate) fn new(test: &'static str) -> Self {
         Self { test, fanouts: Vec::new(), setup: None, only_fanouts: false, alone: false }
     }
 
-    /// A fanout behind them. Its upstream slots: members are 0 to 2, fanouts follow from 3 on as they are added.
+    /// Adds a fanout. Members have slots 0 to 2, and fanouts are numbered from 3 in the order added.
     pub(crate) fn fanout(mut self, fanout: Fanout) -> Self {
         self.fanouts.push(fanout);
         self
     }
 
-    /// Left out where other servers stand for fanouts.
+    /// Skips the test if `TIER` replaces the fanouts with other servers.
     pub(crate) fn only_fanouts(self) -> Self {
         Self { only_fanouts: true, ..self }
     }
 
-    /// No other tier runs meanwhile: the test measures.
+    /// Runs the test while no other tier runs. For tests that depend on timing.
     pub(crate) fn alone(self) -> Self {
         Self { alone: true, ..self }
     }
 
-    /// Another setup of the members; its number of members stays three.
+    /// Changes the members' setup. There must still be three members.
     pub(crate) fn members(self, change: impl FnOnce(&mut Setup)) -> Self {
         let mut setup = self.setup.unwrap_or_else(|| Setup::new(kind(), 3));
         change(&mut setup);
         Self { setup: Some(setup), ..self }
     }
 
-    /// The right to run something that starts its processes by itself.
+    /// Waits for a permit, for tests that start their own processes.
     ///
     /// # Errors
-    /// Never, as nobody takes the right away.
+    /// Never, because the semaphore is never closed.
     pub(crate) async fn turn() -> anyhow::Result<SemaphorePermit<'static>> {
         TURNS.acquire().await.context("nobody closes it")
     }
 
-    /// Starts it and waits until all serve; none when this can't run here, which has been said then.
+    /// Starts the tier and waits until all nodes serve. If the test can't run here, reports it as skipped and returns
+    /// `None`.
     ///
     /// # Errors
     /// When a process does not serve.
@@ -161,10 +162,11 @@ impl Tier {
         slots.iter().map(|slot| self.cluster.url(*slot).to_owned()).collect()
     }
 
-    /// A leader among the members proper, also where other members stand for fanouts.
+    /// Returns the leader's slot. If a member in a fanout slot is the leader, first transfers leadership to a regular
+    /// member.
     ///
     /// # Errors
-    /// When there is none.
+    /// When there is no leader.
     pub(crate) async fn lead_by_a_member(&self) -> anyhow::Result<usize> {
         let all: Vec<usize> = (0..self.cluster.size()).collect();
         let leader = self.cluster.wait_for_leader(&all).await?;

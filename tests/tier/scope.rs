@@ -10,10 +10,10 @@ use tonic::{Code, Status};
 use crate::client::{Watch, delete, kv, list, prefix, put};
 use crate::run::{Plan, say, scaled};
 
-/// The answer of a fanout that knows nobody who holds the range.
+/// The error from a fanout that knows of no replica for the range.
 const NOBODY: &str = "no replica here covers the range";
 
-/// Whether an answer was given (by another replica), or refused as it may be.
+/// Returns the response, or `None` if no replica covers the range. Any other error fails the test.
 fn given<T>(what: &str, answer: Result<T, anyhow::Error>) -> anyhow::Result<Option<T>> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
@@ -28,7 +28,7 @@ fn given<T>(what: &str, answer: Result<T, anyhow::Error>) -> anyhow::Result<Opti
     }
 }
 
-/// Puts under both prefixes, and the whole range of keys.
+/// Writes keys both inside and outside the fanouts' scope.
 async fn write(writer: &Channel, count: usize) -> anyhow::Result<()> {
     for number in 0..count {
         put(writer, &format!("/in/{:03}", number % 7), &number.to_string()).await?;
@@ -40,10 +40,14 @@ async fn write(writer: &Channel, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Inside its scope a scoped fanout is a replica like others; outside it never gives a part for the whole.
+/// Tests fanouts that hold only some prefixes, including one that follows a scoped relay.
+///
+/// Within the scope, lists, old revisions, watches with prev_kv and progress must match a member's. Outside it, a
+/// request must get the complete result or `no replica here covers the range`. Uses 20 rounds of writes (full run:
+/// 500).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scoped_fanout_answers_whole_or_not_at_all() -> anyhow::Result<()> {
-    let plan = Plan::new("a_scoped_fanout_answers_whole_or_not_at_all").only_fanouts();
+async fn a_scoped_fanout_never_returns_partial_results() -> anyhow::Result<()> {
+    let plan = Plan::new("a_scoped_fanout_never_returns_partial_results").only_fanouts();
     let plan = plan
         .fanout(Fanout::following([1, 2, 0]).holding(&["/in/"]))
         .fanout(Fanout::following([2, 0]).as_relay().holding(&["/in/", "/more/"]))
@@ -83,7 +87,7 @@ async fn inside(core: &Channel, fanout: &Channel, first: i64, last: i64) -> anyh
     let end = put(core, "/in/end", &last.to_string()).await?;
     let (theirs, ours) = (until(&mut theirs, end).await?, until(&mut ours, end).await?);
     anyhow::ensure!(theirs == ours, "the fanout watched {} events, the member {}", ours.len(), theirs.len());
-    // Nothing in scope changes, yet progress reaches what was written outside.
+    // Progress must also advance with writes outside the scope.
     let mut watch = Watch::open(fanout, prefix("/in/"), 0).await?;
     let newest = put(core, "/out/newest", "1").await?;
     list(fanout, prefix("/in/")).await?;
@@ -98,7 +102,7 @@ async fn inside(core: &Channel, fanout: &Channel, first: i64, last: i64) -> anyh
     }
 }
 
-/// Everything that a watch is sent up to `revision`.
+/// Collects a watch's events up to `revision`.
 async fn until(watch: &mut Watch, revision: i64) -> anyhow::Result<Vec<Event>> {
     let mut events: Vec<Event> = Vec::new();
     while events.last().and_then(|event| event.kv.as_ref()).is_none_or(|kv| kv.mod_revision < revision) {
@@ -107,7 +111,7 @@ async fn until(watch: &mut Watch, revision: i64) -> anyhow::Result<Vec<Event>> {
     Ok(events)
 }
 
-/// How many of four requests that reach outside of the scope were answered; those that were are right.
+/// Sends four requests that reach outside the scope. Checks the ones that are served, and returns their number.
 async fn outside(core: &Channel, fanout: &Channel, first: i64) -> anyhow::Result<usize> {
     let mut answered = 0;
     for request in [prefix("/out/"), prefix("/"), pb::RangeRequest { key: "/out/first".into(), ..Default::default() }] {
@@ -129,7 +133,7 @@ async fn outside(core: &Channel, fanout: &Channel, first: i64) -> anyhow::Result
         anyhow::ensure!(until(&mut watch, end).await? == ours, "a watch of everything lacks something");
         answered += 1;
     }
-    // A transaction is the leader's, whatever it reads.
+    // A transaction goes to the leader, regardless of the keys that it reads.
     let get = pb::request_op::Request::RequestRange(prefix("/out/"));
     let success = vec![pb::RequestOp { request: Some(get) }];
     let answer = kv(fanout).txn(pb::TxnRequest { success, ..Default::default() }).await.map_err(anyhow::Error::from);
@@ -140,7 +144,7 @@ async fn outside(core: &Channel, fanout: &Channel, first: i64) -> anyhow::Result
         };
         anyhow::ensure!(ours.kvs == list(core, prefix("/out/")).await?.0, "a transaction reads something else");
     }
-    // Writes have no scope.
+    // The scope doesn't restrict writes.
     put(fanout, "/out/from-a-scoped-fanout", "1").await?;
     Ok(answered)
 }

@@ -1,4 +1,4 @@
-//! A fanout that starts behind much data, while writes go on.
+//! Starts a fanout on a large data set while writes continue.
 
 use std::time::{Duration, Instant};
 
@@ -14,11 +14,11 @@ use crate::load::{Puts, Shape, channels, greatest_rate, value};
 use crate::run::{Plan, Standing, number, say, scaled, standing};
 
 const VALUE_BYTES: usize = 512;
-/// Keys that one transaction writes: what matters here is their number, not that of revisions.
+/// Keys per transaction. The number of keys matters here, not the number of revisions.
 const KEYS_AT_ONCE: u64 = 100;
-/// Keys that are compared at a time.
+/// Page size for comparing keys.
 const PAGE: i64 = 10_000;
-/// How soon a fanout is ready.
+/// Maximum time for a new fanout to become ready.
 const READY_MAX: Duration = Duration::from_secs(15);
 
 fn key(index: u64) -> Bytes {
@@ -66,17 +66,21 @@ async fn same(a: &Channel, b: &Channel, keys: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A fanout behind many keys with many uncompacted updates each is soon ready; meanwhile no write fails.
+/// A new fanout must be ready within 15 s while writes continue at half the maximum rate. No write may fail, and the
+/// fanout must end up with the same data as a member.
+///
+/// Uses 20,000 keys of 512 bytes with 3 uncompacted updates each. The full run uses 1,000,000 keys with 10 updates, and
+/// needs 20 GB of disk. `TIER_KEYS=n` sets the number of keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_starts_beside_writes() -> anyhow::Result<()> {
-    let plan = Plan::new("a_fanout_starts_beside_writes").alone().only_fanouts();
-    // Twice what is written: etcd's default bound is lower.
+async fn a_fanout_starts_under_writes() -> anyhow::Result<()> {
+    let plan = Plan::new("a_fanout_starts_under_writes").alone().only_fanouts();
+    // Allow at least twice the written data. etcd's default quota is too low.
     let plan = plan.members(|setup| setup.flags.push(format!("--quota-backend-bytes={}", 24u64 << 30)));
     let Some(mut tier) = plan.start().await? else { return Ok(()) };
     debug_assert_eq!(standing(), Standing::Fanouts);
     let keys = number("TIER_KEYS", scaled(20_000, 1_000_000));
     let members = channels(&tier.urls(&tier.members))?;
-    // Once made, then updated.
+    // Each key is created once and then updated.
     let updates = scaled(3, 10);
     fill(&members, keys, updates + 1).await?;
     let shape = Shape { prefix: "/load/", groups: 10, keys: 100, value_bytes: VALUE_BYTES, mixed: false };
@@ -101,15 +105,16 @@ async fn a_fanout_starts_beside_writes() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Members that have started again hold few of the values that were compacted in memory; a fanout below them gets all of them.
+/// After a restart, members have few of the values from before a compaction in memory. A new fanout must still get them
+/// all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_starts_behind_members_that_have_started_again() -> anyhow::Result<()> {
+async fn a_fanout_starts_from_restarted_members() -> anyhow::Result<()> {
     const KEYS: u64 = 2000;
-    let plan = Plan::new("a_fanout_starts_behind_members_that_have_started_again").only_fanouts();
+    let plan = Plan::new("a_fanout_starts_from_restarted_members").only_fanouts();
     let Some(mut tier) = plan.start().await? else { return Ok(()) };
     let members = channels(&tier.urls(&tier.members))?;
     fill(&members, KEYS, 1).await?;
-    // Compacted on every member once each of them has been asked.
+    // Compact through each member, so that every member has finished compacting.
     for member in &members {
         let (_, revision) = list(member, pb::RangeRequest { count_only: true, ..prefix("/s/") }).await?;
         kv(member).put(pb::PutRequest { key: "other".into(), ..Default::default() }).await?;

@@ -1,4 +1,5 @@
-//! The program of resuming watchers of the official Go client (`watchers/`), built and driven.
+//! Builds and controls the Go program in `watchers/`, which runs resuming watchers with etcd's official client. Run `go
+//! test ./...` there to test only its checker.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -11,16 +12,16 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// How long the program may take to answer; it has shorter limits of its own.
+/// Timeout for the program's replies. Its internal timeouts are shorter.
 const ANSWER_SECONDS_MAX: u64 = 300;
 
 /// Whether the program has been built.
 static BUILT: Mutex<bool> = Mutex::new(false);
 
-/// Builds the program after its own tests have passed; none when Go is not installed.
+/// Runs the program's tests, then builds it. Returns `None` if Go isn't installed.
 ///
 /// # Errors
-/// When it does not build.
+/// When the tests or the build fail.
 pub(crate) fn build() -> anyhow::Result<Option<PathBuf>> {
     let go = |arguments: &[&str]| {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tier/watchers");
@@ -43,13 +44,13 @@ pub(crate) fn build() -> anyhow::Result<Option<PathBuf>> {
     Ok(Some(program))
 }
 
-/// The events that all watchers were sent, compared with the log.
+/// The result of comparing all watchers' events with the log.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Verdict {
     pub(crate) watchers: u64,
     pub(crate) log: u64,
     pub(crate) events: u64,
-    /// How often a watcher went on with another replica.
+    /// Number of times that a watcher resumed on another replica.
     pub(crate) moves: u64,
     missed: u64,
     duplicate: u64,
@@ -62,7 +63,7 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    /// Fails unless all is as it must be.
+    /// Fails if there was any violation.
     ///
     /// # Errors
     /// The first violations.
@@ -73,24 +74,24 @@ impl Verdict {
     }
 }
 
-/// For how long each watcher of a drained replica was not live.
+/// How long each watcher of a drained replica was interrupted.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Interruption {
     pub(crate) watchers: usize,
-    /// Ascending.
+    /// The interruptions, in ascending order.
     pub(crate) milliseconds: Vec<u64>,
-    /// Those that had got nothing yet when they were asked.
+    /// Number of watchers that still hadn't received anything when the measurement ended.
     pub(crate) silent: usize,
 }
 
-/// How many watchers of what.
+/// The number of watchers, and the keys that they watch.
 #[derive(Clone, Debug)]
 pub(crate) struct Amount {
     pub(crate) watchers: usize,
     pub(crate) clients: usize,
     pub(crate) prefix: &'static str,
     pub(crate) groups: u64,
-    /// First revision.
+    /// The start revision.
     pub(crate) from: i64,
 }
 
@@ -102,11 +103,11 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    /// Starts `program` on the replicas at `endpoints`, and returns when every watch is created. In the end the log is
-    /// read from `log`.
+    /// Starts `program` against `endpoints`, and returns once every watch is created. `log` lists the endpoints to read
+    /// the final log from.
     ///
     /// # Errors
-    /// When they are not.
+    /// When the watches can't be created.
     pub(crate) async fn start(
         program: &Path,
         endpoints: &[String],
@@ -133,7 +134,7 @@ impl Watchers {
         Ok(watchers)
     }
 
-    /// Begins to judge how long those that `member` serves are not live.
+    /// Starts measuring the interruption of the watchers that `member` serves.
     ///
     /// # Errors
     /// When the program has ended.
@@ -141,7 +142,7 @@ impl Watchers {
         self.say(&format!("drain {member}")).await
     }
 
-    /// Ends what [`Watchers::judge`] began.
+    /// Ends the measurement that [`Watchers::judge`] started, and returns it.
     ///
     /// # Errors
     /// When the program has ended.
@@ -150,7 +151,7 @@ impl Watchers {
         self.answer().await
     }
 
-    /// Waits until all watchers have `revision`, the log's last, and compares.
+    /// Waits until all watchers reach the final `revision`, then compares their events with the log.
     ///
     /// # Errors
     /// When the log can't be read.

@@ -1,4 +1,4 @@
-//! Clients of a cluster whose processes are replaced: some write through all of them, and one watches through a fanout.
+//! The load during an upgrade: writers that use all nodes, and one watcher on a fanout.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,16 +15,16 @@ const PREFIX: &str = "upgrade/";
 const PREFIX_END: &str = "upgrade0";
 const WRITERS: usize = 4;
 const REQUEST_MAX: Duration = Duration::from_secs(5);
-/// Between two writes of a writer.
+/// Pause between two writes of a writer.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Numbers by key.
+/// A shared map from keys to revisions or counts.
 type Keys = Arc<Mutex<BTreeMap<String, i64>>>;
 
 pub(crate) struct Load {
-    /// The revision of each write that was answered. No key is written twice.
+    /// The revision of each acknowledged write. No key is written twice.
     answered: Keys,
-    /// How often the watch has shown each key.
+    /// Number of events that the watch delivered for each key.
     seen: Keys,
     writers: JoinSet<()>,
     _watcher: JoinSet<()>,
@@ -43,12 +43,12 @@ impl Load {
         Self { answered, seen, writers, _watcher: watcher }
     }
 
-    /// How many writes were answered.
+    /// Number of acknowledged writes.
     pub(crate) fn answered(&self) -> usize {
         self.answered.lock().expect("nobody panics with the lock").len()
     }
 
-    /// Waits until so many writes were answered.
+    /// Waits until `answered` writes have been acknowledged.
     pub(crate) async fn wait_for(&self, answered: usize, patience: Duration) -> anyhow::Result<()> {
         let begin = Instant::now();
         while self.answered() < answered {
@@ -58,7 +58,8 @@ impl Load {
         Ok(())
     }
 
-    /// Ends the load. Every write that was answered must be there on all processes, and the watch has shown it once.
+    /// Stops the load. Every acknowledged write must exist on all nodes, and the watch must have delivered it exactly
+    /// once.
     pub(crate) async fn finish(mut self, cluster: &Cluster, patience: Duration) -> anyhow::Result<()> {
         self.writers.shutdown().await;
         let answered = self.answered.lock().expect("nobody panics with the lock").clone();

@@ -1,7 +1,10 @@
-//! A cluster of the first release becomes one of this release, while clients write and watch.
+//! Upgrades a cluster from the first release to this one, while clients write and watch.
 //!
-//! `build.sh` makes the program of the first release from the history of this repository. `scripts/test.sh` runs it, and names
-//! the program in `TAILWATER_RELEASED`. Without that, nothing is tested here.
+//! Three members and a fanout are replaced one by one, and one member is rolled back along the way. No write or event
+//! may be lost. Once all members are upgraded, the old program must refuse to start on their data.
+//!
+//! `build.sh` builds the first release from this repository's history. `scripts/test.sh` runs that script and passes
+//! the program's path in `TAILWATER_RELEASED`. Without this variable, the test is skipped.
 
 mod load;
 
@@ -17,27 +20,27 @@ use tailwater_transport::{LinkConfig, fetch_text};
 
 /// How long anything may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Writes that must be answered before the next process is stopped.
+/// Number of writes that must succeed before the next process is stopped.
 const WRITES: usize = 50;
 
 fn released() -> Option<PathBuf> {
     let path = std::env::var_os("TAILWATER_RELEASED").filter(|path| !path.is_empty());
     if path.is_none() {
         let reason = "skipped: upgrades from the first release, since TAILWATER_RELEASED doesn't name its program";
-        // Not through a print macro: the test runner would keep its output to itself when the test passes.
+        // Avoid the print macros: the test runner hides their output when a test passes.
         writeln!(std::io::stderr(), "{reason}").expect("standard error can be written");
     }
     path.map(PathBuf::from)
 }
 
-/// The format level that a member shows; releases that don't know levels show none.
+/// Returns the format level that a member reports, or 0 for releases that predate format levels.
 async fn level(cluster: &Cluster, slot: usize) -> anyhow::Result<u64> {
     let text = fetch_text(cluster.url(slot), "/status", PATIENCE, &LinkConfig::default()).await?;
     let status: serde_json::Value = serde_json::from_str(&text)?;
     Ok(status["node"]["format_level"].as_u64().unwrap_or(0))
 }
 
-/// Stops a process, starts this program or another one in its place, and waits until writes go on.
+/// Restarts a node with `program` (`None` means this release), and waits until writes resume.
 async fn replace(cluster: &mut Cluster, slot: usize, program: Option<&PathBuf>, load: &Load) -> anyhow::Result<()> {
     cluster.stop(slot).await?;
     cluster.set_program(slot, program.cloned());
@@ -46,7 +49,7 @@ async fn replace(cluster: &mut Cluster, slot: usize, program: Option<&PathBuf>, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_upgraded_under_load_and_has_a_way_back_until_the_last_member() -> anyhow::Result<()> {
+async fn an_upgrade_under_load_can_be_rolled_back_until_the_last_member() -> anyhow::Result<()> {
     let Some(released) = released() else { return Ok(()) };
     let mut cluster = Cluster::new(Setup::new(Kind::Tailwater, 3)).await?;
     let fanout = cluster.add_fanout(Fanout::following(0..3)).await?;
@@ -60,13 +63,13 @@ async fn a_cluster_is_upgraded_under_load_and_has_a_way_back_until_the_last_memb
     let load = Load::start(cluster.urls(), cluster.url(fanout));
     load.wait_for(WRITES, PATIENCE).await?;
 
-    // A release that turns out to be no good is taken back.
+    // Upgrade part of the cluster, then roll one member back.
     replace(&mut cluster, fanout, None, &load).await?;
     replace(&mut cluster, 0, None, &load).await?;
     replace(&mut cluster, 1, None, &load).await?;
     assert_eq!((level(&cluster, 0).await?, level(&cluster, 1).await?), (1, 1), "member 2 runs the first release");
     replace(&mut cluster, 0, Some(&released), &load).await?;
-    // And the next one is better.
+    // Now complete the upgrade.
     replace(&mut cluster, 0, None, &load).await?;
     replace(&mut cluster, 2, None, &load).await?;
 
@@ -80,7 +83,7 @@ async fn a_cluster_is_upgraded_under_load_and_has_a_way_back_until_the_last_memb
     load.wait_for(load.answered() + WRITES, PATIENCE).await?;
     load.finish(&cluster, PATIENCE).await?;
 
-    // From here on there is no way back.
+    // Rolling back is no longer possible.
     cluster.stop(0).await?;
     cluster.set_program(0, Some(released));
     cluster.launch(0)?;

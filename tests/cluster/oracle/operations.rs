@@ -1,9 +1,9 @@
-//! Operations against the log.
+//! Checks client operations against the log.
 //!
-//! Every answer carries a revision, and the log says what each revision did. So reads can be compared with the state at
-//! their revision, each acknowledged write with its record, and real time with the order of revisions. That is strict
-//! serializability over all keys, given the revisions; the outside checker looks at the same history key by key
-//! and takes no revision for granted.
+//! Every response carries a revision, and the log shows what each revision changed. So each read is compared with the
+//! state at its revision, each acknowledged write with its record, and real-time order with revision order. Given the
+//! revisions, this proves strict serializability across all keys. Porcupine checks the same history key by key, without
+//! trusting the revisions.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ pub(crate) fn operations(record: &Record) -> anyhow::Result<()> {
     real_time(record)
 }
 
-/// The client that was told that it wrote a revision; the last one where several were.
+/// Maps each revision to the index of the write that was acknowledged with it. If there are several, the last one wins.
 pub(crate) fn claimed(record: &Record) -> BTreeMap<i64, usize> {
     let acknowledged = |(index, operation): (usize, &Operation)| {
         operation.answer().filter(|answer| answer.wrote).map(|answer| (answer.revision, index))
@@ -62,7 +62,7 @@ fn changes(record: &Record) -> BTreeMap<i64, Change> {
     changes
 }
 
-/// Where each value was written.
+/// Maps each value to the revision that wrote it.
 fn values(record: &Record) -> anyhow::Result<BTreeMap<String, i64>> {
     let mut values = BTreeMap::new();
     for event in record.log.iter().filter(|event| is_put(event)) {
@@ -110,12 +110,12 @@ fn answer(operation: &Operation, states: &States, changes: &BTreeMap<i64, Change
     Ok(())
 }
 
-/// The changes of a write that was done.
+/// The changes that a write makes if it takes effect.
 fn intended(operation: &Operation) -> Change {
     operation.keys.iter().map(|key| (key.clone(), operation.value().map(str::to_owned))).collect()
 }
 
-/// Each change must be one that somebody asked for, once.
+/// Checks that each change in the log comes from a client request, and that no request was applied twice.
 fn phantoms(record: &Record, changes: &BTreeMap<i64, Change>, claimed: &BTreeMap<i64, usize>) -> anyhow::Result<()> {
     let mut possible: BTreeMap<Change, usize> = BTreeMap::new();
     for operation in record.operations.iter().filter(|operation| operation.outcome == Outcome::Unknown) {
@@ -131,17 +131,18 @@ fn phantoms(record: &Record, changes: &BTreeMap<i64, Change>, claimed: &BTreeMap
     Ok(())
 }
 
-/// Whatever began after an answer came is at its revision or above; a write above.
+/// An operation that starts after a response must have at least that response's revision. A write must have a higher
+/// one.
 fn real_time(record: &Record) -> anyhow::Result<()> {
     let mut ends: Vec<(u64, i64, usize)> = Vec::new();
     for (index, operation) in record.operations.iter().enumerate() {
-        // A serializable read tells of a revision that was applied, so it counts as seen.
+        // Serializable reads count too, because the revision that they report has been applied.
         ends.extend(operation.answer().map(|answer| (operation.end, answer.revision, index)));
     }
     ends.sort_unstable();
     let mut ended = ends.into_iter().peekable();
     let mut newest: Option<(i64, usize)> = None;
-    // By call time already.
+    // The operations are already sorted by start time.
     for operation in record.operations.iter().filter(|operation| operation.is_linearizable()) {
         let Some(Answer { revision, wrote, .. }) = operation.answer() else { continue };
         while let Some((_, seen, index)) = ended.next_if(|(end, ..)| *end < operation.call) {

@@ -1,14 +1,14 @@
-//! A watcher's streams against the log.
+//! Checks a watcher's streams against the log.
 
 use tailwater_api::mvccpb::Event;
 
 use crate::history::{Record, Session, Watched, kv};
 use crate::workload::PREFIX;
 
-/// Checks all streams of one watcher, which began at revision 1 and was sent everything in the end.
+/// Checks all streams of one watcher, which must have received every event since revision 1.
 ///
 /// # Errors
-/// The first violation; it begins with the guarantee's name.
+/// The first violation. The message starts with the guarantee's name.
 pub(crate) fn watched(watched: &Watched, record: &Record) -> anyhow::Result<()> {
     let log: Vec<&Event> = record.log.iter().filter(|event| kv(event).key.starts_with(PREFIX.as_bytes())).collect();
     let mut cursor = 0;
@@ -35,7 +35,7 @@ pub(crate) fn watched(watched: &Watched, record: &Record) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Names what is wrong with an event that is not the next one of the log.
+/// Describes how an event differs from the next one in the log.
 fn difference(event: &Event, expected: Option<&Event>) -> String {
     let Some(expected) = expected else { return format!("unique: more events than the log has: {event:?}") };
     let (got, due) = (kv(event), kv(expected));
@@ -51,9 +51,9 @@ fn difference(event: &Event, expected: Option<&Event>) -> String {
     }
 }
 
-/// The rules for one stream by itself.
+/// Checks the rules that apply within a single stream.
 fn one(session: &Session) -> anyhow::Result<()> {
-    // Everything up to here was promised to have come.
+    // No more events may arrive at or below this revision.
     let mut promised = session.start - 1;
     let mut last: Option<i64> = None;
     for reply in &session.replies {

@@ -1,4 +1,4 @@
-//! Requests of the service Auth. Auth stays off, as turning it on would refuse everything else.
+//! Requests for the Auth service. Auth stays disabled, because all other requests would otherwise be rejected.
 
 use tailwater_api::{authpb, etcdserverpb as pb};
 

@@ -1,4 +1,5 @@
-//! Requests of the services Cluster and Maintenance. What would take away the quorum or stop writes is taken back at once.
+//! Requests for the Cluster and Maintenance services. Changes that could break the quorum or block writes are undone
+//! immediately.
 
 use tailwater_api::etcdserverpb as pb;
 
@@ -16,7 +17,7 @@ const URLS: [&str; 6] = [
 ];
 
 impl Generator {
-    /// Adds a learner that never starts, gives it other URLs, and removes it.
+    /// Adds a learner that never starts, updates its URLs, and removes it.
     pub(super) fn learner(&mut self) -> Vec<Request> {
         let add = pb::MemberAddRequest { peer_ur_ls: self.urls(), is_learner: true };
         let update = pb::MemberUpdateRequest { peer_ur_ls: self.urls(), ..Default::default() };
@@ -35,7 +36,7 @@ impl Generator {
             urls.push(self.draw.pick(&URLS).to_owned());
         }
         if self.draw.one_in(3) {
-            // The port is 1 however many zeros there are.
+            // Leading zeros make the URL long, but the port is still 1.
             urls.push(format!("http://127.0.0.1:{}1", "0".repeat(self.draw.size())));
         }
         urls
@@ -60,7 +61,7 @@ impl Generator {
         }
     }
 
-    /// Raises an alarm and lowers it again, with a write between them.
+    /// Raises an alarm, attempts a write, and clears the alarm.
     pub(super) fn alarm(&mut self) -> Vec<Request> {
         #[expect(clippy::cast_sign_loss, reason = "any number will do")]
         let member_id = if self.draw.one_in(2) { self.draw.number() as u64 } else { 0 };

@@ -1,4 +1,4 @@
-//! Requests of the service KV.
+//! Requests for the KV service.
 
 use std::collections::HashSet;
 
@@ -9,9 +9,10 @@ use tailwater_api::etcdserverpb::request_op::Request as Op;
 use super::Generator;
 use crate::request::Request;
 
-/// Operations in one list of a txn. 128 is the default of `--max-txn-ops`.
+/// Possible lengths of a list in a transaction. 128 is the default of `--max-txn-ops`.
 const OPERATIONS: [usize; 12] = [0, 1, 1, 2, 2, 3, 5, 10, 63, 64, 127, 128];
-/// Txns around a txn. Servers take 40 levels; decoders stop at 100 messages inside each other, and each txn counts for two.
+/// Possible nesting depths of transactions. Servers accept 40 levels. Decoders stop at 100 nested messages, and each
+/// level uses two.
 const LEVELS: [usize; 20] = [1, 2, 5, 10, 20, 31, 32, 33, 37, 38, 39, 40, 45, 48, 49, 50, 64, 99, 100, 127];
 
 impl Generator {
@@ -21,7 +22,7 @@ impl Generator {
         Request::new("KV/Put", &put)
     }
 
-    /// A put of `key`, or of any.
+    /// Returns a put of `key`, or of a random key if it is `None`.
     fn put_of(&mut self, key: Option<Vec<u8>>) -> pb::PutRequest {
         let exists = key.is_none() && self.draw.one_in(2) && !self.known.keys.is_empty();
         let key = key.unwrap_or_else(|| if exists { self.known_key() } else { self.draw.key() });
@@ -41,7 +42,7 @@ impl Generator {
 
     pub(super) fn range(&mut self) -> Request {
         let range = self.range_of_any();
-        // Only lists in key order are sent in pieces.
+        // RangeStream only supports lists in key order.
         if self.draw.one_in(5) {
             let range = pb::RangeRequest {
                 sort_order: 0,
@@ -81,7 +82,7 @@ impl Generator {
 
     pub(super) fn delete(&mut self) -> Request {
         let key = self.known_key();
-        // Most deletes take one key, so that something is left.
+        // Mostly delete single keys, so that some data remains.
         let range_end = if self.draw.one_in(4) { self.draw.range_end(&key) } else { Vec::new() };
         let delete =
             pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: self.draw.one_in(3) };
@@ -101,15 +102,15 @@ impl Generator {
 
     pub(super) fn txn(&mut self) -> Request {
         let levels = if self.draw.one_in(3) { self.draw.pick(&LEVELS) } else { 0 };
-        // One operation that is refused would refuse all.
+        // A single invalid operation would fail the whole transaction.
         self.draw.is_careful = !self.draw.one_in(10);
-        // Each level takes one operation from the allowance of those inside.
+        // Each level of nesting reduces the inner operation limit by one.
         let txn = self.txn_of(&mut HashSet::new(), 128_usize.saturating_sub(levels), 2);
         self.draw.is_careful = false;
         Request::new("KV/Txn", &txn).within(levels)
     }
 
-    /// A txn that writes none of the keys in `written`, and adds those that it writes.
+    /// Returns a transaction that writes none of the keys in `written`, and adds the keys that it writes to that set.
     fn txn_of(&mut self, written: &mut HashSet<Vec<u8>>, operations_max: usize, depth: usize) -> pb::TxnRequest {
         let [compares, successes, failures] = [(); 3].map(|()| self.draw.pick(&OPERATIONS).min(operations_max));
         let inner_max = operations_max - compares.max(successes).max(failures);

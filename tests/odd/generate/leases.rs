@@ -1,4 +1,4 @@
-//! Requests of the services Lease, Lock and Election.
+//! Requests for the Lease, Lock and Election services.
 
 use tailwater_api::{etcdserverpb as pb, v3electionpb, v3lockpb};
 
@@ -6,7 +6,7 @@ use super::Generator;
 use crate::known::note;
 use crate::request::Request;
 
-/// From the lowest, which is raised to the shortest that a lease can have, to the longest.
+/// TTLs up to the maximum. The server raises the lowest ones to its minimum TTL.
 const TTLS: [i64; 9] = [i64::MIN, -1, 0, 5000, 5000, 1 << 31, 1 << 32, 8_999_999_999, 9_000_000_000];
 
 impl Generator {
@@ -19,7 +19,7 @@ impl Generator {
                     id => id,
                 };
                 let ttl = self.draw.pick(&TTLS);
-                // The others end soon.
+                // Don't track leases that will expire soon.
                 if ttl >= 5000 {
                     note(&mut self.known.leases, id);
                 }
@@ -45,7 +45,7 @@ impl Generator {
         }
     }
 
-    /// Locks and elections under new names, so that nobody has to wait.
+    /// Returns a lock or campaign request with a new name, so that it never blocks.
     pub(super) fn lock(&mut self) -> Request {
         let (name, lease) = (self.draw.name(), self.known_lease());
         if self.draw.one_in(2) {

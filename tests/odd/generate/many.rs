@@ -1,4 +1,5 @@
-//! Many large things of one kind. One alone fits any message or file, but something may hold all of them together.
+//! Creates many large items of one kind. Each fits in any message or file, but their total may overflow one that holds
+//! them all.
 
 use tailwater_api::{authpb, etcdserverpb as pb};
 
@@ -6,12 +7,12 @@ use super::Generator;
 use crate::known::note;
 use crate::request::Request;
 
-/// Bytes of a request beside a name or a key.
+/// Size of a request without its name or key.
 const REST_BYTES: usize = 300;
 
 impl Generator {
-    /// Requests that add things of one kind, as large as they can be and `bytes` together, and perhaps one that takes all
-    /// of them away at once.
+    /// Returns requests that add maximum-size items of one kind, `bytes` in total. Sometimes a final request removes
+    /// them all at once.
     pub(crate) fn many(&mut self, bytes: usize) -> Vec<Request> {
         let size = self.draw.size_max() - REST_BYTES;
         let count = bytes.div_ceil(size);
@@ -26,7 +27,7 @@ impl Generator {
         }
     }
 
-    /// Takes away all keys, their history, users and roles.
+    /// Returns requests that delete all keys, history, users and roles.
     pub(super) fn delete_all(&mut self) -> Vec<Request> {
         let known = std::mem::take(&mut self.known);
         let everything = pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), prev_kv: false };

@@ -1,4 +1,4 @@
-//! Fanouts beside the members: processes that keep nothing, and follow members or other fanouts.
+//! The fanouts of a test cluster: stateless processes that follow members or other fanouts.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,39 +8,39 @@ use anyhow::Context;
 use super::{Cluster, Member, free_address, write_log};
 use crate::Kind;
 
-/// A fanout's source, and the URLs that it serves.
+/// Settings of a fanout.
 #[derive(Clone, Debug, Default)]
 pub struct Fanout {
-    /// The slots that it follows, in its order of preference: members, or fanouts that are relays.
+    /// Slots of the members or relays to follow, in order of preference.
     pub upstream: Vec<usize>,
-    /// Whether it listens for fanouts that follow it.
+    /// Whether other fanouts can follow this one.
     pub relay: bool,
-    /// The prefixes that it holds; none: every key.
+    /// The key prefixes to hold. Empty means all keys.
     pub prefixes: Vec<String>,
-    /// Further flags.
+    /// Extra flags.
     pub flags: Vec<String>,
 }
 
 impl Fanout {
-    /// A fanout of every key that follows `upstream`.
+    /// Returns a fanout that holds all keys and follows `upstream`.
     #[must_use]
     pub fn following(upstream: impl IntoIterator<Item = usize>) -> Self {
         Self { upstream: upstream.into_iter().collect(), ..Self::default() }
     }
 
-    /// The same, as a relay.
+    /// Makes the fanout a relay.
     #[must_use]
     pub fn as_relay(self) -> Self {
         Self { relay: true, ..self }
     }
 
-    /// The same, holding only keys with one of `prefixes`.
+    /// Limits the fanout to keys with one of `prefixes`.
     #[must_use]
     pub fn holding(self, prefixes: &[&str]) -> Self {
         Self { prefixes: prefixes.iter().map(|&prefix| prefix.to_owned()).collect(), ..self }
     }
 
-    /// The same, with further flags.
+    /// Sets extra flags.
     #[must_use]
     pub fn with(self, flags: &[&str]) -> Self {
         Self { flags: flags.iter().map(|&flag| flag.to_owned()).collect(), ..self }
@@ -48,10 +48,10 @@ impl Fanout {
 }
 
 impl Cluster {
-    /// Adds a fanout that is not started yet; its slot.
+    /// Adds a fanout without starting it, and returns its slot.
     ///
     /// # Errors
-    /// When no ports are to be had, or the members are not Tailwater's.
+    /// When no port is free, or the members don't run Tailwater.
     pub async fn add_fanout(&mut self, fanout: Fanout) -> anyhow::Result<usize> {
         anyhow::ensure!(self.kind() == Kind::Tailwater, "only a Tailwater has fanouts");
         let slot = self.members.len();
@@ -72,13 +72,13 @@ impl Cluster {
         Ok(slot)
     }
 
-    /// A key that `slot` holds, if it is there.
+    /// Returns a key within the scope of `slot`. The key need not exist.
     pub(super) fn key_within(&self, slot: usize) -> String {
         let scope = self.members[slot].fanout.as_ref().and_then(|fanout| fanout.prefixes.first());
         scope.cloned().unwrap_or_else(|| "a".to_owned())
     }
 
-    /// Returns the mark of a fanout in `slot`; none when a member is there.
+    /// Returns the command-line arguments of the fanout in `slot`, or `None` for a member.
     pub(super) fn fanout_arguments(&self, slot: usize) -> anyhow::Result<Option<Vec<String>>> {
         let member = &self.members[slot];
         let Some(fanout) = &member.fanout else { return Ok(None) };

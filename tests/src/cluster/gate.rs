@@ -1,4 +1,4 @@
-//! A way to a server's client port that can be held and cut.
+//! A proxy that can hold or cut the traffic to a server's client port.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::links::{Link, join};
 
-/// A proxy in front of one client URL, both directions under the test's control; it and its connections end when dropped.
+/// A proxy in front of one client URL. The test controls both directions. Dropping the gate closes its connections.
 #[derive(Debug)]
 pub struct Gate {
     url: String,
@@ -18,10 +18,10 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// An open way to `upstream`, for example `http://127.0.0.1:2379`, which need not be served yet.
+    /// Starts an open gate to `upstream`, such as `http://127.0.0.1:2379`. The server need not be running yet.
     ///
     /// # Errors
-    /// When no port is free, or `upstream` is not an `http://` URL of an address.
+    /// When no port is free, or `upstream` is not an `http://` URL with an IP address.
     pub async fn start(upstream: &str) -> anyhow::Result<Self> {
         let upstream: SocketAddr = upstream.strip_prefix("http://").context("not an http URL")?.parse()?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -49,7 +49,7 @@ impl Gate {
         &self.url
     }
 
-    /// Sets what happens to bytes of both directions.
+    /// Sets the link state for both directions.
     pub fn set(&self, link: Link) {
         self.link.send_replace(link);
     }

@@ -1,15 +1,15 @@
-//! Members that join for a while beside the others.
+//! Extra members that join the cluster temporarily.
 
 use anyhow::Context;
 
 use super::{Cluster, Member, free_address};
 
 impl Cluster {
-    /// Prepares a member that joins the others, in a slot after all others. It is not started yet. Returns the slot, and the
-    /// peer URL for MemberAdd.
+    /// Prepares a joining member in a new last slot, without starting it. Returns the slot and the peer URL for
+    /// MemberAdd.
     ///
     /// # Errors
-    /// When no ports are to be had.
+    /// When no port is free.
     pub async fn add_member(&mut self) -> anyhow::Result<(usize, String)> {
         self.replaced += 1;
         let slot = self.members.len();
@@ -23,10 +23,10 @@ impl Cluster {
         Ok((slot, url))
     }
 
-    /// Ends the process in the last slot, and gives up the slot and its data.
+    /// Kills the process in the last slot, then removes the slot and its data.
     ///
     /// # Errors
-    /// When the process can't be ended, or the data can't be deleted.
+    /// When the process can't be killed, or the data can't be deleted.
     pub fn forget_last(&mut self) -> anyhow::Result<()> {
         self.kill(self.slots() - 1)?;
         let member = self.members.pop().context("a cluster has members")?;

@@ -1,12 +1,12 @@
-//! The connections between members, each direction of each pair under the test's control.
+//! Lets a test control the traffic in each direction between any two members.
 //!
-//! Every member advertises the address of a proxy in front of its peer port. A connection that the proxy accepts comes
-//! from some other member; which one is looked up by the socket's owner, so one address serves all pairs, no
-//! rights and no network namespaces are needed, and a member that was started meanwhile is known at once.
+//! Every member advertises the address of a proxy in front of its peer port. The proxy identifies the calling member by
+//! looking up the socket's owner in /proc. So one address works for all callers, no privileges or network namespaces
+//! are needed, and a newly started member is recognized immediately.
 //!
-//! A *link* is a direction: bytes that member `from` sends to member `to`, whoever of the two opened the connection
-//! (etcd's receivers open the streams that senders write to). So a one-way cut is one in the sense of messages; but
-//! TCP's own acknowledgements still pass, so the open direction is not slowed down as it would be on a real wire.
+//! A *link* is one direction: the bytes that member `from` sends to member `to`, regardless of which one opened the
+//! connection (in etcd, the receiver opens the stream). A one-way fault therefore applies to messages. TCP
+//! acknowledgements still pass, so the open direction doesn't slow down as it would on a real network.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,49 +23,49 @@ use tokio::time::Instant;
 
 use super::owner::{self, Resolver};
 
-/// The most that one read takes.
+/// Maximum size of one read.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks on their way through one delayed direction.
+/// Maximum number of chunks queued on a delayed link.
 const CHUNKS_MAX: usize = 64;
 
-/// The fate of bytes on their way from one member to another.
+/// What happens to the bytes that one member sends to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Link {
-    /// They pass.
+    /// Bytes pass through.
     #[default]
     Open,
-    /// They pass in order, each so much later.
+    /// Bytes arrive in order after this delay.
     Delayed(Duration),
-    /// They wait until the link is opened again, as behind a router that drops packets: nobody is told.
+    /// Bytes wait until the link reopens. Neither side gets an error, as with a router that drops packets.
     Held,
-    /// Connections end, and new ones too: both sides are told.
+    /// Existing and new connections are closed, so both sides notice.
     Cut,
 }
 
-/// All links and who is who. Cheap to clone.
+/// The state of all links, and the process in each slot. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Links {
     state: Arc<Mutex<State>>,
     resolver: Resolver,
-    /// Whether members speak TLS with each other.
+    /// Whether peer connections use TLS.
     is_secure: bool,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// By (from, to), as slots of the cluster.
+    /// Keyed by the (from, to) slots.
     links: BTreeMap<(usize, usize), watch::Sender<Link>>,
     /// The running process of each slot.
     processes: BTreeMap<usize, u32>,
 }
 
 impl Links {
-    /// All open.
+    /// Starts with every link open.
     pub(super) fn new(is_secure: bool) -> Self {
         Self { is_secure, ..Self::default() }
     }
 
-    /// The beginning of peer URLs.
+    /// The scheme of peer URLs.
     pub(super) fn scheme(&self) -> &'static str {
         if self.is_secure { "https" } else { "http" }
     }
@@ -83,7 +83,7 @@ impl Links {
         }
     }
 
-    /// Says which process runs in `slot`.
+    /// Records which process runs in `slot`.
     pub(super) fn runs(&self, slot: usize, process: Option<u32>) {
         let mut state = self.lock();
         match process {
@@ -111,7 +111,7 @@ impl Links {
     }
 }
 
-/// The proxy in front of one member's peer port; it and its connections end when dropped.
+/// The proxy in front of one member's peer port. Dropping it closes its connections.
 #[derive(Debug)]
 pub(super) struct PeerProxy {
     address: SocketAddr,
@@ -164,7 +164,7 @@ async fn forward(
     upstream: SocketAddr,
     links: Links,
 ) -> std::io::Result<()> {
-    // Whoever is not a member (any more) has no business here.
+    // Drop connections that don't come from a running node of this cluster.
     let Some(from) = links.slot_of(source, accepted_at).await else { return Ok(()) };
     let (there, back) = (links.subscribe(from, to), links.subscribe(to, from));
     if *there.borrow() == Link::Cut || *back.borrow() == Link::Cut {
@@ -173,7 +173,7 @@ async fn forward(
     join(stream, upstream, there, back).await
 }
 
-/// Passes bytes on between a connection and a new one, each way as its link says.
+/// Connects to `upstream` and forwards bytes in both directions, each according to its link state.
 pub(super) async fn join(
     stream: TcpStream,
     upstream: SocketAddr,
@@ -187,11 +187,11 @@ pub(super) async fn join(
     let (onward_reads, onward_writes) = onward.into_split();
     let there = pump(source_reads, onward_writes, there);
     let back = pump(onward_reads, source_writes, back);
-    // An error of either ends both; an end of either is passed on, and the other goes on.
+    // An error in either direction ends both. EOF is forwarded, and the other direction continues.
     tokio::try_join!(there, back).map(|_| ())
 }
 
-/// Moves the bytes of one direction.
+/// Forwards bytes in one direction.
 async fn pump(reads: OwnedReadHalf, writes: OwnedWriteHalf, link: watch::Receiver<Link>) -> std::io::Result<()> {
     let (chunks, queue) = mpsc::channel(CHUNKS_MAX);
     tokio::try_join!(read(reads, chunks), write(writes, queue, link)).map(|_| ())
@@ -229,7 +229,7 @@ async fn write(
                 let mut cut = link.clone();
                 tokio::select! {
                     written = writes.write_all(&chunk) => written?,
-                    // A receiver that stands still must not keep the connection.
+                    // A cut must close the connection even if the receiver has stopped reading.
                     _ = cut.wait_for(|link| *link == Link::Cut) => return Err(closed()),
                 }
             }
@@ -238,7 +238,7 @@ async fn write(
     }
 }
 
-/// Returns when bytes that were read at `read_at` may go out.
+/// Waits until the bytes read at `read_at` may be sent.
 async fn pass(link: &mut watch::Receiver<Link>, read_at: Option<Instant>) -> std::io::Result<()> {
     loop {
         let state = *link.borrow_and_update();
@@ -265,7 +265,7 @@ fn closed() -> std::io::Error {
 mod tests {
     use super::*;
 
-    /// A proxy for slot 1 before an echo server; this process is slot 0.
+    /// Starts an echo server with a proxy as slot 1. This process is slot 0.
     async fn echo() -> (Links, TcpStream, PeerProxy) {
         let server = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let upstream = server.local_addr().expect("bound");
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_direction_is_held_by_itself_and_loses_nothing() {
+    async fn each_direction_can_be_held_without_losing_bytes() {
         let (links, mut stream, _proxy) = echo().await;
         let (short, long) = (Duration::from_millis(100), Duration::from_secs(10));
         for (byte, (from, to)) in (1..).zip([(0, 1), (1, 0)]) {
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_delay_delays_and_a_cut_ends() {
+    async fn links_can_be_delayed_and_cut() {
         let (links, mut stream, proxy) = echo().await;
         links.set(0, 1, Link::Delayed(Duration::from_millis(300)));
         let begin = Instant::now();

@@ -1,13 +1,13 @@
-//! Members that come back with other addresses.
+//! Members that restart with new addresses.
 
 use super::{Cluster, Member, peer_side};
 
 impl Cluster {
-    /// Gives the members in `slots`, whose processes don't run, other peer addresses, as machines may get them in a reboot. Their
-    /// flags name the new ones from then on. Nobody listens at the old ones any more.
+    /// Gives the stopped members in `slots` new peer addresses, as can happen when machines reboot. Their flags are
+    /// updated, and the old addresses stop accepting connections.
     ///
     /// # Errors
-    /// When one still runs, or no ports are to be had.
+    /// When one of the members is still running, or no port is free.
     pub async fn move_peers(&mut self, slots: &[usize]) -> anyhow::Result<()> {
         for &slot in slots {
             anyhow::ensure!(!self.is_running(slot), "member {slot} still runs");
@@ -21,7 +21,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The peer URL that the flags of `slot` name.
+    /// The peer URL that `slot` advertises.
     #[must_use]
     pub fn peer_url(&self, slot: usize) -> String {
         self.members[slot].proxy.url()

@@ -1,4 +1,4 @@
-//! Finds the process that holds a socket of this machine, in /proc.
+//! Uses /proc to find the process that owns a local socket.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 /// Two ends of a connection, as the kernel prints them.
 type Ends = (String, String);
 
-/// Finds sockets in the kernel's table of connections. The kernel walks over all of its table for each reader, which
-/// takes milliseconds; so whoever asks while it is read shares the next reading, and nobody waits on a thread that
-/// moves bytes. Cheap to clone.
+/// Looks up sockets in the kernel's connection table. Each read scans the whole table and takes milliseconds. So
+/// lookups that arrive during a read share the next one, and reads never block a thread that forwards bytes. Cheap to
+/// clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Resolver {
     waiting: Arc<Mutex<Waiting>>,
@@ -20,7 +20,7 @@ pub(super) struct Resolver {
 #[derive(Debug, Default)]
 struct Waiting {
     asked: Vec<(Ends, oneshot::Sender<Option<u64>>)>,
-    /// Whether somebody reads the table, and will read it again for those who ask meanwhile.
+    /// Whether a task is reading the table. That task also handles lookups that arrive in the meantime.
     is_read: bool,
 }
 
@@ -42,7 +42,7 @@ impl Resolver {
     }
 }
 
-/// Reads the table until nobody asks any more.
+/// Rereads the table until no lookups are pending.
 fn answer_all(waiting: &Mutex<Waiting>) {
     loop {
         let asked = {
@@ -54,18 +54,18 @@ fn answer_all(waiting: &Mutex<Waiting>) {
             return;
         }
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-        // Thousands of lines are of connections that have ended, so only those that are asked for are read.
+        // The table lists thousands of closed connections, so parse only the requested rows.
         let wanted: HashSet<String> = asked.iter().map(|((local, remote), _)| format!("{local} {remote}")).collect();
         let row = |line| ends(line).filter(|ends| wanted.contains(*ends)).and_then(|ends| Some((ends, inode(line)?)));
         let sockets: HashMap<&str, u64> = table.lines().skip(1).filter_map(row).collect();
         for ((local, remote), answer) in asked {
-            // Who asked may have gone.
+            // The caller may have stopped waiting.
             answer.send(sockets.get(&*format!("{local} {remote}")).copied()).ok();
         }
     }
 }
 
-/// The two ends of a line of the table, which stand behind its number: `12: 0100007F:5DC1 0100007F:D3F2 01 …`.
+/// Returns the two addresses that follow a row's number: `12: 0100007F:5DC1 0100007F:D3F2 01 …`.
 fn ends(line: &str) -> Option<&str> {
     let begin = line.find(':')? + 2;
     line.get(begin..begin + 27)
@@ -73,7 +73,7 @@ fn ends(line: &str) -> Option<&str> {
 
 /// The inode of a line of the table.
 fn inode(line: &str) -> Option<u64> {
-    // Before it: number, two addresses, state, queues, timer, retransmits, uid, timeout.
+    // The preceding columns are: number, two addresses, state, queues, timer, retransmits, uid, timeout.
     line.split_whitespace().nth(9)?.parse().ok()
 }
 

@@ -1,4 +1,4 @@
-//! Members' disks that get sick while the members run, and get well again.
+//! Injects and clears disk faults while members are running.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -12,24 +12,24 @@ use tempfile::TempDir;
 use super::Cluster;
 use crate::{Kind, preload, tool};
 
-/// EIO: what the kernel says of a sector that can't be read.
+/// EIO, the kernel's error for an unreadable sector.
 const READ_ERROR: u32 = 5;
-/// How long strace may take until it has a process.
+/// Maximum time for strace to attach to a process.
 const ATTACHED_MAX: Duration = Duration::from_secs(10);
 
-/// A disk's sickness.
+/// A disk fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sickness {
     /// Each sync takes this much longer.
     SlowSyncs(Duration),
-    /// No sync returns before the disk is well, and no read or write either; of an etcd only the syncs.
+    /// Syncs, reads and writes block until the fault is cleared. With etcd, only syncs block.
     Hangs,
-    /// Reads fail. Not for an etcd.
+    /// Reads fail. Not supported with etcd.
     CannotRead,
 }
 
-/// The disk of one member. A library that is preloaded into the member makes it sick. Nothing can be preloaded into an etcd,
-/// which makes its system calls by itself; there strace delays them.
+/// The disk of one member. A preloaded library injects the faults. That doesn't work for etcd, which bypasses the C
+/// library, so strace delays its system calls instead.
 #[derive(Debug)]
 pub(super) struct SickDisk {
     kind: Kind,
@@ -40,7 +40,7 @@ pub(super) struct SickDisk {
 }
 
 impl SickDisk {
-    /// A disk that is well and holds what is below `root`.
+    /// Returns a healthy disk that covers the files under `root`.
     pub(super) fn new(kind: Kind, root: &Path) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("tailwater-sick-disk-").tempdir()?;
         if kind == Kind::Tailwater {
@@ -64,7 +64,7 @@ impl SickDisk {
         }
     }
 
-    /// The disk of `process` gets sick.
+    /// Injects a disk fault into `process`.
     fn fall_sick(&mut self, process: u32, sickness: Sickness) -> anyhow::Result<()> {
         self.get_well()?;
         match (self.kind, sickness) {
@@ -77,10 +77,10 @@ impl SickDisk {
         }
     }
 
-    /// Lets everything that waits for the disk go on.
+    /// Clears the fault, which releases all blocked calls.
     pub(super) fn get_well(&mut self) -> anyhow::Result<()> {
         if let Some(mut strace) = self.strace.take() {
-            // By SIGTERM, so that it lets go of the process in good order. It may have ended with the process.
+            // SIGTERM makes strace detach cleanly. It may already have exited along with the process.
             Command::new("kill").args(["-TERM", &strace.id().to_string()]).stderr(Stdio::null()).status()?;
             strace.wait()?;
         }
@@ -124,20 +124,21 @@ fn is_traced(process: u32) -> anyhow::Result<bool> {
 }
 
 impl Cluster {
-    /// The disk of `slot`, whose process runs, gets sick. [`Cluster::heal`] ends that. Needs [`super::Setup::sick_disks`].
+    /// Injects a disk fault into the running member in `slot`. [`Cluster::heal`] clears it. Requires
+    /// [`super::Setup::sick_disks`].
     ///
     /// # Errors
-    /// When the process does not run, or the disk of such a member can't have this sickness.
+    /// When the process isn't running, or the fault isn't supported for this member.
     pub fn make_sick(&mut self, slot: usize, sickness: Sickness) -> anyhow::Result<()> {
         let process = self.process(slot).context("the member does not run")?;
         let disk = self.members[slot].disk.as_mut().context("its disk can't get sick")?;
         disk.fall_sick(process, sickness)
     }
 
-    /// The disk of `slot` is well again.
+    /// Clears the disk fault of `slot`.
     ///
     /// # Errors
-    /// When whatever makes it sick can't be ended.
+    /// When the fault can't be cleared.
     pub fn make_well(&mut self, slot: usize) -> anyhow::Result<()> {
         self.members[slot].disk.as_mut().map_or(Ok(()), SickDisk::get_well)
     }
