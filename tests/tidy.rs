@@ -229,9 +229,8 @@ fn every_flag_of_etcds_and_no_other_has_its_row() {
     let flag = |row: &str| Some(format!("--{}", row.trim_start().strip_prefix('"')?.split('"').next()?));
     let known: BTreeSet<String> = text.split("row(").skip(1).filter_map(flag).collect();
     assert!(known.len() > 100, "only {} flags were found in the code", known.len());
-    // A row of a flag names it alone.
-    let alone = rows("flags.md").into_iter().filter(|(names, _)| names.len() == 1).flat_map(|(names, _)| names);
-    let told = alone.filter(|name| name.starts_with("--")).collect();
+    let told =
+        rows("flags.md").into_iter().flat_map(|(names, _)| names).filter(|name| name.starts_with("--")).collect();
     assert_rows("flags.md", &known, &told);
 }
 

@@ -22,7 +22,7 @@ async fn load(flags: BenchFlags) -> anyhow::Result<()> {
 
 #[cfg(not(feature = "bench"))]
 async fn load(_: BenchFlags) -> anyhow::Result<()> {
-    anyhow::bail!("this program was built without it; `make build` builds one that has it")
+    anyhow::bail!("this binary was built without the `bench` feature; `make build` includes it")
 }
 
 pub(crate) fn run(flags: BenchFlags) -> ExitCode {

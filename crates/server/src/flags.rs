@@ -45,7 +45,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serve the etcd v3 API, with all roles in this process or some.
+    /// Serve the etcd v3 API, with all or some roles in this process.
     #[command(args_override_self = true)]
     Serve(Box<Flags>),
     /// Show the members, the tree of fanouts, their lag, and the slowest watch streams.
@@ -57,7 +57,7 @@ enum Command {
     /// Run three members and two fanouts on this machine, for trying things out.
     #[command(args_override_self = true)]
     Dev(DevFlags),
-    /// Print the flags with which kube-apiserver keeps some resources in groups of their own.
+    /// Print the kube-apiserver flags that store some resources in separate clusters.
     Cells(CellsFlags),
     /// Load-test any etcd v3 endpoint: measure throughput and latency, and verify the responses.
     Bench(Box<BenchFlags>),

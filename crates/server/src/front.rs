@@ -226,7 +226,7 @@ impl Front {
 
     fn status(&self, admitted: bool) -> Response<Body> {
         let Some(describe) = self.description.get() else {
-            return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "this node does not know yet what it is\n".into());
+            return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "this node has no status to report yet\n".into());
         };
         let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
         let status = Status::from(describe());

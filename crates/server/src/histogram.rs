@@ -48,7 +48,7 @@ mod tests {
             # TYPE tailwater_fanout_delivery_seconds_bucket counter\n\
             tailwater_fanout_delivery_seconds_bucket{le=\"+Inf\"} 2\ntailwater_fanout_delivery_seconds_bucket{le=\"0.1\"} 1\n";
         let expected = "# TYPE other counter\nother 1\n\n\n\
-            # HELP tailwater_fanout_delivery_seconds From apply here to the connection, live watchers, s\n\
+            # HELP tailwater_fanout_delivery_seconds Time from local apply to a live watcher's connection, in seconds\n\
             # TYPE tailwater_fanout_delivery_seconds histogram\n\
             tailwater_fanout_delivery_seconds_bucket{le=\"0.1\"} 1\ntailwater_fanout_delivery_seconds_bucket{le=\"+Inf\"} 2\n\
             tailwater_fanout_delivery_seconds_sum 0.5\n\n";

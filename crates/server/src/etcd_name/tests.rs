@@ -141,7 +141,8 @@ fn every_flag_is_documented() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compatibility/flags.md");
     let document = std::fs::read_to_string(path).expect("a document of the project");
     for row in table::ROWS {
-        let line = document.lines().find(|line| line.starts_with(&format!("| `--{}` |", row.name)));
+        let flag = format!("`--{}`", row.name);
+        let line = document.lines().find(|line| line.split('|').nth(1).is_some_and(|cell| cell.contains(&flag)));
         let line = line.unwrap_or_else(|| panic!("--{} has no row in docs/compatibility/flags.md", row.name));
         let says_so = match row.meaning {
             Meaning::Nothing(_) => line.contains("accepted, without effect"),

@@ -22,7 +22,7 @@ const GROUPS: &[(&str, &str)] = &[
 ];
 
 const HEAD: &str = "\
-Serve the etcd v3 API, with all roles in this process or some.
+Serve the etcd v3 API, with all or some roles in this process.
 
 Usage: tailwater serve [--FLAG=VALUE]...
 

@@ -38,7 +38,7 @@ pub(crate) struct Flags {
     /// Roles to run in this process: "all", "consensus", "fanout,gateway", or "gateway"
     #[arg(long, default_value = "all")]
     pub(crate) roles: String,
-    /// Peer URLs of the nodes that a fanout follows, or that a gateway finds replicas by, the preferred one first
+    /// Peer URLs of the nodes that a fanout follows or a gateway uses to discover replicas, in order of preference
     #[arg(long, default_value = "")]
     pub(crate) upstream: String,
     /// Size on disk above which writes are refused; negative: no limit [default: 2GiB]
@@ -48,7 +48,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "0")]
     pub(crate) auto_compaction_retention: String,
 
-    /// Part of the ids of a new cluster, so that two clusters never mix
+    /// Token that goes into the IDs of a new cluster, to keep different clusters apart
     #[arg(long, default_value = "etcd-cluster")]
     pub(crate) initial_cluster_token: String,
     /// Time between two heartbeats of the leader; a plain number is milliseconds
@@ -60,16 +60,16 @@ pub(crate) struct Flags {
     /// Maximum number of learners in the cluster
     #[arg(long, default_value_t = 1)]
     pub(crate) max_learners: u32,
-    /// Refuse a change of membership that could cost the group its quorum
+    /// Reject membership changes that could cause a loss of quorum
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) strict_reconfig_check: bool,
-    /// Compare this member's data with that of the others before it serves; each of them reads its whole store
+    /// Compare this member's data with the other members' before serving; each member reads its whole store
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) initial_corrupt_check: bool,
-    /// Time between two comparisons of the members' data by the leader; 0: never
+    /// Interval at which the leader compares the members' data; 0: never
     #[arg(long, default_value = "0s")]
     pub(crate) corrupt_check_time: String,
-    /// Go on alone with the data of this directory, as a group of one with a new history
+    /// Start a single-member cluster with a new history from the data in this directory
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) force_new_cluster: bool,
     /// With --force-new-cluster: skip raft log entries that this version can't apply
@@ -79,25 +79,25 @@ pub(crate) struct Flags {
     /// How to interpret --auto-compaction-retention: "periodic" or "revision"
     #[arg(long, default_value = "periodic")]
     pub(crate) auto_compaction_mode: String,
-    /// Directory for the raft log, such as a disk of its own; a log that lies elsewhere is moved there [default: in --data-dir]
+    /// Directory for the raft log, for example on a dedicated disk; an existing log is moved there [default: in --data-dir]
     #[arg(long)]
     pub(crate) wal_dir: Option<String>,
-    /// Size of the raft log kept for members that are away; one that is away for longer copies the state
+    /// Size of the raft log kept for lagging members; a member that falls further behind copies the whole state
     #[arg(long, default_value = "64MiB", value_parser = size::<u64>)]
     pub(crate) raft_log_bytes: u64,
-    /// Size of a member's caches: a fifth each for unflushed writes, the newest raft entries and the newest frames for its readers, two fifths for blocks of files
+    /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
     #[arg(long, default_value = "320MiB", value_parser = size::<usize>)]
     pub(crate) cache_bytes: usize,
     /// Size of the recent events kept in memory [default: 256MiB; 64MiB on a member, which has older ones on its disk]
     #[arg(long, value_parser = size::<usize>)]
     pub(crate) window_bytes: Option<usize>,
-    /// Size of what one watch stream holds ready for its client
+    /// Size of the output buffer of each watch stream
     #[arg(long, default_value = "64KiB", value_parser = size::<usize>)]
     pub(crate) stream_chunk_bytes: usize,
     /// Total memory limit for watch streams and streamed lists
     #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
     pub(crate) watch_memory_bytes: usize,
-    /// Size of what big lists in one message may hold together; lists beyond that are refused
+    /// Total memory limit for large single-message lists; lists that would exceed it are rejected
     #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
     pub(crate) list_memory_bytes: usize,
     /// Accepted for compatibility with etcd and ignored: the raft log is trimmed by size
@@ -119,7 +119,7 @@ pub(crate) struct Flags {
     /// Time between progress notifications of a watch [default: 10m]
     #[arg(long, default_value = "0s")]
     pub(crate) watch_progress_notify_interval: String,
-    /// Shortest time between two pings of a client; clients that ping more often are sent away; 0: no limit
+    /// Minimum interval between a client's pings; clients that ping more often are disconnected; 0: no limit
     #[arg(long, default_value = "5s")]
     pub(crate) grpc_keepalive_min_time: String,
     /// Idle time after which the server pings a client; 0: never
@@ -128,10 +128,10 @@ pub(crate) struct Flags {
     /// How long a client has to answer a keepalive ping
     #[arg(long, default_value = "20s")]
     pub(crate) grpc_keepalive_timeout: String,
-    /// Age at which a connection is asked to end, 10 % more or less, so that new replicas get load; 0: never
+    /// Age at which a connection is closed gracefully, with 10% jitter, so that new replicas get load; 0: never
     #[arg(long, default_value = "0s")]
     pub(crate) max_connection_age: String,
-    /// Time that the calls of such a connection have left
+    /// How long calls may continue after their connection reaches --max-connection-age
     #[arg(long, default_value = "10s")]
     pub(crate) max_connection_age_grace: String,
     /// How long clients have to disconnect when the server stops
@@ -141,13 +141,13 @@ pub(crate) struct Flags {
     #[arg(long, default_value = REPORTED_VERSION)]
     pub(crate) reported_version: String,
 
-    /// URLs that serve everything but gRPC, which the client URLs then serve alone [default: the client URLs serve both]
+    /// URLs that serve everything except gRPC; the client URLs then serve only gRPC [default: the client URLs serve both]
     #[arg(long, default_value = "")]
     pub(crate) listen_client_http_urls: String,
     /// Serve the API as JSON too, under /v3/
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) enable_grpc_gateway: bool,
-    /// Origins whose pages may read answers over plain HTTP, separated by commas
+    /// Origins that may make cross-origin HTTP requests, separated by commas
     #[arg(long, default_value = "*")]
     pub(crate) cors: String,
     /// Host names that clients without TLS may use for this server, separated by commas
@@ -163,13 +163,13 @@ pub(crate) struct Flags {
     /// "debug", "info", "warn", "error", "panic" or "fatal"
     #[arg(long, default_value = "info")]
     pub(crate) log_level: String,
-    /// "json", or "console" for lines with tabs [default: lines for reading on a terminal, json elsewhere]
+    /// "json", or "console" for tab-separated lines [default: lines for reading on a terminal, json elsewhere]
     #[arg(long)]
     pub(crate) log_format: Option<String>,
     /// Where the log goes: "stderr", "stdout", or files to append to, separated by commas [default: stderr]
     #[arg(long, default_value = "default")]
     pub(crate) log_outputs: String,
-    /// Begin a new log file when one is full; --log-outputs names the file
+    /// Rotate the log file given in --log-outputs when it is full
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) enable_log_rotation: bool,
     /// Log rotation settings: file size in MB (maxsize), old files to keep (maxbackups), days to keep them (maxage), and compression
@@ -182,7 +182,7 @@ pub(crate) struct Flags {
     /// "simple", or "jwt" with its options: jwt,pub-key=FILE,priv-key=FILE,sign-method=METHOD,ttl=DURATION
     #[arg(long, default_value = "simple")]
     pub(crate) auth_token: String,
-    /// Time that a simple token lives after its last use; a plain number is seconds
+    /// How long a simple token stays valid after its last use; a plain number is seconds
     #[arg(long, default_value = "5m", value_parser = seconds)]
     pub(crate) auth_token_ttl: u32,
     /// Work factor of password hashes, 4 to 31

@@ -32,7 +32,7 @@ pub(crate) struct SaveFlags {
     /// Client certificate for TLS
     #[arg(long, requires = "key")]
     pub(crate) cert: Option<PathBuf>,
-    /// Its key
+    /// Key of --cert
     #[arg(long, requires = "cert")]
     pub(crate) key: Option<PathBuf>,
     /// User, as NAME:PASSWORD, or as NAME with --password
@@ -67,7 +67,7 @@ pub(crate) struct RestoreFlags {
     /// Members of the restored cluster, as name=URL separated by commas
     #[arg(long, default_value = "default=http://localhost:2380")]
     pub(crate) initial_cluster: String,
-    /// Part of the ids of the new cluster, so that two of them never mix
+    /// Token that goes into the IDs of the new cluster, to keep different clusters apart
     #[arg(long, default_value = "etcd-cluster")]
     pub(crate) initial_cluster_token: String,
     /// Peer URLs at which other nodes reach this member

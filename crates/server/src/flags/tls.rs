@@ -11,22 +11,22 @@ pub(crate) struct TlsFlags {
     /// Key of --cert-file
     #[arg(long, default_value = "")]
     pub(crate) key_file: String,
-    /// Certificate shown to client URLs of other nodes, instead of --cert-file
+    /// Certificate for connecting to the client URLs of other nodes, instead of --cert-file
     #[arg(long, default_value = "")]
     pub(crate) client_cert_file: String,
     /// Key of --client-cert-file
     #[arg(long, default_value = "")]
     pub(crate) client_key_file: String,
-    /// Ask clients for a certificate, whose common name is then the user
+    /// Require a client certificate, and use its common name as the user
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) client_cert_auth: bool,
-    /// CA certificates that sign those of clients; when set, clients must show one
+    /// CA certificates for verifying clients; when set, clients must present a certificate
     #[arg(long, default_value = "")]
     pub(crate) trusted_ca_file: String,
     /// Revocation list for clients' certificates
     #[arg(long, default_value = "")]
     pub(crate) client_crl_file: String,
-    /// Host names, separated by commas, one of which a client's certificate must be valid for
+    /// Allowed host names, separated by commas; a client's certificate must be valid for one of them
     #[arg(long, default_value = "")]
     pub(crate) client_cert_allowed_hostname: String,
     /// Generate a self-signed certificate for the client URLs on first start
@@ -38,37 +38,37 @@ pub(crate) struct TlsFlags {
     /// Key of --peer-cert-file
     #[arg(long, default_value = "")]
     pub(crate) peer_key_file: String,
-    /// Certificate shown to peer URLs of other nodes, instead of --peer-cert-file
+    /// Certificate for connecting to the peer URLs of other nodes, instead of --peer-cert-file
     #[arg(long, default_value = "")]
     pub(crate) peer_client_cert_file: String,
     /// Key of --peer-client-cert-file
     #[arg(long, default_value = "")]
     pub(crate) peer_client_key_file: String,
-    /// Ask other nodes for a certificate
+    /// Require a certificate from other nodes
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) peer_client_cert_auth: bool,
-    /// CA certificates that sign those of other nodes; when set, they must show one
+    /// CA certificates for verifying other nodes; when set, they must present a certificate
     #[arg(long, default_value = "")]
     pub(crate) peer_trusted_ca_file: String,
     /// Revocation list for other nodes' certificates
     #[arg(long, default_value = "")]
     pub(crate) peer_crl_file: String,
-    /// Common names, separated by commas, that other nodes' certificates may have
+    /// Allowed common names in other nodes' certificates, separated by commas
     #[arg(long, default_value = "")]
     pub(crate) peer_cert_allowed_cn: String,
-    /// Host names, separated by commas, one of which another node's certificate must be valid for
+    /// Allowed host names, separated by commas; another node's certificate must be valid for one of them
     #[arg(long, default_value = "")]
     pub(crate) peer_cert_allowed_hostname: String,
     /// Let other nodes connect from addresses that their certificates don't name
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) peer_skip_client_san_verification: bool,
-    /// Make a certificate for other nodes at the first start, and trust theirs
+    /// Generate a self-signed certificate for the peer URLs on first start, and trust those of other nodes
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) peer_auto_tls: bool,
-    /// Years that certificates made here are valid for
+    /// Validity period of generated certificates, in years
     #[arg(long, default_value_t = 1)]
     pub(crate) self_signed_cert_validity: u32,
-    /// Cipher suites of TLS 1.2 by their names in Go, separated by commas [default: all that are served]
+    /// TLS 1.2 cipher suites, named as in Go and separated by commas [default: all that are served]
     #[arg(long, default_value = "")]
     pub(crate) cipher_suites: String,
     /// "TLS1.2" or "TLS1.3"

@@ -13,7 +13,7 @@ use std::path::Path;
 pub(super) fn bind(path: &Path) -> std::io::Result<UnixListener> {
     if let Ok(found) = fs::symlink_metadata(path) {
         if !found.file_type().is_socket() {
-            return Err(Error::new(ErrorKind::AlreadyExists, "a file that is no socket is in the way"));
+            return Err(Error::new(ErrorKind::AlreadyExists, "the path exists and is not a socket"));
         }
         if UnixStream::connect(path).is_ok() {
             return Err(ErrorKind::AddrInUse.into());

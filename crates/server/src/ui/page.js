@@ -230,7 +230,7 @@ function showSlowest(slowest) {
     value: backlog_revisions,
   }));
   showBars($('slowest'), bars);
-  text($('slowest-note'), bars.length ? 'Revisions that each has yet to be sent.' : 'All streams are up to date.');
+  text($('slowest-note'), bars.length ? 'Backlog of each stream, in revisions.' : 'All streams are up to date.');
 }
 
 function showChanges(was, is) {
