@@ -1,23 +1,23 @@
-//! The order of the house: which crate may know which, and how large a file may grow.
+//! Checks the structure of the project: its layers, file sizes, and whether the docs match the code.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate, and the crates of this project that it may use. Dependencies point one way: server → gateway → fanout →
-/// eventlog, and server → consensus → eventlog; `api` and `tls` lie under all. The gateway reaches the write plane through
-/// consensus's `WritePlane`. `snapshot` knows etcd's files and nothing of ours. fanout and consensus do not know each other; `transport` carries what passes between nodes.
+/// model, and server → consensus → eventlog → model. Fanout and consensus don't know each other.
 const LAYERS: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("http2", &[]),
     ("tls", &[]),
     ("dns", &[]),
     ("snapshot", &["api"]),
-    ("eventlog", &["api"]),
-    ("consensus", &["api", "eventlog"]),
-    ("fanout", &["api", "eventlog"]),
-    ("transport", &["api", "tls", "eventlog", "consensus"]),
-    ("gateway", &["api", "tls", "snapshot", "eventlog", "consensus", "fanout"]),
+    ("model", &["api"]),
+    ("eventlog", &["api", "model"]),
+    ("consensus", &["api", "model", "eventlog"]),
+    ("fanout", &["api", "model"]),
+    ("transport", &["api", "tls", "model", "eventlog", "consensus"]),
+    ("gateway", &["api", "tls", "snapshot", "model", "eventlog", "consensus", "fanout"]),
     ("bench", &["api", "tls"]),
     // A library for others: it reaches servers by their public API only.
     ("client", &["api", "tls"]),
@@ -31,6 +31,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "tls",
             "dns",
             "snapshot",
+            "model",
             "eventlog",
             "consensus",
             "fanout",
@@ -42,13 +43,28 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     // Checks of what the others decode.
-    ("fuzz", &["api", "http2", "tls", "snapshot", "eventlog", "consensus", "transport", "gateway", "server", "fuzz"]),
+    (
+        "fuzz",
+        &[
+            "api",
+            "http2",
+            "tls",
+            "snapshot",
+            "model",
+            "eventlog",
+            "consensus",
+            "transport",
+            "gateway",
+            "server",
+            "fuzz",
+        ],
+    ),
     // The program beside the library is of the same name.
-    ("micro", &["consensus", "eventlog", "fanout"]),
-    ("sim", &["api", "eventlog", "consensus", "fanout", "sim"]),
+    ("micro", &["consensus", "model", "eventlog", "fanout"]),
+    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "sim"]),
 ];
 
-/// A file beyond this many lines wants to be two.
+/// A file with more lines than this should be split.
 const FILE_LINES_MAX: usize = 800;
 
 fn root() -> PathBuf {
@@ -91,9 +107,6 @@ fn code(file: &Path) -> String {
 fn no_crate_reaches_up() {
     for (layer, allowed) in LAYERS {
         let dir = root().join("crates").join(layer);
-        if !dir.exists() {
-            continue;
-        }
         let manifest = fs::read_to_string(dir.join("Cargo.toml")).expect("each crate has a manifest");
         let dependencies = manifest.split("[dependencies]").nth(1).unwrap_or_default();
         for name in mentioned(dependencies, "tailwater-") {
@@ -138,9 +151,9 @@ fn list_and_watch_paths_build_no_event_messages() {
     let mut files = Vec::new();
     rust_files(&root().join("crates/fanout/src"), &mut files);
     let gateway = root().join("crates/gateway/src");
-    for name in ["range.rs", "watch.rs", "range_body.rs"] {
-        files.extend(Some(gateway.join(name)).filter(|path| path.exists()));
-    }
+    rust_files(&gateway.join("range"), &mut files);
+    files.extend(["range.rs", "watch.rs"].map(|name| gateway.join(name)));
+    files.retain(|file| !file.ends_with("tests.rs"));
     for file in files {
         let text = code(&file);
         let product = text.split("#[cfg(test)]").next().unwrap_or_default();
@@ -148,7 +161,7 @@ fn list_and_watch_paths_build_no_event_messages() {
     }
 }
 
-/// The beginnings of our metrics' names.
+/// The prefixes of our metric names.
 const METRIC_PREFIXES: &[&str] = &["tailwater_", "etcd_", "grpc_server_", "process_", "os_fd_"];
 
 /// The names of metrics among the words of `text`; those of a histogram's parts stand for the histogram.
@@ -176,7 +189,7 @@ fn metrics_in_code() -> BTreeSet<String> {
 }
 
 #[test]
-fn operators_are_told_of_every_metric_and_of_no_other() {
+fn the_operators_guide_lists_exactly_our_metrics() {
     let known = metrics_in_code();
     let told =
         metric_names(&fs::read_to_string(root().join("docs/operating/metrics.md")).expect("the operators' guide"));
@@ -208,7 +221,7 @@ fn assert_rows(document: &str, known: &BTreeSet<String>, told: &BTreeSet<String>
 }
 
 #[test]
-fn every_method_and_no_other_is_compared_with_etcds() {
+fn the_compatibility_table_lists_exactly_our_methods() {
     let text = code(&root().join("crates/gateway/src/methods.rs"));
     let product = text.split("#[cfg(test)]").next().unwrap_or_default();
     // "/package.Service/Method"
@@ -224,7 +237,7 @@ fn every_method_and_no_other_is_compared_with_etcds() {
 }
 
 #[test]
-fn every_flag_of_etcds_and_no_other_has_its_row() {
+fn the_compatibility_table_lists_exactly_etcds_flags() {
     let text = code(&root().join("crates/server/src/etcd_name/table.rs"));
     let flag = |row: &str| Some(format!("--{}", row.trim_start().strip_prefix('"')?.split('"').next()?));
     let known: BTreeSet<String> = text.split("row(").skip(1).filter_map(flag).collect();
@@ -235,7 +248,7 @@ fn every_flag_of_etcds_and_no_other_has_its_row() {
 }
 
 #[test]
-fn every_metric_of_etcds_and_no_other_is_said_to_be_there() {
+fn the_compatibility_table_lists_exactly_the_etcd_metrics_that_we_export() {
     let known = metrics_in_code();
     let (own, etcds): (BTreeSet<_>, BTreeSet<_>) = known.into_iter().partition(|name| name.starts_with("tailwater_"));
     let rows = rows("metrics.md");

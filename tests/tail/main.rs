@@ -18,8 +18,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use support::worlds::{Reader, run};
 use support::{Client, World, config, wait_until, watch};
-use tailwater_eventlog::{Fact, KeyRange, MemberId, Revision, Source};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery};
+use tailwater_model::{Fact, KeyRange, MemberId, Revision, Source};
 use tailwater_transport::{
     CoreWord, CoreWordTeller, Description, RemoteSource, RemoteSourceConfig, SourceFactory, TailService,
     TailServiceConfig,
@@ -188,7 +188,7 @@ fn a_fanout_leaves_a_source_that_is_cut_off_or_downstream() {
     let fanout = Fanout::start(config(), Arc::new(remote(vec![behind.url(), good.url()])));
     stale.settle(&fanout);
     assert_eq!(fanout.snapshot().cursor.revision.0, stale.revision(), "so far it is good enough");
-    stale.tell(vec![Fact::Leader(None, tailwater_eventlog::Term(3))]);
+    stale.tell(vec![Fact::Leader(None, tailwater_model::Term(3))]);
     wait_until("it is left", || fanout.snapshot().cursor.revision.0 == fresh.revision());
     fanout.stop();
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use tailwater_eventlog::{KeyRange, MemberId, Position};
 use tailwater_fanout::{Fanout, FanoutConfig};
+use tailwater_model::{KeyRange, MemberId, Position};
 use tailwater_transport::{CoreWord, Description, NodeDescription, RemoteSource};
 use tokio::runtime::Builder;
 

@@ -8,7 +8,8 @@
 
 use raft::eraftpb::{Entry, HardState};
 use tailwater_api::write::{self, command::Command};
-use tailwater_eventlog::{EventLog, Position, Term};
+use tailwater_eventlog::EventLog;
+use tailwater_model::{Position, Term};
 
 use crate::machine::{Machine, MachineError};
 use crate::raft_log::{LogPoint, RaftLog, RaftLogError, RaftLogView, Recovered};

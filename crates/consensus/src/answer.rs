@@ -1,7 +1,7 @@
 //! Answers to proposals.
 
 use tailwater_api::etcdserverpb as pb;
-use tailwater_eventlog::{Member, Position, Revision, StorageError};
+use tailwater_model::{Member, Position, Revision, StorageError};
 
 use crate::AuthError;
 

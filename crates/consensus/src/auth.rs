@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use tailwater_api::authpb;
 use tailwater_api::write::Caller;
-use tailwater_eventlog::AuthFacts;
+use tailwater_model::AuthFacts;
 
 mod marks;
 mod permits;

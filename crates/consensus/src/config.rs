@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 /// Replica settings. Validated by [`crate::Consensus::start`].
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ mod group;
 #[cfg(test)]
 mod tests;
 
-use tailwater_eventlog::{Member, MemberId, Position, Term};
+use tailwater_model::{Member, MemberId, Position, Term};
 
 pub use core::{FirstStart, Running, Step, Waits, Word};
 pub use group::{Own, nobody_to_join};

@@ -10,7 +10,8 @@ use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, Caller, command::Command};
-use tailwater_eventlog::{EventLog, LeaseId, MemberId, Position, Staged, StorageError, Term};
+use tailwater_eventlog::{EventLog, Staged};
+use tailwater_model::{LeaseId, MemberId, Position, StorageError, Term};
 use tokio::sync::{oneshot, watch};
 
 use crate::limits::{AUTH_BYTES_MAX, check_limits, grows_auth};

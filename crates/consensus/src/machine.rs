@@ -33,9 +33,10 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_eventlog::{
-    Alarm, AuthFacts, Event, EventLog, Fact, HistoryId, KeyIndex, KeyRange, LeaseId, LogState, Member, MemberId,
-    Position, Revision, StorageError, Term, WriteBatch,
+use tailwater_eventlog::{EventLog, KeyIndex, LogState, WriteBatch};
+use tailwater_model::{
+    Alarm, AuthFacts, Event, Fact, HistoryId, KeyRange, LeaseId, Member, MemberId, Position, Revision, StorageError,
+    Term,
 };
 
 use crate::term_table::TermTable;

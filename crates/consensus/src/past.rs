@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_eventlog::{MemberId, Position, Term};
+use tailwater_model::{MemberId, Position, Term};
 
 use crate::Consensus;
 use crate::replica::core::Known;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 use crate::FORMAT_LEVEL;
 

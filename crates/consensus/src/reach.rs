@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 use crate::replica::core::Change;
 use crate::{PeerTransport, ProposeError};

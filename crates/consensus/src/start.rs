@@ -10,7 +10,8 @@ use crossbeam::sync::{Parker, Unparker};
 use parking_lot::Mutex;
 use prost::Message;
 use tailwater_api::write::{self, command::Command};
-use tailwater_eventlog::{EventLog, EventLogConfig, LocalSource, Member, MemberId, Tail, Term};
+use tailwater_eventlog::{EventLog, EventLogConfig, LocalSource};
+use tailwater_model::{Member, MemberId, Tail, Term};
 use tokio::sync::watch;
 
 use crate::alone::{finish, go_on_alone};

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use prost::DecodeError;
-use tailwater_eventlog::{Alarm, AuthFacts, EventLog, KeyIndex, LeaseId, LogState, Member, MemberId, StorageError};
+use tailwater_eventlog::{EventLog, KeyIndex, LogState};
+use tailwater_model::{Alarm, AuthFacts, LeaseId, Member, MemberId, StorageError};
 
 use crate::machine::{LeaseRecord, Machine, rows_of};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tailwater_eventlog::{ELECTIONS_MAX, Position, Term};
+use tailwater_model::{ELECTIONS_MAX, Position, Term};
 
 /// The first position of each known term, for the latest [`ELECTIONS_MAX`] elections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Reports the members that this member knows to be excluded because of their data. The report is for operators, and
 //! affects no decisions.
 
-use tailwater_eventlog::{MemberId, Position};
+use tailwater_model::{MemberId, Position};
 
 use crate::{Consensus, Difference, Stranger};
 

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_eventlog::{LeaseId, MemberId, Position};
+use tailwater_model::{LeaseId, MemberId, Position};
 
 use crate::{Applied, Consensus, ConsensusStatus, LeaseInfo, ProposeError, Right};
 

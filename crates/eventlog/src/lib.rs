@@ -1,62 +1,44 @@
-//! The event log: revisions, events and their one encoding; the durable log and base; the key index; compaction; and
-//! the tail that fanouts follow.
+//! The event log: history on disk, the key index, and compaction.
 //!
-//! It knows nothing of Raft, clients or watchers. Start at [`EventLog`] (what is on disk) and [`Tail`] (what readers
-//! follow).
+//! This crate knows nothing about Raft, clients or watchers. Start at [`EventLog`].
 //!
-//! The apply thread owns the [`KeyIndex`] and is the only writer. Per batch of raft entries it
+//! The apply thread owns the [`KeyIndex`] and is the only writer. For each batch of raft entries it:
 //!
-//! 1. encodes each change as an [`Event`], with [`Envelope::prev`] from [`KeyIndex::get`] at the revision before,
-//! 2. calls [`KeyIndex::insert`] with it, so that what follows in the batch sees it,
-//! 3. calls [`EventLog::write`] with all of them, its own state and the new [`LogState`],
-//! 4. and calls [`Tail::publish`] with the same events as [`Frame`]s.
+//! 1. encodes each change as an [`Event`], and looks up [`Envelope::prev`] with [`KeyIndex::get`];
+//! 2. adds the event with [`KeyIndex::insert`], so that later commands in the batch see it;
+//! 3. stores all events, its own state and the new [`LogState`] with [`EventLog::write`];
+//! 4. passes the same events to [`Tail::publish`] as [`Frame`]s.
 //!
-//! The order is part of the contract: an event is in the index before it is written, and written before it is
-//! published; a reader of the tail may look for it in the log at once.
+//! This order matters: a reader of the tail may look for a published event in the log at once.
 //!
-//! Another thread calls [`EventLog::flush`] when [`EventLog::unflushed_bytes`] asks for it and [`EventLog::fold_step`]
-//! after a compaction. Readers use a [`Source`]: a [`Source::transfer`] of the live keys, then [`Source::follow`], and
-//! [`History::read`] for what their memory no longer holds. [`LocalSource`] is the source inside this process.
+//! Another thread calls [`EventLog::flush`] when [`EventLog::unflushed_bytes`] grows large, and [`EventLog::fold_step`]
+//! after a compaction. Readers in this process use a [`LocalSource`].
 //!
-//! Invariants: a revision grows by exactly 1 per write that changes something; `fold_point < compacted <= revision`
-//! once anything was compacted (a restored store may begin with `fold_point == compacted`); at and above the compacted revision records are whole and byte-identical on every
-//! member; positions and revisions of a tail never go back.
+//! Invariants:
+//!
+//! * The revision grows by exactly 1 with each write that changes something.
+//! * `fold_point < compacted <= revision` after the first compaction. A restored store may start with
+//!   `fold_point == compacted`.
+//! * At and above the compacted revision, records are complete and have the same bytes on every member.
 
-mod cursor;
-mod event;
-mod fact;
-mod frame;
-mod history;
 mod index;
 mod log;
 pub mod metrics;
-mod priority;
-mod range;
-mod revision;
-mod scope;
 mod source;
-mod tail;
-mod terms;
-mod tree;
 
-pub use cursor::Cursor;
-pub use event::{Envelope, Event, EventKind, RowError};
-pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
-pub use frame::Frame;
-pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
 pub use index::{KeyIndex, KeyMeta};
 #[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{
     Backup, BackupConfig, BackupEvents, CopyError, CopyPoint, CopyStep, EventLog, EventLogConfig, FoldHold,
-    FoldProgress, Founder, HashError, Installed, LiveChunk, LogCopy, LogState, RestoredPut, Staged, Staging, StateRow,
-    StorageError, StoreHash, WriteBatch, prioritize_background, storage_files_max,
+    FoldProgress, Founder, HashError, Installed, LogCopy, LogState, RestoredPut, Staged, Staging, StateRow, StoreHash,
+    WriteBatch, prioritize_background, storage_files_max,
 };
-pub use priority::Background;
-pub use range::KeyRange;
-pub use revision::{HistoryId, LeaseId, MemberId, Position, Revision, Term};
-pub use scope::Scope;
-pub use source::{LocalSource, Source, SourceError};
-pub use tail::{Tail, TailConfig, TailError};
-pub use terms::ELECTIONS_MAX;
-pub use tree::{CountedTree, TreeIter, TreeKey};
+pub use source::LocalSource;
+// Released versions export these types from here.
+pub use tailwater_model::{
+    Alarm, AlarmKind, AuthFacts, Background, CountedTree, Cursor, ELECTIONS_MAX, Envelope, Event, EventKind, Fact,
+    Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk,
+    Member, MemberId, Position, Revision, RowError, Scope, Source, SourceError, StateChunk, StateQuery, StorageError,
+    Tail, TailConfig, TailError, Term, TreeIter, TreeKey,
+};

@@ -32,7 +32,7 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 
-use crate::{Event, HistoryId, KeyIndex, KeyRange, Position, Revision, Term};
+use crate::{Event, HistoryId, KeyIndex, KeyRange, LiveChunk, Position, Revision, StorageError, Term};
 
 mod backup;
 mod base;
@@ -83,35 +83,6 @@ pub struct EventLogConfig {
     pub block_cache_bytes: usize,
 }
 
-/// Storage failed; the member must stop with this reason.
-#[derive(Debug, thiserror::Error)]
-pub enum StorageError {
-    /// RocksDB reported an error: I/O, no space, or corruption with file and offset.
-    #[error("event log: {0}")]
-    Engine(String),
-    /// A row that was once synced can't be read.
-    #[error("event log: {place}: {source}")]
-    Row {
-        /// Column family and key.
-        place: String,
-        /// The fault in the row.
-        source: crate::RowError,
-    },
-    /// The directory has a format that this build does not know.
-    #[error("event log: {path} has format {found}, this build reads {supported}; use the version that wrote it")]
-    Format {
-        /// The directory.
-        path: String,
-        /// The format found.
-        found: u32,
-        /// The newest format that this build supports.
-        supported: u32,
-    },
-    /// An invariant of the stored state does not hold.
-    #[error("event log: {0}")]
-    Inconsistent(String),
-}
-
 /// The counters that describe the stored state. They are stored with it, never derived from rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
@@ -150,15 +121,6 @@ pub enum FoldProgress {
     Held,
     /// `fold_point == compacted - 1`.
     Done,
-}
-
-/// A chunk of the live keys, in key order.
-#[derive(Debug, Default)]
-pub struct LiveChunk {
-    /// One event (a put) per live key.
-    pub events: Vec<Arc<Event>>,
-    /// The next read continues after this key. `None` at the end.
-    pub resume_after: Option<Bytes>,
 }
 
 /// Handle on the stored state; clones share it. One thread writes; any thread reads; one thread folds and flushes.

@@ -1,7 +1,6 @@
 //! The metrics of this crate. None has labels.
 
-/// Gauge, bytes: frames that the tail keeps in memory for readers that lag slightly.
-pub const TAIL_HOT_BYTES: &str = "tailwater_eventlog_tail_hot_bytes";
+pub use tailwater_model::metrics::TAIL_HOT_BYTES;
 
 /// Counter, rows: events written to the log.
 pub const ROWS_WRITTEN: &str = "tailwater_eventlog_rows_written_total";

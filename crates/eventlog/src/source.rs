@@ -1,4 +1,4 @@
-//! The source that a fanout follows: the state at B, the tail from B+1, and older history.
+//! The event log as a [`Source`] for readers in the same process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,122 +9,48 @@ use bytes::Bytes;
 use crate::log::{Generation, Places};
 use crate::{
     Cursor, Event, EventLog, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange,
-    LiveChunk, Position, Revision, StateChunk, StateQuery, StorageError, Tail, TailError,
+    LiveChunk, Revision, Source, SourceError, StateChunk, StateQuery, StorageError, Tail, TailError,
 };
 
-/// A transfer can't go on.
-#[derive(Debug, thiserror::Error)]
-pub enum SourceError {
-    /// The source can't be reached now: ask the same again.
-    #[error("source unavailable: {0}")]
-    Unavailable(String),
-    /// The transfer can't be continued; begin again.
-    #[error("the transfer must begin again: {0}")]
-    Restart(String),
-    /// The storage failed.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-/// A place to bootstrap from and to follow. Calls block; they run on threads of their own.
-pub trait Source: History {
-    /// The ranges that this source holds; empty for every key.
-    fn ranges(&self) -> &[KeyRange] {
-        &[]
-    }
-
-    /// A read has waited long for `position`: a source that has a choice of others may go to one that is there.
-    fn is_awaited(&self, position: Position) {
-        let _ = position;
-    }
-
-    /// B: where a transfer that begins now stands, and the facts at B.
-    ///
-    /// # Errors
-    /// See [`SourceError`]; a local source has none.
-    fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError>;
-
-    /// Asked after the last row: what storage has reached. The reader's own history starts when its tail has passed
-    /// this, since a key that was deleted while rows were read left no row. It may be ahead of the tail's end.
-    fn transfer_end(&self) -> Revision;
-
-    /// Live keys after `resume_after`; rows may be newer than B (see [`EventLog::live`]).
-    ///
-    /// # Errors
-    /// See [`SourceError`].
-    fn transfer(
-        &self,
-        range: &KeyRange,
-        resume_after: Option<&Bytes>,
-        bytes_max: usize,
-    ) -> Result<LiveChunk, SourceError>;
-
-    /// The same for a reader that can do without values of at least `unread_bytes_min` bytes that keys were created with,
-    /// until somebody asks for them: they may be left out ([`crate::Event::is_whole`]) by a source that saves reading them.
-    ///
-    /// # Errors
-    /// See [`SourceError`].
-    fn transfer_leaving_values(
-        &self,
-        range: &KeyRange,
-        resume_after: Option<&Bytes>,
-        bytes_max: usize,
-        unread_bytes_min: usize,
-    ) -> Result<LiveChunk, SourceError> {
-        let _ = unread_bytes_min;
-        self.transfer(range, resume_after, bytes_max)
-    }
-
-    /// Frames after `cursor`, waiting up to `timeout` for the first; from memory, else from the log as long as its
-    /// history reaches back. An empty answer means that none came; a source that can't be reached gives none either. Frames from the log hold many records each; one that
-    /// does not reach the end keeps the cursor's *position* and only moves its revision. A frame of facts alone may stand
-    /// at the cursor's own position: what the source learned without anything being applied. One reader's calls only.
-    ///
-    /// # Errors
-    /// [`TailError::Behind`] when the log was compacted past the cursor, and [`TailError::OtherHistory`] when the reader has
-    /// read something else up to there: transfer again.
-    fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError>;
-}
-
-/// The source inside the process that holds the log. Each reader follows on a clone of its own, which remembers which
-/// facts without a position of their own the reader has been given.
+/// A source that reads this process's event log. Each reader needs its own clone, which tracks the notices (facts
+/// without a position) that the reader has received.
 pub struct LocalSource {
-    /// Storage.
+    /// The stored events.
     pub log: EventLog,
-    /// Its hot end.
+    /// The newest frames, in memory.
     pub tail: Tail,
-    /// Number of the newest notice given out; only its reader's calls change it.
+    /// The number of the last notice that the reader received.
     noticed: AtomicU64,
 }
 
 impl Clone for LocalSource {
-    /// For a new reader, which begins with what the tail tells it.
+    /// Creates a source for a new reader, which has received no notices yet.
     fn clone(&self) -> Self {
         let Self { log, tail, .. } = self;
         Self { log: log.clone(), tail: tail.clone(), noticed: AtomicU64::new(0) }
     }
 }
 
-/// A read that finds little looks at most at this many times the bytes that were asked for.
+/// A read with few matches scans at most this multiple of the requested bytes.
 const SCANNED_PER_ASKED: usize = 16;
-/// Bytes that a read may look at even when it was asked for less.
+/// A read may always scan this many bytes.
 const SCANNED_BYTES_MIN: usize = 1 << 20;
 
 impl LocalSource {
-    /// For one reader of this storage and its hot end.
+    /// Creates a source for one reader.
     #[must_use]
     pub fn new(log: EventLog, tail: Tail) -> Self {
         Self { log, tail, noticed: AtomicU64::new(0) }
     }
 
-    /// Where the tail ends, and the facts there: nothing up to it has to be noticed any more.
+    /// Returns the end of the tail and the facts there, and marks all notices as received.
     fn snapshot(&self) -> (Cursor, Vec<Fact>) {
         let (end, facts, noticed) = self.tail.snapshot_noticing();
         self.noticed.store(noticed, Ordering::Relaxed);
         (end, facts)
     }
 
-    /// The key's version below the event's revision. As in etcd, which reads the key at `mod_revision - 1`: an event
+    /// Returns the key's previous version. etcd reads the key at `mod_revision - 1`, so an event
     /// at the compacted revision has none; above it, the version may itself be older than the compacted revision.
     fn prev_of(log: &Generation, event: &Event, compacted: Revision) -> Result<Option<Arc<Event>>, StorageError> {
         let Some((revision, sub)) = event.prev().filter(|_| event.revision() > compacted) else { return Ok(None) };
@@ -137,7 +63,7 @@ impl LocalSource {
         Ok(prev)
     }
 
-    /// The records after `cursor` from the log, whole, as one frame. Positions inside the log are not known, so a frame
+    /// Reads complete records after `cursor` from the log as one frame. Positions inside the log are not known, so a frame
     /// that does not reach the end of the tail keeps the cursor's position; the last one carries the end's, and all facts.
     fn follow_log(&self, cursor: Cursor, bytes_max: usize) -> Result<Vec<Arc<Frame>>, TailError> {
         let (end, facts) = self.snapshot();
@@ -171,7 +97,7 @@ impl LocalSource {
 }
 
 impl LocalSource {
-    /// Events inside `ranges`, found by looking at every row; and where to go on.
+    /// Scans every row for events in `ranges`. Also returns where to continue.
     fn scan(
         log: &Generation,
         ranges: &[KeyRange],
@@ -199,7 +125,7 @@ impl LocalSource {
         Ok((events, None))
     }
 
-    /// The events at these places; and where to go on.
+    /// Reads the events at `places`. Also returns where to continue.
     fn read_places(
         log: &Generation,
         places: &Places,

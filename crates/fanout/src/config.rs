@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 
 /// The settings of a fanout.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use tailwater_eventlog::{
+use tailwater_model::{
     Cursor, Frame, HistoryId, Position, Revision, Source, SourceError, StorageError, Tail, TailConfig, TailError,
 };
 

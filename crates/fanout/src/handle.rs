@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tailwater_eventlog::{
+use tailwater_model::{
     Alarm, AuthFacts, Background, Cursor, KeyRange, Member, MemberId, Position, Revision, Scope, Source, Term,
 };
 use tokio::sync::watch;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
-use tailwater_eventlog::{Scope, Source, Tail};
+use tailwater_model::{Scope, Source, Tail};
 
 use crate::load::census::Census;
 use crate::metrics::Flow;

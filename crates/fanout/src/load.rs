@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tailwater_eventlog::{KeyRange, Revision};
+use tailwater_model::{KeyRange, Revision};
 
 use crate::PrefixLoad;
 use crate::hub::Hub;

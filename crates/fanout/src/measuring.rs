@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use tailwater_eventlog::{KeyRange, Revision, Term};
+use tailwater_model::{KeyRange, Revision, Term};
 
 use crate::WatchFilter;
 use crate::watch::encode::{Head, NodeIds};

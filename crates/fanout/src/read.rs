@@ -7,7 +7,7 @@ pub(crate) mod range;
 
 use std::sync::Arc;
 
-use tailwater_eventlog::{Event, HistoryError, KeyRange, Revision};
+use tailwater_model::{Event, HistoryError, KeyRange, Revision};
 
 pub use crate::read::admission::ListPermit;
 

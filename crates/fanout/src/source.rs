@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_eventlog::{
+use tailwater_model::{
     Cursor, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk,
     Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail, TailError,
 };

@@ -10,7 +10,7 @@ pub(crate) mod window;
 
 use std::sync::Arc;
 
-use tailwater_eventlog::{AuthFacts, Cursor, Event, EventKind, Fact, Position, Revision, Term};
+use tailwater_model::{AuthFacts, Cursor, Event, EventKind, Fact, Position, Revision, Term};
 
 use crate::ReadSnapshot;
 use crate::store::keys::KeyTree;

@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_eventlog::{Event, EventKind, KeyRange, Revision};
+use tailwater_model::{Event, EventKind, KeyRange, Revision};
 
 use crate::hub::{Hub, StreamMemory};
 use crate::load::held::{Held, Sender};

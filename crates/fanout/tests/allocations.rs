@@ -12,8 +12,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use support::{World, config, start, watch};
-use tailwater_eventlog::KeyRange;
 use tailwater_fanout::{FanoutConfig, WatchStream};
+use tailwater_model::KeyRange;
 
 thread_local! {
     static COUNT: Cell<usize> = const { Cell::new(0) };

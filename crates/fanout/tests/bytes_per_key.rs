@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_eventlog::{
+use tailwater_fanout::{Fanout, FanoutConfig};
+use tailwater_model::{
     Cursor, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint,
     KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError, Term,
 };
-use tailwater_fanout::{Fanout, FanoutConfig};
 
 const KEYS: i64 = 100_000;
 const VALUE_BYTES: i64 = 512;

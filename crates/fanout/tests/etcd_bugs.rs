@@ -7,8 +7,8 @@ mod support;
 use std::time::Duration;
 
 use support::{Change, Client, World, config, start, watch};
-use tailwater_eventlog::{KeyRange, Revision};
 use tailwater_fanout::{CreateWatch, FanoutConfig};
+use tailwater_model::{KeyRange, Revision};
 
 const MOMENT: Duration = Duration::from_millis(60);
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use support::{World, config, start};
-use tailwater_eventlog::{Event, EventKind, KeyRange, Revision};
 use tailwater_fanout::{Fanout, FanoutConfig, ListEnd, ListQuery, ListStream, ReadError};
+use tailwater_model::{Event, EventKind, KeyRange, Revision};
 use tokio::runtime::{Builder, Runtime};
 
 const CHUNK_BYTES: usize = 4 << 10;

@@ -4,8 +4,8 @@
 mod support;
 
 use support::{Client, World, config, start, watch};
-use tailwater_eventlog::KeyRange;
 use tailwater_fanout::FanoutConfig;
+use tailwater_model::KeyRange;
 
 const STREAMS: usize = 500;
 const BOUND: usize = 4 << 20;

@@ -12,8 +12,8 @@ use prost::Message;
 use support::choice::Choice;
 use support::{World, config, wait_until, watch};
 use tailwater_api::etcdserverpb::WatchResponse;
-use tailwater_eventlog::{KeyRange, Revision};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, WatchStream};
+use tailwater_model::{KeyRange, Revision};
 
 /// Builds a world with one write common to all worlds, followed by `writes` writes in `term`.
 fn world(term: u64, writes: usize) -> Arc<World> {

@@ -5,8 +5,8 @@
 mod support;
 
 use support::{Client, World, config, start, watch};
-use tailwater_eventlog::KeyRange;
 use tailwater_fanout::FanoutConfig;
+use tailwater_model::KeyRange;
 
 fn key(key: &'static str) -> KeyRange {
     KeyRange::Key(key.into())

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use support::{World, config, start};
-use tailwater_eventlog::{Event, EventKind, KeyRange, Revision};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeAnswer, RangeQuery, ReadError, SortBy};
+use tailwater_model::{Event, EventKind, KeyRange, Revision};
 
 const KEYS: u32 = 40;
 

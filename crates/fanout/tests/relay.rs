@@ -14,10 +14,10 @@ use rand::rngs::StdRng;
 use support::choice::Choice;
 use support::worlds::{Reader, part, range, run};
 use support::{Client, World, config, start, wait_until, watch};
-use tailwater_eventlog::{
+use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, ReadError};
+use tailwater_model::{
     Cursor, EventKind, Fact, Frame, HistoryError, HistoryPoint, KeyRange, MemberId, Position, Revision, TailError, Term,
 };
-use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, ReadError};
 
 /// Stops the fanout when dropped.
 struct Stops(Fanout);

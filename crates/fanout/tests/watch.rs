@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tailwater_api::etcdserverpb::WatchResponse;
-use tailwater_eventlog::{
+use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchFilter, WatchStream};
+use tailwater_model::{
     Cursor, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId,
     HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail,
     TailConfig, TailError,
 };
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchFilter, WatchStream};
 
 struct Memory {
     tail: Tail,

@@ -8,7 +8,7 @@ use raft::eraftpb;
 use tailwater_api::peer::Hello;
 use tailwater_api::write::{self, FailureCode, write_response::Response};
 use tailwater_api::{etcdserverpb as pb, tail};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tailwater_transport::{Directory, Greeter, RefusalReason, fuzzing};
 use tonic::Status;
 

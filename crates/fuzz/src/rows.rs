@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::mvccpb;
 use tailwater_eventlog::fuzzing as eventlog;
-use tailwater_eventlog::{Envelope, Event, EventKind, LeaseId, Revision};
+use tailwater_model::{Envelope, Event, EventKind, LeaseId, Revision};
 
 const CHECKSUM_BYTES: usize = 4;
 

@@ -10,7 +10,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use tailwater_api::write::command::Command;
 use tailwater_consensus::Answer;
-use tailwater_eventlog::{Alarm, AlarmKind};
+use tailwater_model::{Alarm, AlarmKind};
 use tokio_stream::wrappers::WatchStream;
 
 use crate::Gateway;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderValue, Request, request};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Auth, AuthError};
-use tailwater_eventlog::AuthFacts;
+use tailwater_model::AuthFacts;
 
 use crate::Gateway;
 use crate::methods::Method;

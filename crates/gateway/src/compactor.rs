@@ -8,7 +8,7 @@ use std::time::Duration;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::{ApplyError, ProposeError, WritePlane};
-use tailwater_eventlog::{MemberId, Revision};
+use tailwater_model::{MemberId, Revision};
 
 use crate::AutoCompaction;
 

@@ -6,7 +6,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::check_limits;
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 
 use crate::status::Fault;
 use crate::{checks, maintenance, rpc};

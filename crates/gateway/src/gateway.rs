@@ -11,8 +11,9 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::{Answer, Applied, ProposeError, WritePlane, check_limits};
-use tailwater_eventlog::{Cursor, EventLog, Position, Revision, StoreHash};
+use tailwater_eventlog::{EventLog, StoreHash};
 use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
+use tailwater_model::{Cursor, Position, Revision};
 use tokio::sync::watch;
 
 use crate::GatewayConfig;

@@ -7,8 +7,8 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Limited};
 use metrics::{counter, gauge};
 use serde::Serialize;
-use tailwater_eventlog::{AlarmKind, KeyRange};
 use tailwater_fanout::RangeQuery;
+use tailwater_model::{AlarmKind, KeyRange};
 
 use crate::auth::PeerIdentity;
 use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, refresh_gauges};

@@ -13,7 +13,7 @@ use tailwater_api::grpc::RequestStream;
 use tailwater_api::write::Caller;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::{Answer, Auth, Right};
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 
 use crate::Gateway;
 use crate::auth::{Credentials, is_stale};

@@ -7,7 +7,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
 use tailwater_api::write::{SetDowngrade, command::Command};
 use tailwater_consensus::Answer;
-use tailwater_eventlog::{EventLog, HashError, Revision, StoreHash};
+use tailwater_eventlog::{EventLog, HashError, StoreHash};
+use tailwater_model::Revision;
 
 use crate::Gateway;
 use crate::auth::Credentials;

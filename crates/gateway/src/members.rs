@@ -5,7 +5,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_api::{tail, write};
 use tailwater_consensus::{Answer, ProposeError};
-use tailwater_eventlog::{Member, MemberId, Revision};
+use tailwater_model::{Member, MemberId, Revision};
 use tailwater_tls::socket_path;
 
 use crate::Gateway;

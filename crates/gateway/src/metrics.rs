@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 use parking_lot::Mutex;
 use tailwater_api::grpc;
-use tailwater_eventlog::{Alarm, AlarmKind};
+use tailwater_model::{Alarm, AlarmKind};
 
 use crate::Gateway;
 use crate::methods::{METHODS, Method};

@@ -13,8 +13,8 @@ use tailwater_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_consensus::{Auth, Right};
-use tailwater_eventlog::{Event, KeyRange, Revision};
 use tailwater_fanout::{ListPermit, RangeAnswer, RangeQuery, SortBy};
+use tailwater_model::{Event, KeyRange, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;

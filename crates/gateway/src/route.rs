@@ -22,8 +22,8 @@ use http_body_util::Full;
 use metrics::{counter, gauge};
 use parking_lot::RwLock;
 use tailwater_api::grpc;
-use tailwater_eventlog::KeyRange;
 use tailwater_fanout::TextMemory;
+use tailwater_model::KeyRange;
 use tailwater_tls::ClientTls;
 use tokio::sync::watch as signal;
 

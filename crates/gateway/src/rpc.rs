@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use prost::Message;
 use tailwater_api::{etcdserverpb as pb, grpc};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use crate::admin::HealthWatch;
 use crate::auth::Credentials;

@@ -8,8 +8,8 @@ use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_consensus::Auth;
-use tailwater_eventlog::{Event, KeyRange, Revision};
 use tailwater_fanout::RangeQuery;
+use tailwater_model::{Event, KeyRange, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;

@@ -17,8 +17,8 @@ use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{FrameError, RequestStream};
 use tailwater_api::write::Caller;
 use tailwater_consensus::{Auth, Right};
-use tailwater_eventlog::{KeyRange, Revision};
 use tailwater_fanout::{CreateWatch, WatchControl, WatchFilter, WatchStream};
+use tailwater_model::{KeyRange, Revision};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::Gateway;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
-use tailwater_eventlog::Revision;
 use tailwater_fanout::ListPermit;
+use tailwater_model::Revision;
 
 use crate::Gateway;
 use crate::auth::Credentials;

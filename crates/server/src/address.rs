@@ -1,6 +1,6 @@
 //! Messages for operators when a member's address differs from the one in the member list.
 
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 use crate::config::lead_to_same;
 

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
-use tailwater_eventlog::{KeyRange, MemberId};
 use tailwater_fanout::FanoutConfig;
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
+use tailwater_model::{KeyRange, MemberId};
 use tailwater_transport::{LinkConfig, NodeDescription};
 
 pub(crate) use self::tls::{TlsSides, explain};

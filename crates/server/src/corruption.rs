@@ -11,7 +11,8 @@ use futures_util::stream::FuturesUnordered;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
 use tailwater_consensus::{Consensus, WritePlane};
-use tailwater_eventlog::{HashError, Member, MemberId, Revision, StoreHash};
+use tailwater_eventlog::{HashError, StoreHash};
+use tailwater_model::{Member, MemberId, Revision};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash};
 
 /// How long another member may take to read its whole store.

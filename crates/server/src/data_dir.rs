@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 pub(crate) use tailwater_consensus::first_start::{Beginning, Founding, Identity, Told};
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 use crate::lock_file::{LOCK_FILE, LockFile};
 

@@ -1,8 +1,8 @@
 //! This process's description of itself: for other nodes, and as `/status` for operators.
 
 use bytes::Bytes;
-use tailwater_eventlog::KeyRange;
 use tailwater_fanout::{Fanout, FanoutLoad, StreamLoad};
+use tailwater_model::KeyRange;
 use tailwater_transport::{NodeLoad, PrefixLoad, SlowStream};
 
 use crate::process;

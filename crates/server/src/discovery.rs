@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tailwater_eventlog::Term;
 use tailwater_gateway::{Forwarder, ReplicaInfo};
+use tailwater_model::Term;
 use tailwater_transport::{Description, LinkConfig, NodeDescription, describe};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -167,7 +167,7 @@ fn replica(node: NodeDescription) -> Option<ReplicaInfo> {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::{Member, MemberId};
+    use tailwater_model::{Member, MemberId};
     use tailwater_transport::TurnedAway;
 
     use super::*;

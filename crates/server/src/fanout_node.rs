@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use tailwater_eventlog::{HistoryId, MemberId, Revision};
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{Code, Forwarder, Gateway, Voucher};
+use tailwater_model::{HistoryId, MemberId, Revision};
 use tailwater_transport::{
     Description, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, describe, tail_metrics,
 };

@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail};
 use futures_util::future::{join_all, select_ok};
 use parking_lot::Mutex;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
-use tailwater_eventlog::Member;
+use tailwater_model::Member;
 use tailwater_transport::{
     Asker, Backoff, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State, ask_standing_as,
     describe,

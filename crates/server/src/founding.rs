@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 use tailwater_tls::socket_path;
 
 use crate::config::{authority, lead_to_same, with_small_scheme};

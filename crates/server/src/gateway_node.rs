@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tailwater_eventlog::MemberId;
 use tailwater_gateway::{Code, Forwarder};
+use tailwater_model::MemberId;
 use tailwater_transport::{Description, NodeDescription, NodeLoad};
 
 use crate::config::Config;

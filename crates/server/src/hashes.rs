@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_eventlog::{Revision, StoreHash};
+use tailwater_eventlog::StoreHash;
 use tailwater_gateway::{Code, Fault};
+use tailwater_model::Revision;
 use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash_kv};
 
 use crate::in_turn;

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use tailwater_consensus::first_start::{Founder, Told};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use crate::data_dir::check;
 

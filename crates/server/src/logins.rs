@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use rand::seq::SliceRandom as _;
 use tailwater_consensus::{Shown, Vouched};
-use tailwater_eventlog::{Fact, LocalSource, Member, Source as _};
+use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, ReadSnapshot};
 use tailwater_gateway::{AuthTeller, Code, Fault, Voucher};
+use tailwater_model::{Fact, Member, Source as _};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, VouchAnswerer, fetch_vouched};
 
 use crate::snapshots::{fault, status};
@@ -83,7 +84,7 @@ pub(crate) async fn ask(
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::MemberId;
+    use tailwater_model::MemberId;
 
     use super::*;
 

@@ -8,9 +8,10 @@ use anyhow::{Context as _, anyhow, bail};
 use tailwater_api::tail;
 use tailwater_api::write::{SetClusterVersion, command::Command};
 use tailwater_consensus::{Consensus, ProposeError, StartError, WritePlane};
-use tailwater_eventlog::{Fact, LocalSource, Member, MemberId, Source as _};
+use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{Gateway, Voucher, run_auto_compaction};
+use tailwater_model::{Fact, Member, MemberId, Source as _};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -2,8 +2,9 @@
 
 use metrics::gauge;
 use tailwater_consensus::Consensus;
-use tailwater_eventlog::{AlarmKind, Fact, LocalSource, Source as _};
+use tailwater_eventlog::LocalSource;
 use tailwater_gateway::Code;
+use tailwater_model::{AlarmKind, Fact, Source as _};
 
 use crate::aside;
 use crate::config::Config;

@@ -4,9 +4,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tailwater_consensus::{CatchUp, Consensus, ConsensusStatus, PeerTransport};
-use tailwater_eventlog::{LocalSource, MemberId, Source};
+use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, MemberSource};
 use tailwater_gateway::Snapshots;
+use tailwater_model::{MemberId, Source};
 use tailwater_transport::{
     CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, NodeLoad, PeerPort, Peers, PeersConfig,
     PortInfo, PortServer, Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_eventlog::MemberId;
 use tailwater_fanout::Fanout;
+use tailwater_model::MemberId;
 use tailwater_transport::{
     CoreWord, Description, Directory, Greeter, LinkConfig, NodeDescription, PeerPort, PortInfo, PortServer,
     RemoteSource, Router, TailService, TailServiceConfig, WriteService, WriteServiceConfig,

@@ -1,6 +1,6 @@
 //! The roles of a process: `--roles`.
 
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 
 /// The components that run in this process. All other setup depends on this choice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

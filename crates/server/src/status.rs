@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use tailwater_ctl::without_controls;
-use tailwater_eventlog::{KeyRange, Member, MemberId};
+use tailwater_model::{KeyRange, Member, MemberId};
 use tailwater_transport::{Description, NodeDescription, NodeLoad, PrefixLoad, SlowStream, TurnedAway};
 
 /// A node, who reads from it, and the group as it knows that.
@@ -268,7 +268,7 @@ impl From<Member> for MemberStatus {
 mod tests {
     use std::time::Duration;
 
-    use tailwater_eventlog::{Cursor, HistoryId, Position, Revision, Term};
+    use tailwater_model::{Cursor, HistoryId, Position, Revision, Term};
 
     use super::*;
 

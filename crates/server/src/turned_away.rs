@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use metrics::gauge;
 use parking_lot::Mutex;
 use tailwater_consensus::{Consensus, Difference, Misfit};
-use tailwater_eventlog::{MemberId, Position};
+use tailwater_model::{MemberId, Position};
 use tailwater_transport::{Asker, Directory, Start, TurnedAway};
 
 use self::askers::Askers;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, Reply, Right, WritePlane};
-use tailwater_eventlog::{LeaseId, Member, MemberId, Position, Term};
 use tailwater_fanout::Fanout;
+use tailwater_model::{LeaseId, Member, MemberId, Position, Term};
 use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, describe};
 
 /// Interval for checking whether the source or the leader has changed.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tailwater_eventlog::{
+use tailwater_model::{
     Cursor, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, Position, Revision,
     Scope, Source, SourceError, StateChunk, StateQuery, TailError, Term,
 };

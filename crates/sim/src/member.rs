@@ -13,8 +13,9 @@ use tailwater_consensus::raft_log::{SimDisk, SyncMode};
 use tailwater_consensus::{
     Chosen, Consensus, ConsensusConfig, InstallError, Parts, SourceReady, StartError, assemble_at,
 };
-use tailwater_eventlog::{Cursor, LocalSource, Member as Listed, MemberId, Revision, TailError};
+use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutParts};
+use tailwater_model::{Cursor, Member as Listed, MemberId, Revision, TailError};
 
 use crate::network::{Outbox, Wire};
 use crate::operation::Reply;
@@ -302,7 +303,7 @@ impl Running {
 
     /// Returns the frames that the oracle has not seen. It checks after every turn, and the newest frame is always in
     /// memory.
-    pub(crate) fn new_frames(&self) -> Result<Vec<Arc<tailwater_eventlog::Frame>>, TailError> {
+    pub(crate) fn new_frames(&self) -> Result<Vec<Arc<tailwater_model::Frame>>, TailError> {
         self.source.as_ref().map_or(Ok(Vec::new()), |source| source.tail.read(self.observed, usize::MAX))
     }
 }

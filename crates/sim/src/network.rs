@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use tailwater_consensus::PeerTransport;
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 use crate::random::Random;
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use tailwater_eventlog::{Position, Revision, Scope};
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
+use tailwater_model::{Position, Revision, Scope};
 
 use crate::link::Link;
 use crate::member::{Clock, Thread};

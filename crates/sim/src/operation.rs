@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::{Applied, ProposeError};
-use tailwater_eventlog::{KeyRange, LeaseId, MemberId, Position, Revision};
+use tailwater_model::{KeyRange, LeaseId, MemberId, Position, Revision};
 
 /// The type and arguments of a client request.
 #[derive(Clone, Debug)]

@@ -24,7 +24,7 @@ pub(crate) mod truth;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tailwater_eventlog::{Event, EventKind, Fact, Frame, Revision};
+use tailwater_model::{Event, EventKind, Fact, Frame, Revision};
 
 use crate::operation::{Kind, Operation, writer};
 use crate::violation::{Checked, Guarantee, broken, check};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_eventlog::KeyRange;
 use tailwater_fanout::FanoutConfig;
+use tailwater_model::KeyRange;
 
 use crate::random::Random;
 

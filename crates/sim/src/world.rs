@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use crate::link::Parcel;
 use crate::member::{At, Clock, Member, Thread, listed};

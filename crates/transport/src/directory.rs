@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 use tonic::transport::Channel;
 
 /// Limits on the addresses that a member may announce.

@@ -1,7 +1,7 @@
 //! Checks that must hold for arbitrary input from other nodes. They are called by the fuzz targets and by the tests
 //! that replay earlier findings.
 
-use tailwater_eventlog::Member;
+use tailwater_model::Member;
 
 use crate::http_client::MemberView;
 use crate::peer::lane::LaneKind;

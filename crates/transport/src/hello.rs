@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prost::Message as _;
 use tailwater_api::peer::{Hello, Refusal, refusal::Reason};
 use tailwater_consensus::FORMAT_LEVEL;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tonic::{Code, Status};
 
 use crate::Directory;

@@ -11,7 +11,7 @@ use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 use tailwater_tls::Protocol;
 
 /// The header that carries the cluster ID in the `/members` response, as in etcd.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 use tokio::time::Instant;
 
 use crate::{Description, LinkConfig, describe};

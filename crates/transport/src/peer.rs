@@ -22,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::peer::Hello;
 use tailwater_consensus::{Consensus, Past, PeerTransport};
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

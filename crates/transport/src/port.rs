@@ -252,7 +252,7 @@ fn with_type(content_type: &'static str, body: String) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
-    use tailwater_eventlog::{Member, MemberId};
+    use tailwater_model::{Member, MemberId};
 
     use super::*;
     use crate::{FetchError, LinkConfig, MemberList, fetch_members};

@@ -10,7 +10,7 @@ use tailwater_api::peer as wire;
 use tailwater_api::peer::founding_client::FoundingClient;
 use tailwater_api::peer::founding_server::{Founding, FoundingServer};
 use tailwater_consensus::first_start::{Founder, Standing, State};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tonic::{Code, Request, Response, Status};
 
 use crate::{DescribeFailed, LinkConfig, connect};

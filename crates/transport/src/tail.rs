@@ -1,4 +1,4 @@
-//! The tail between processes: a gRPC service for any [`Source`](tailwater_eventlog::Source), and a client that is
+//! The tail between processes: a gRPC service for any [`Source`](tailwater_model::Source), and a client that is
 //! itself a source.
 //!
 //! [`TailService`] serves followers, transfers, history reads and member copies. [`RemoteSource`] is the client for the

@@ -11,7 +11,7 @@ use tailwater_api::etcdserverpb as etcd;
 use tailwater_api::tail;
 use tailwater_api::write::{self, command::Command};
 use tailwater_consensus::{Answer, Applied, Consensus, ConsensusConfig, ProposeError, WritePlane};
-use tailwater_eventlog::{LeaseId, Member, MemberId};
+use tailwater_model::{LeaseId, Member, MemberId};
 use tailwater_transport::{
     Directory, LinkConfig, PeerPort, Peers, PeersConfig, PortInfo, PortServer, Router, RouterConfig, WriteService,
     WriteServiceConfig, fetch_members,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use tailwater_api::authpb;
-use tailwater_eventlog::AuthFacts;
+use tailwater_model::AuthFacts;
 
 use super::Auth;
 

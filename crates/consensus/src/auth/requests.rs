@@ -7,7 +7,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 
 use super::{Auth, AuthError, Right};
 

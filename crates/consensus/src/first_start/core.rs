@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tailwater_eventlog::Member;
+use tailwater_model::Member;
 
 use super::group::{self, Own};
 use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};

@@ -1,6 +1,6 @@
 //! Identifies an empty member within an existing cell, and determines whether it has started there before.
 
-use tailwater_eventlog::{Member, MemberId};
+use tailwater_model::{Member, MemberId};
 
 use super::core::Step;
 use super::{Beginning, Founder, GroupView, Identity};

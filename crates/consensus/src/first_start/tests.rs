@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tailwater_eventlog::{Member, MemberId, Position};
+use tailwater_model::{Member, MemberId, Position};
 
 use super::core::SETTLING;
 use super::*;

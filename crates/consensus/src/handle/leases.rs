@@ -1,7 +1,7 @@
 //! Lease operations, served by the leader's lease timers and the state machine.
 
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 use tokio::sync::oneshot;
 
 use super::{Consensus, LeaseInfo, timeout_ticks};

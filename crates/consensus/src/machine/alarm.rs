@@ -3,7 +3,7 @@
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::write::command::Command;
-use tailwater_eventlog::{Alarm, AlarmKind, Fact, MemberId};
+use tailwater_model::{Alarm, AlarmKind, Fact, MemberId};
 
 use super::{Machine, encode, header, quota};
 use crate::{Answer, ApplyError};

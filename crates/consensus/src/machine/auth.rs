@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_api::{authpb, etcdserverpb as pb};
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 
 use super::level::PASSWORDS_LEVEL;
 use super::{Machine, encode};

@@ -28,7 +28,7 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
 use tailwater_api::{authpb, tail};
-use tailwater_eventlog::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
+use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
 
 use super::members::{member as decode_member, member_message};
 use super::{LeaseRecord, Machine};

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tailwater_api::write::{Bootstrap, Caller, Command as Sent};
 use tailwater_api::{tail, write::command::Command};
-use tailwater_eventlog::{Event, KeyIndex, LogState, Position, Revision, StorageError, Term};
+use tailwater_eventlog::{KeyIndex, LogState};
+use tailwater_model::{Event, Position, Revision, StorageError, Term};
 
 use super::{Machine, MachineError, Values};
 use crate::{RestoredState, StoredState};
@@ -110,7 +111,7 @@ pub fn stored_rows(rows: &[(Bytes, Bytes)]) -> bool {
     let again = restored.to_rows().expect("users and roles were read").into_iter();
     let again: Vec<(Bytes, Bytes)> = again.map(|(key, value)| (key.into(), value.into())).collect();
     let again = StoredState::from_rows(LogState::default(), &again).expect("just written");
-    let auth = |state: &StoredState| tailwater_eventlog::AuthFacts { token_secret: Bytes::new(), ..state.auth.clone() };
+    let auth = |state: &StoredState| tailwater_model::AuthFacts { token_secret: Bytes::new(), ..state.auth.clone() };
     assert_eq!((&again.leases, &again.alarms, auth(&again)), (&stored.leases, &stored.alarms, auth(&stored)));
     true
 }

@@ -2,7 +2,8 @@
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb;
-use tailwater_eventlog::{Envelope, Event, EventKind, KeyMeta, KeyRange, LeaseId, Revision, StorageError};
+use tailwater_eventlog::KeyMeta;
+use tailwater_model::{Envelope, Event, EventKind, KeyRange, LeaseId, Revision, StorageError};
 
 use super::{Machine, MachineError, Values, header};
 use crate::{Answer, ApplyError};

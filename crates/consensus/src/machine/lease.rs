@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write;
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 
 use super::{Machine, MachineError, encode, header};
 use crate::{Answer, ApplyError};

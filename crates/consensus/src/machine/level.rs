@@ -14,7 +14,7 @@
 
 use bytes::Bytes;
 use tailwater_api::write;
-use tailwater_eventlog::StorageError;
+use tailwater_model::StorageError;
 
 use super::{Machine, MachineError, encode};
 use crate::Answer;

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb::PutRequest;
 use tailwater_api::write::Bootstrap;
 use tailwater_api::{tail, write::command::Command};
-use tailwater_eventlog::{Event, KeyIndex, LogState, Position, Revision, StorageError, Term};
+use tailwater_eventlog::{KeyIndex, LogState};
+use tailwater_model::{Event, Position, Revision, StorageError, Term};
 
 use super::{Machine, Values};
 

@@ -6,7 +6,7 @@
 
 use raft::eraftpb::ConfState;
 use tailwater_api::{tail, write};
-use tailwater_eventlog::{Fact, HistoryId, Member, MemberId, Revision, StorageError};
+use tailwater_model::{Fact, HistoryId, Member, MemberId, Revision, StorageError};
 
 use super::level::LEARNERS_LEVEL;
 use super::{Machine, MachineError, encode};

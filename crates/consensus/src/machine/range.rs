@@ -3,7 +3,8 @@
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_eventlog::{KeyMeta, KeyRange, Revision, StorageError};
+use tailwater_eventlog::KeyMeta;
+use tailwater_model::{KeyRange, Revision, StorageError};
 
 use super::kv::{Step, key_value};
 use super::level::NEGATIVE_LEVEL;

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 use tailwater_api::authpb;
-use tailwater_eventlog::{Alarm, AuthFacts, EventLog, LeaseId, StorageError};
+use tailwater_eventlog::EventLog;
+use tailwater_model::{Alarm, AuthFacts, LeaseId, StorageError};
 
 use super::{LeaseRecord, encode};
 use crate::Auth;

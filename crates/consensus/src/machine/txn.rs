@@ -4,7 +4,7 @@ use tailwater_api::compare::{Compared, holds};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::CompareTarget;
 use tailwater_api::etcdserverpb::{request_op::Request, response_op::Response};
-use tailwater_eventlog::{KeyRange, StorageError};
+use tailwater_model::{KeyRange, StorageError};
 
 use super::kv::Step;
 use super::{Machine, MachineError, Values, header};

@@ -1,6 +1,6 @@
 //! Looks up the terms of entries, including trimmed entries.
 
-use tailwater_eventlog::{Position, Term};
+use tailwater_model::{Position, Term};
 
 use super::RaftLogView;
 use super::view::Shared;

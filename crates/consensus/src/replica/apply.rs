@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{self, TryRecvError};
 use raft::eraftpb::Entry;
 use tailwater_api::write::{self, command::Command};
-use tailwater_eventlog::{
-    Cursor, EventKind, EventLog, Fact, Frame, LogState, MemberId, Position, Revision, Staged, StorageError, Tail,
-    TailConfig, Term,
+use tailwater_eventlog::{EventLog, LogState, Staged};
+use tailwater_model::{
+    Cursor, EventKind, Fact, Frame, MemberId, Position, Revision, StorageError, Tail, TailConfig, Term,
 };
 use tokio::sync::oneshot;
 

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, HardState, Message};
 use raft::{Config, RawNode, StateRole};
-use tailwater_eventlog::{Member, MemberId, Position, Term};
+use tailwater_model::{Member, MemberId, Position, Term};
 use tokio::sync::oneshot;
 
 use crate::ProposeError;

@@ -38,7 +38,7 @@ use crossbeam::sync::Parker;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
-use tailwater_eventlog::{LeaseId, MemberId, Position};
+use tailwater_model::{LeaseId, MemberId, Position};
 
 use super::apply::{ApplyJob, entry_bytes};
 use super::core::{Outputs, Pending, ReplicaCore, Standing};

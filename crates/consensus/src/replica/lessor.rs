@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 use tokio::sync::oneshot;
 
 use crate::machine::LeaseChange;

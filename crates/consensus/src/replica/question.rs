@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tailwater_api::write::Caller;
-use tailwater_eventlog::LeaseId;
+use tailwater_model::LeaseId;
 use tokio::sync::oneshot;
 
 use crate::machine::Machine;

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use crossbeam::sync::Unparker;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
-use tailwater_eventlog::{Fact, MemberId};
+use tailwater_model::{Fact, MemberId};
 use tokio::sync::{oneshot, watch};
 
 use super::core::{BarrierWaiter, CatchUp, Install, Known, Pending};

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_eventlog::{Cursor, Fact, LeaseId, LocalSource, Member, MemberId, Revision, Source, Term};
+use tailwater_eventlog::LocalSource;
+use tailwater_model::{Cursor, Fact, LeaseId, Member, MemberId, Revision, Source, Term};
 
 use super::apply::ApplyJob;
 use crate::{AUTH_BYTES_MAX, Answer, Applied, Consensus, ConsensusConfig, NoPeers, ProposeError};
@@ -38,7 +39,7 @@ fn revision(applied: &Applied) -> i64 {
     }
 }
 
-fn frames(source: &LocalSource, from: Cursor) -> Vec<std::sync::Arc<tailwater_eventlog::Frame>> {
+fn frames(source: &LocalSource, from: Cursor) -> Vec<std::sync::Arc<tailwater_model::Frame>> {
     source.follow(from, 1 << 20, Duration::from_millis(100)).unwrap()
 }
 

@@ -76,13 +76,6 @@ impl Unreadable {
     }
 }
 
-impl From<rocksdb::Error> for StorageError {
-    fn from(error: rocksdb::Error) -> Self {
-        // The message includes the file and offset if RocksDB knows them.
-        Self::Engine(error.into_string())
-    }
-}
-
 impl Engine {
     pub(super) fn open(config: &EventLogConfig) -> Result<Self, StorageError> {
         let cache = Cache::new_lru_cache(config.block_cache_bytes);

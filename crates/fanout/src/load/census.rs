@@ -127,7 +127,7 @@ fn shared_prefix(key: KeyView<'_>) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::KeyRange;
+    use tailwater_model::KeyRange;
 
     use super::*;
     use crate::WatchFilter;

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tailwater_eventlog::{Event, HistoryId, KeyRange, Revision, StateQuery};
+use tailwater_model::{Event, HistoryId, KeyRange, Revision, StateQuery};
 use tokio::task::JoinHandle;
 
 use crate::ReadError;

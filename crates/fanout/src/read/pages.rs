@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use tailwater_eventlog::{HistoryId, KeyRange, Revision};
+use tailwater_model::{HistoryId, KeyRange, Revision};
 
 /// Maximum number of cached counts. The oldest is evicted, and its list has to count again.
 const LISTS_MAX: usize = 256;

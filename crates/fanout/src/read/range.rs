@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tailwater_eventlog::{Event, HistoryError, HistoryId, KeyRange, Revision, StateQuery};
+use tailwater_model::{Event, HistoryError, HistoryId, KeyRange, Revision, StateQuery};
 
 use crate::hub::Hub;
 use crate::read::admission::ListPermit;

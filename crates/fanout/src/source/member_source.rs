@@ -1,32 +1,32 @@
-//! A member as the source of a tail: it reads from its log, and takes the state for a new reader from its read plane's memory.
+//! A member as a source: new readers get the live keys from the member's fanout, and everything else from its log.
 //!
-//! Keys that were updated often lie scattered over the log, so that a million of them are as many reads of blocks; the
-//! read plane holds them in order. Without one, as with `--roles=consensus`, the log serves it all.
+//! Keys that change often are scattered across the log, so each one costs a block read. The fanout holds them in order.
+//! A member without a fanout (`--roles=consensus`) serves everything from its log.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_eventlog::{
-    Cursor, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, LocalSource, Position,
-    Revision, Source, SourceError, StateChunk, StateQuery, TailError,
+use tailwater_model::{
+    Cursor, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, Position, Revision,
+    Source, SourceError, StateChunk, StateQuery, TailError,
 };
 
 use crate::Fanout;
 
 /// One reader's view of a member.
 pub struct MemberSource {
-    log: LocalSource,
+    log: Box<dyn Source>,
     fanout: Option<Fanout>,
-    /// Where this reader's transfer comes from, once it has begun; `None` inside: from the log.
+    /// The source of the transfer, chosen when it starts. `None` means the log.
     memory: OnceLock<Option<Arc<dyn Source>>>,
 }
 
 impl MemberSource {
-    /// For one reader of the log, which reads the state out of `fanout` where there is one.
+    /// Creates a source for one reader.
     #[must_use]
-    pub fn new(log: LocalSource, fanout: Option<Fanout>) -> Self {
-        Self { log, fanout, memory: OnceLock::new() }
+    pub fn new(log: impl Source + 'static, fanout: Option<Fanout>) -> Self {
+        Self { log: Box::new(log), fanout, memory: OnceLock::new() }
     }
 
     fn memory(&self) -> Option<&Arc<dyn Source>> {
@@ -44,7 +44,7 @@ impl Source for MemberSource {
     }
 
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
-        // A read plane that is not there yet is no reason to wait.
+        // If the fanout isn't ready, use the log instead of waiting.
         let in_memory = || {
             let memory = self.fanout.as_ref()?.source();
             memory.transfer_begin().is_ok().then_some(memory)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tailwater_eventlog::Revision;
+use tailwater_model::Revision;
 
 /// Maximum number of samples. They fit in 64 KiB.
 const MOMENTS_MAX: usize = 2048;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tailwater_eventlog::{CountedTree, KeyRange};
+use tailwater_model::{CountedTree, KeyRange};
 
 use crate::store::version::KeyNode;
 

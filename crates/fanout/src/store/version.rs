@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
-use tailwater_eventlog::{Event, EventKind, HistoryPoint, Revision};
+use tailwater_model::{Event, EventKind, HistoryPoint, Revision};
 
 use crate::store::window::point;
 
@@ -237,7 +237,7 @@ impl UnreadValues {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::{Envelope, LeaseId};
+    use tailwater_model::{Envelope, LeaseId};
 
     use super::*;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
-use tailwater_eventlog::{HistoryEvent, HistoryPoint, KeyRange, Revision};
+use tailwater_model::{HistoryEvent, HistoryPoint, KeyRange, Revision};
 
 use crate::WatchFilter;
 use crate::store::keys::KeyTree;
@@ -279,7 +279,7 @@ pub(crate) fn point(version: &Version) -> HistoryPoint {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::{Cursor, Envelope, Event, EventKind, LeaseId};
+    use tailwater_model::{Cursor, Envelope, Event, EventKind, LeaseId};
 
     use super::*;
     use crate::store::Store;

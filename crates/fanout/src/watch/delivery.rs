@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tailwater_eventlog::{HistoryPoint, KeyRange, Revision};
+use tailwater_model::{HistoryPoint, KeyRange, Revision};
 
 use crate::hub::{Hub, WatcherState};
 use crate::metrics::Ended;

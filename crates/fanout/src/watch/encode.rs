@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tailwater_api::{grpc, wire};
-use tailwater_eventlog::{Event, Revision, Term};
+use tailwater_model::{Event, Revision, Term};
 
 /// Numbers of `etcdserverpb.WatchResponse`'s fields.
 mod field {

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tailwater_eventlog::{Event, Revision};
+use tailwater_model::{Event, Revision};
 use triomphe::ThinArc;
 
 use crate::watch::encode::{event_field_len, put_event_field};
@@ -457,7 +457,7 @@ mod tests {
 
     #[test]
     fn single_watcher_group_forgets_only_delivered_revisions() {
-        let key = GroupKey::new(&tailwater_eventlog::KeyRange::Key("k".into()), crate::WatchFilter::default(), false);
+        let key = GroupKey::new(&tailwater_model::KeyRange::Key("k".into()), crate::WatchFilter::default(), false);
         let group = SharedGroup::new(&key, Revision(10), 0, &Arc::new(Inbox::new(1)));
         assert_eq!(take(&group, 11, 20), Take::Drained);
         // Ranges may overlap: the one that begins last ends before another.

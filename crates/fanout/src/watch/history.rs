@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use tailwater_eventlog::{HistoryChunk, HistoryError, HistoryPoint, KeyRange, Revision};
+use tailwater_model::{HistoryChunk, HistoryError, HistoryPoint, KeyRange, Revision};
 
 use crate::hub::Hub;
 use crate::watch::inbox::Inbox;

@@ -3,7 +3,7 @@
 use std::task::Waker;
 
 use parking_lot::Mutex;
-use tailwater_eventlog::Revision;
+use tailwater_model::Revision;
 
 use crate::StreamEnd;
 

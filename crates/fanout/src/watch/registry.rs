@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use tailwater_eventlog::{Event, Revision};
+use tailwater_model::{Event, Revision};
 
 use crate::store::window::WindowEvent;
 use crate::watch::group::{Chunk, ChunkBuilder, GroupKey, Kind, SharedGroup};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use tailwater_eventlog::Revision;
+use tailwater_model::Revision;
 
 use crate::StreamEnd;
 use crate::watch::Shared;

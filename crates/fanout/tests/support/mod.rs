@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use tailwater_api::etcdserverpb::WatchResponse;
-use tailwater_eventlog::{
+use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchControl, WatchFilter, WatchStream};
+use tailwater_model::{
     Cursor, Envelope, Event, EventKind, Fact, Frame, History, HistoryChunk, HistoryError, HistoryEvent, HistoryId,
     HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail,
     TailConfig, TailError, Term,
 };
-use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchControl, WatchFilter, WatchStream};
 
 /// A change of one key; no value: a delete.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tailwater_eventlog::{KeyRange, Revision, Scope};
 use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchFilter};
+use tailwater_model::{KeyRange, Revision, Scope};
 
 use super::{Change, Client, World, config, wait_until};
 

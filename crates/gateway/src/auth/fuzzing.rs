@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::authpb;
 use tailwater_consensus::Auth;
-use tailwater_eventlog::AuthFacts;
+use tailwater_model::AuthFacts;
 
 use super::jwt::{JwtConfig, JwtTokens};
 use super::simple::{Moment, SimpleTokens};

@@ -5,7 +5,7 @@ use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
 use tailwater_consensus::{Answer, ProposeError, Shown, WritePlane};
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 
 use super::Credentials;
 use crate::Gateway;

@@ -199,7 +199,7 @@ mod tests {
     use bytes::Bytes;
     use prost::Message;
     use tailwater_api::authpb;
-    use tailwater_eventlog::AuthFacts;
+    use tailwater_model::AuthFacts;
 
     use super::*;
 

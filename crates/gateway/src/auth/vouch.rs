@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tailwater_consensus::{Auth, Shown, Vouched, WritePlane};
-use tailwater_eventlog::{AuthFacts, Position};
+use tailwater_model::{AuthFacts, Position};
 use tokio::time::Instant;
 
 use super::service::{LOGINS_MAX, choose_secret};
@@ -140,7 +140,7 @@ mod tests {
     use tailwater_api::authpb;
     use tailwater_api::write::{Caller, command::Command};
     use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right};
-    use tailwater_eventlog::{LeaseId, MemberId};
+    use tailwater_model::{LeaseId, MemberId};
 
     use super::super::simple::SimpleTokens;
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 
 /// The position is stored in the low bits and its past in the high bits, so a single number increases with both.
 const POSITION_BITS: u32 = 48;

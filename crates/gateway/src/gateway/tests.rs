@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_consensus::{ConsensusStatus, LeaseInfo, Reply, Right};
-use tailwater_eventlog::{
-    EventLogConfig, Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange, LeaseId,
-    LiveChunk, LocalSource, MemberId, Source, SourceError, StateChunk, StateQuery, Tail, TailConfig, TailError, Term,
-};
+use tailwater_eventlog::{EventLogConfig, LocalSource};
 use tailwater_fanout::FanoutConfig;
+use tailwater_model::{
+    Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk, MemberId,
+    Source, SourceError, StateChunk, StateQuery, Tail, TailConfig, TailError, Term,
+};
 
 use super::*;
 use crate::{AccessControl, AuthConfig, AutoCompaction};

@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tailwater_api::grpc::FrameDecoder;
 use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, Reply, WritePlane};
-use tailwater_eventlog::{MemberId, Position};
+use tailwater_model::{MemberId, Position};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 

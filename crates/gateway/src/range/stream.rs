@@ -11,8 +11,8 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::Caller;
 use tailwater_consensus::{Auth, AuthError, Right};
-use tailwater_eventlog::{KeyRange, Revision};
 use tailwater_fanout::{ListChunk, ListQuery, ListStream};
+use tailwater_model::{KeyRange, Revision};
 
 use super::{RangeChunks, RangeMessage};
 use crate::Gateway;

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use tailwater_api::mvccpb::KeyValue;
-use tailwater_eventlog::{Envelope, EventKind, LeaseId};
+use tailwater_model::{Envelope, EventKind, LeaseId};
 
 use super::*;
 

@@ -6,7 +6,7 @@
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
-use tailwater_eventlog::{Cursor, HistoryId, Position, Term};
+use tailwater_model::{Cursor, HistoryId, Position, Term};
 
 /// Request header: the minimum position for the response. A replica ignores positions from another history.
 pub(crate) const POSITION_MIN: &str = "tailwater-position-min";

@@ -9,7 +9,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use tailwater_eventlog::{KeyRange, Scope};
+use tailwater_model::{KeyRange, Scope};
 use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};

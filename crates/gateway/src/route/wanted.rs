@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 
 use crate::methods::Method;
 use crate::status::Fault;

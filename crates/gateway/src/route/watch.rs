@@ -27,7 +27,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::grpc::{self, FrameDecoder, FrameError, RequestStream};
 use tailwater_api::health::HealthCheckRequest;
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
 

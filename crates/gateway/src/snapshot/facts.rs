@@ -3,7 +3,8 @@
 use prost::Message as _;
 use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_consensus::{NAME_BYTES_MAX, StoredState};
-use tailwater_eventlog::{AlarmKind, AuthFacts, LogState, Revision};
+use tailwater_eventlog::LogState;
+use tailwater_model::{AlarmKind, AuthFacts, Revision};
 use tailwater_snapshot::{Auth, ConfState, Facts, Lease, Member};
 
 use super::STORAGE_VERSION;
@@ -79,7 +80,7 @@ fn conf_state(stored: &StoredState) -> ConfState {
     ConfState { voters: ids(false), learners: ids(true), ..ConfState::default() }
 }
 
-fn member(member: &tailwater_eventlog::Member) -> Member {
+fn member(member: &tailwater_model::Member) -> Member {
     Member {
         id: member.id.0,
         peer_urls: member.peer_urls.clone(),
@@ -89,7 +90,7 @@ fn member(member: &tailwater_eventlog::Member) -> Member {
     }
 }
 
-fn alarm_member(alarm: tailwater_eventlog::Alarm) -> pb::AlarmMember {
+fn alarm_member(alarm: tailwater_model::Alarm) -> pb::AlarmMember {
     let kind = match alarm.kind {
         AlarmKind::NoSpace => pb::AlarmType::Nospace,
         AlarmKind::Corrupt => pb::AlarmType::Corrupt,

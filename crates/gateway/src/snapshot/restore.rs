@@ -9,9 +9,8 @@ use std::path::Path;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 use tailwater_consensus::{RestoredState, StoredLease};
-use tailwater_eventlog::{
-    Alarm, AlarmKind, AuthFacts, Founder, LeaseId, LogState, MemberId, RestoredPut, Revision, StorageError,
-};
+use tailwater_eventlog::{Founder, LogState, RestoredPut};
+use tailwater_model::{Alarm, AlarmKind, AuthFacts, LeaseId, MemberId, Revision, StorageError};
 use tailwater_snapshot::{Auth, Change, Facts, ReadAt, RowRevision, SnapshotError, SnapshotReader};
 
 /// Options for a restore.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use tailwater_ctl::without_controls;
-use tailwater_eventlog::Term;
+use tailwater_model::Term;
 use time::OffsetDateTime;
 
 use super::{Survey, Surveyed};

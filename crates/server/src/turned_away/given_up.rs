@@ -1,7 +1,7 @@
 //! Reports that a fanout discarded its state because its source's history is different or has diverged.
 
-use tailwater_eventlog::{MemberId, Position};
 use tailwater_fanout::ReadSnapshot;
+use tailwater_model::{MemberId, Position};
 use tailwater_transport::TurnedAway;
 
 use super::{Known, OTHER_HISTORY, seconds_now};
@@ -62,7 +62,7 @@ impl GivenUp {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::Cursor;
+    use tailwater_model::Cursor;
 
     use super::*;
 

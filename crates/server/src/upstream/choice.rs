@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use tailwater_eventlog::Member;
+use tailwater_model::Member;
 use tailwater_transport::{Description, NodeDescription};
 
 use crate::config::authority;

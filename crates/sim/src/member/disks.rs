@@ -9,9 +9,8 @@ use tailwater_consensus::first_start::{Beginning, Told};
 use tailwater_consensus::raft_log::{
     Disk as _, FoundLog, LogPoint, RaftLog, RaftLogConfig, RaftLogError, SimDisk, SyncMode,
 };
-use tailwater_eventlog::{
-    EventKind, EventLog, EventLogConfig, Founder, KeyRange, Member as Listed, RestoredPut, Revision, StorageError,
-};
+use tailwater_eventlog::{EventLog, EventLogConfig, Founder, RestoredPut};
+use tailwater_model::{EventKind, KeyRange, Member as Listed, Revision, StorageError};
 
 use super::Member;
 use crate::oracle::truth::Truth;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tailwater_api::{etcdserverpb as pb, mvccpb};
 use tailwater_consensus::Answer;
-use tailwater_eventlog::{Event, EventKind, KeyRange, Revision};
 use tailwater_fanout::RangeAnswer;
+use tailwater_model::{Event, EventKind, KeyRange, Revision};
 
 use super::Oracle;
 use super::truth::{Truth, show};

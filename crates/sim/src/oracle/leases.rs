@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tailwater_eventlog::{Event, EventKind, LeaseId};
+use tailwater_model::{Event, EventKind, LeaseId};
 
 use super::truth::{Truth, show};
 use crate::violation::{Checked, Guarantee, check};

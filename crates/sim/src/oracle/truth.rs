@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tailwater_eventlog::{Event, EventKind, KeyRange, LeaseId, Revision};
+use tailwater_model::{Event, EventKind, KeyRange, LeaseId, Revision};
 
 use crate::violation::{Checked, Guarantee, broken, check};
 

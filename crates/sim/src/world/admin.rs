@@ -2,7 +2,7 @@
 
 use tailwater_api::write::command::Command;
 use tailwater_api::{etcdserverpb as pb, tail, write};
-use tailwater_eventlog::{Member as Listed, MemberId, Position};
+use tailwater_model::{Member as Listed, MemberId, Position};
 
 use super::sick::Sick;
 use super::{Event, World};

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use protobuf::Message as _;
 use tailwater_consensus::Consensus;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use super::{Event, World};
 use crate::member::{At, Served, Thread};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tailwater_consensus::{ApplyError, ProposeError};
-use tailwater_eventlog::{KeyRange, LeaseId, Position, Revision};
+use tailwater_model::{KeyRange, LeaseId, Position, Revision};
 
 use super::admin::ADMIN;
 use super::nodes::NODE_READS;

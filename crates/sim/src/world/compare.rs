@@ -3,7 +3,7 @@
 //! A comparison completes instantly. Messages are dropped while their sender isn't connected.
 
 use tailwater_consensus::{Consensus, Past};
-use tailwater_eventlog::{Position, Term};
+use tailwater_model::{Position, Term};
 
 use super::{Event, World};
 use crate::member::{At, Member, Thread};

@@ -4,9 +4,8 @@ use std::ops::ControlFlow;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tailwater_eventlog::{
-    CopyError, CopyStep, EventLog, FoldHold, LogState, Position, Staging, StateRow, StorageError,
-};
+use tailwater_eventlog::{CopyError, CopyStep, EventLog, FoldHold, LogState, Staging, StateRow};
+use tailwater_model::{Position, StorageError};
 
 use super::{Event, World};
 use crate::member::{At, Thread};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use tailwater_consensus::first_start::{Beginning, FirstStart, GroupView, Running, Step, Word};
-use tailwater_eventlog::{Fact, MemberId, Source as _};
+use tailwater_model::{Fact, MemberId, Source as _};
 
 use super::{Event, World};
 use crate::plan::Bug;

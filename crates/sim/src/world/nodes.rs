@@ -1,7 +1,7 @@
 //! Standalone fanouts: their sources, scheduling, faults and reads.
 
-use tailwater_eventlog::{KeyRange, MemberId, Revision, Source};
 use tailwater_fanout::{Fanout, MemberSource, RangeQuery, ReadError};
+use tailwater_model::{KeyRange, MemberId, Revision, Source};
 
 use super::{Event, World};
 use crate::link::Parcel;
@@ -351,7 +351,7 @@ impl World {
         if !serializable && !self.ask_leader(node, leader, id) {
             return;
         }
-        let position = serializable.then_some(tailwater_eventlog::Position(0));
+        let position = serializable.then_some(tailwater_model::Position(0));
         let since = self.now;
         if let Some(running) = &mut self.nodes[node].running {
             running.reads.push(NodeRead { operation, since, position });

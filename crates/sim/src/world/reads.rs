@@ -1,8 +1,8 @@
 //! Client reads served by members.
 
 use bytes::Bytes;
-use tailwater_eventlog::Revision;
 use tailwater_fanout::{Fanout, ReadError};
+use tailwater_model::Revision;
 
 use super::World;
 use super::clients::State;

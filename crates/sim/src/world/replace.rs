@@ -2,7 +2,7 @@
 
 use tailwater_api::write::command::Command;
 use tailwater_api::{tail, write};
-use tailwater_eventlog::Member as Listed;
+use tailwater_model::Member as Listed;
 
 use super::{Event, World};
 use crate::member::At;

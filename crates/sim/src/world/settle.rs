@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tailwater_eventlog::{History, HistoryPoint, KeyRange, Revision};
+use tailwater_model::{History, HistoryPoint, KeyRange, Revision};
 
 use super::nodes::query;
 use super::{Event, World};
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// Returns the first revision that a member stores completely, and all events from that revision on.
-    pub(super) fn stored(&self, member: usize) -> Checked<Option<(Revision, Vec<Arc<tailwater_eventlog::Event>>)>> {
+    pub(super) fn stored(&self, member: usize) -> Checked<Option<(Revision, Vec<Arc<tailwater_model::Event>>)>> {
         let running = self.members[member].running.as_ref();
         let Some(source) = running.and_then(|running| running.source.as_ref()) else { return Ok(None) };
         let state = source.log.state();
@@ -212,13 +212,7 @@ impl World {
         Ok(())
     }
 
-    fn same_keys(
-        &self,
-        who: &str,
-        range: &KeyRange,
-        at: Revision,
-        found: &[Arc<tailwater_eventlog::Event>],
-    ) -> Checked {
+    fn same_keys(&self, who: &str, range: &KeyRange, at: Revision, found: &[Arc<tailwater_model::Event>]) -> Checked {
         let mut live = self.oracle.truth.range(range, at);
         let same = found.iter().all(|event| live.next().is_some_and(|known| known.bytes() == event.bytes()));
         check(same && live.next().is_none(), Guarantee::Identical, || {

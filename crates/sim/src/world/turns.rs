@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_consensus::Parts;
-use tailwater_eventlog::{Fact, History, HistoryPoint, MemberId, Revision, TailError};
+use tailwater_model::{Fact, History, HistoryPoint, MemberId, Revision, TailError};
 
 use super::{Event, World};
 use crate::member::{At, Thread};

@@ -9,7 +9,7 @@
 //! The remaining members return with their old data. Until they are replaced, they must neither participate nor lose
 //! that data.
 
-use tailwater_eventlog::Revision;
+use tailwater_model::Revision;
 
 use super::{Event, World};
 use crate::member::{Member, SavedDisk};

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb;
-use tailwater_eventlog::{EventKind, KeyRange, Revision};
 use tailwater_fanout::{CreateWatch, Fanout, ReadError, WatchControl, WatchFilter, WatchStream};
+use tailwater_model::{EventKind, KeyRange, Revision};
 
 use super::nodes::query;
 use super::{Event, World};
@@ -139,7 +139,7 @@ impl Watch {
     }
 
     /// Returns the first event up to `to` that the watch has not received.
-    fn missing<'a>(&'a self, truth: &'a Truth, to: Revision) -> Option<&'a std::sync::Arc<tailwater_eventlog::Event>> {
+    fn missing<'a>(&'a self, truth: &'a Truth, to: Revision) -> Option<&'a std::sync::Arc<tailwater_model::Event>> {
         let next = self.next?;
         truth.events(&self.range, next, to).find(|event| self.wants(event.kind()))
     }
@@ -213,7 +213,7 @@ impl Watch {
 }
 
 /// Whether this event is a put that created its key.
-fn is_made(event: &tailwater_eventlog::Event) -> bool {
+fn is_made(event: &tailwater_model::Event) -> bool {
     event.kind() == EventKind::Put && event.envelope().create_revision == event.revision()
 }
 

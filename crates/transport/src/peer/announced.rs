@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 /// The format levels that members announce.
 #[derive(Clone, Debug, Default)]

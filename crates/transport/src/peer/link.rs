@@ -7,7 +7,7 @@ use std::time::Duration;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::Mutex;
 use tailwater_api::peer::peer_client::PeerClient;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tonic::Status;

@@ -6,7 +6,7 @@ use tailwater_api::peer;
 use tailwater_api::peer::comparison_client::ComparisonClient;
 use tailwater_api::peer::comparison_server::{Comparison, ComparisonServer};
 use tailwater_consensus::{Past, Rank};
-use tailwater_eventlog::{MemberId, Position, Term};
+use tailwater_model::{MemberId, Position, Term};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 

@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use metrics::{Counter, counter};
 use tailwater_api::peer::peer_server::{Peer, PeerServer};
 use tailwater_api::peer::{PeerAck, PeerBatch};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tokio::time::{Instant, Sleep};
 use tonic::{Request, Response, Status, Streaming};
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 use futures_util::{Stream, StreamExt as _};
 use tailwater_api::peer::peer_server::{Peer, PeerServer};
 use tailwater_api::peer::{PeerAck, PeerBatch};
-use tailwater_eventlog::{Position, Term};
+use tailwater_model::{Position, Term};
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Request, Response, Streaming};
 

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{
-    Alarm, AlarmKind, AuthFacts, CopyPoint, Cursor, Event, Fact, HistoryId, KeyRange, LogState, Member, MemberId,
-    Position, Revision, RowError, Term,
+use tailwater_eventlog::{CopyPoint, LogState};
+use tailwater_model::{
+    Alarm, AlarmKind, AuthFacts, Cursor, Event, Fact, HistoryId, KeyRange, Member, MemberId, Position, Revision,
+    RowError, Term,
 };
 
 /// The version of the messages in `tail.proto`.

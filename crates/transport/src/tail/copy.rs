@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{CopyStep, MemberId, Position, Revision, Staged, Staging, StateRow, StorageError};
+use tailwater_eventlog::{CopyStep, Staged, Staging, StateRow};
+use tailwater_model::{MemberId, Position, Revision, StorageError};
 use tonic::{Status, Streaming};
 
 use super::codec::{PROTOCOL_VERSION, numbers_in, point_in, point_out};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{Cursor, KeyRange, Member, MemberId, Position, Term};
+use tailwater_model::{Cursor, KeyRange, Member, MemberId, Position, Term};
 
 use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range_out};
 
@@ -293,7 +293,7 @@ impl Description {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::{HistoryId, Revision};
+    use tailwater_model::{HistoryId, Revision};
 
     use super::*;
 

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{
-    Cursor, Envelope, Event, EventKind, Fact, Frame, HistoryId, LeaseId, Position, Revision, Term,
-};
+use tailwater_model::{Cursor, Envelope, Event, EventKind, Fact, Frame, HistoryId, LeaseId, Position, Revision, Term};
 
 use super::codec::{CodecError, fact_in, fact_out, sealed};
 use super::description::Description;
@@ -126,7 +124,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
         let (position, revision) = (Position(position), Revision(revision));
         Arc::new(Frame { position, term: Term(2), revision, events, facts, applied_at_ms: 7 })
     };
-    let leader = Fact::Leader(Some(tailwater_eventlog::MemberId(1)), Term(2));
+    let leader = Fact::Leader(Some(tailwater_model::MemberId(1)), Term(2));
     let frames = [
         frame(2, 2, vec![put(2, 0, b"a", b"1"), put(2, 1, b"b", b"")], vec![]),
         frame(3, 2, vec![], vec![leader, Fact::ClusterVersion("3.6.0".into())]),
@@ -143,7 +141,7 @@ pub fn frame_seeds() -> Vec<Vec<u8>> {
 /// Returns valid facts as seed inputs for [`fact`].
 #[must_use]
 pub fn fact_seeds() -> Vec<Vec<u8>> {
-    let auth = tailwater_eventlog::AuthFacts {
+    let auth = tailwater_model::AuthFacts {
         enabled: true,
         revision: 3,
         users: vec![Bytes::from_static(b"\n\x01u")],
@@ -151,10 +149,8 @@ pub fn fact_seeds() -> Vec<Vec<u8>> {
         token_secret: Bytes::from_static(b"secret"),
         has_marks: false,
     };
-    let alarm = tailwater_eventlog::Alarm {
-        member: tailwater_eventlog::MemberId(9),
-        kind: tailwater_eventlog::AlarmKind::Corrupt,
-    };
+    let alarm =
+        tailwater_model::Alarm { member: tailwater_model::MemberId(9), kind: tailwater_model::AlarmKind::Corrupt };
     let facts = [Fact::Auth(auth), Fact::Alarms(vec![alarm]), Fact::Compacted(Revision(3))];
     facts.iter().map(|fact| fact_out(fact).encode_to_vec()).collect()
 }

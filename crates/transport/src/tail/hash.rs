@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{Revision, StoreHash};
+use tailwater_eventlog::StoreHash;
+use tailwater_model::Revision;
 use tonic::{Code, Status};
 
 use super::codec::PROTOCOL_VERSION;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{Cursor, Event, Fact, Frame, KeyRange, Position, Revision, Term};
+use tailwater_model::{Cursor, Event, Fact, Frame, KeyRange, Position, Revision, Term};
 
 use super::codec::{CodecError, event_in, fact_in, fact_out, frame_checksum, sealed};
 

@@ -9,9 +9,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_server::{Tail, TailServer};
 use tailwater_consensus::{Shown, Vouched};
-use tailwater_eventlog::{
-    Background, EventLog, HashError, KeyRange, MemberId, Position, Revision, Scope, Source, StoreHash,
-};
+use tailwater_eventlog::{EventLog, HashError, StoreHash};
+use tailwater_model::{Background, KeyRange, MemberId, Position, Revision, Scope, Source};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tailwater_eventlog::{Background, Cursor, Event, EventKind, KeyRange};
+use tailwater_model::{Background, Cursor, Event, EventKind, KeyRange};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -178,6 +178,6 @@ pub(super) fn is_next_row(event: &Event, after: Option<&[u8]>) -> bool {
 }
 
 /// Returns the reader's cursor after these frames.
-pub(super) fn behind(cursor: Cursor, frames: &[Arc<tailwater_eventlog::Frame>]) -> Cursor {
+pub(super) fn behind(cursor: Cursor, frames: &[Arc<tailwater_model::Frame>]) -> Cursor {
     frames.iter().fold(cursor, |cursor, frame| cursor.after(frame))
 }

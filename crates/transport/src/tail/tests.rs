@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tailwater_eventlog::{
-    Cursor, Envelope, Event, EventKind, EventLog, EventLogConfig, Fact, Frame, HistoryId, KeyIndex, LeaseId,
-    LocalSource, Position, Revision, Tail, TailConfig, WriteBatch,
+use tailwater_eventlog::{EventLog, EventLogConfig, KeyIndex, LocalSource, WriteBatch};
+use tailwater_model::{
+    Cursor, Envelope, Event, EventKind, Fact, Frame, HistoryId, LeaseId, Position, Revision, Tail, TailConfig,
 };
 use tokio::runtime::{Builder, Runtime};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tailwater_eventlog::{Cursor, MemberId};
+use tailwater_model::{Cursor, MemberId};
 
 use super::description::NodeDescription;
 
@@ -73,7 +73,7 @@ impl Drop for Reader {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_eventlog::Revision;
+    use tailwater_model::Revision;
 
     use super::*;
 

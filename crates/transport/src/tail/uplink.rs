@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_client::TailClient;
-use tailwater_eventlog::{KeyRange, MemberId, Scope};
+use tailwater_model::{KeyRange, MemberId, Scope};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

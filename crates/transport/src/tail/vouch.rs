@@ -5,7 +5,7 @@ use std::time::Duration;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::vouch_request::Shown as Wire;
 use tailwater_consensus::{LoginMark, Shown, Vouched};
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 
 use super::codec::{CodecError, PROTOCOL_VERSION};
 use super::hash::HashFailed;

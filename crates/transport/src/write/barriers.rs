@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 use tailwater_consensus::ProposeError;
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 use tokio::sync::oneshot;
 
 use super::codec::{self, Failed};

@@ -3,7 +3,7 @@
 use tailwater_api::tail;
 use tailwater_api::write::{self as pb, FailureCode, applied, write_response};
 use tailwater_consensus::{Answer, Applied, ApplyError, AuthError, LeaseInfo, ProposeError};
-use tailwater_eventlog::{LeaseId, Member, MemberId, Position, Revision, StorageError};
+use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, StorageError};
 
 /// A failure returned by the leader, or by a member that was mistaken for the leader.
 #[derive(Debug)]

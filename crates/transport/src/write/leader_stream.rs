@@ -15,7 +15,7 @@ use prost::Message as _;
 use tailwater_api::peer::Hello;
 use tailwater_api::write::write_plane_client::WritePlaneClient;
 use tailwater_api::write::{WriteRequest, WriteRequests, WriteResponse, write_request, write_response};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;

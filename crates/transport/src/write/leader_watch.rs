@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_consensus::WritePlane;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;

@@ -12,7 +12,7 @@ use tailwater_api::write::write_response::Response;
 use tailwater_api::write::{self as pb};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
-use tailwater_eventlog::{LeaseId, MemberId, Position, StorageError};
+use tailwater_model::{LeaseId, MemberId, Position, StorageError};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 

@@ -13,7 +13,7 @@ use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
 use tailwater_consensus::{ProposeError, Right, WritePlane};
-use tailwater_eventlog::{LeaseId, MemberId};
+use tailwater_model::{LeaseId, MemberId};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 

@@ -17,7 +17,7 @@ use tailwater_consensus::{
     Answer, Applied, ApplyError, AuthError, Consensus, ConsensusConfig, ConsensusStatus, LeaseInfo, NoPeers,
     ProposeError, Reply, Right, WritePlane,
 };
-use tailwater_eventlog::{LeaseId, Member, MemberId, Position};
+use tailwater_model::{LeaseId, Member, MemberId, Position};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

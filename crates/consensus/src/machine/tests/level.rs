@@ -1,6 +1,6 @@
 //! The format level, and the table of terms.
 
-use tailwater_eventlog::ELECTIONS_MAX;
+use tailwater_model::ELECTIONS_MAX;
 
 use super::*;
 

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 
-use tailwater_eventlog::{MemberId, Position};
+use tailwater_model::{MemberId, Position};
 
 use super::ReplicaCore;
 

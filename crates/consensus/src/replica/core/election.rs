@@ -6,7 +6,7 @@
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
-use tailwater_eventlog::Term;
+use tailwater_model::Term;
 
 use super::ReplicaCore;
 use super::store::RaftStore;

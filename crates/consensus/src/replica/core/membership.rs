@@ -3,7 +3,7 @@
 use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 use tailwater_api::write::command::Command;
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use super::{Pending, ReplicaCore};
 use crate::ProposeError;

@@ -12,7 +12,7 @@
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
-use tailwater_eventlog::{MemberId, Position, Term};
+use tailwater_model::{MemberId, Position, Term};
 
 use super::ReplicaCore;
 

@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 use raft::{ProgressState, SnapshotStatus, StateRole};
-use tailwater_eventlog::{MemberId, Position, Term};
+use tailwater_model::{MemberId, Position, Term};
 
 use super::ReplicaCore;
 

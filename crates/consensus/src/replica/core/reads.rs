@@ -2,7 +2,7 @@
 //! position after applying it. A read only joins a confirmation that starts after the read arrived.
 
 use raft::StateRole;
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 
 use super::{BarrierWaiter, ReplicaCore};
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::StateRole;
 use raft::eraftpb::{HardState, Message, MessageType};
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use super::ReplicaCore;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::write;
-use tailwater_eventlog::{History, HistoryPoint};
+use tailwater_model::{History, HistoryPoint};
 
 use super::cluster::{Call, Cluster, Node, member};
 use super::*;

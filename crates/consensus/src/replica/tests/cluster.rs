@@ -11,7 +11,8 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng;
 use rand::rngs::StdRng;
-use tailwater_eventlog::{CopyStep, EventLog, LogState, Position, Staged, Tail};
+use tailwater_eventlog::{CopyStep, EventLog, LogState, Staged};
+use tailwater_model::{Position, Tail};
 
 use super::*;
 use crate::raft_log::{Disk, SimDisk, SyncMode};

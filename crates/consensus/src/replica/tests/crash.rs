@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
-use tailwater_eventlog::{History, HistoryPoint};
+use tailwater_model::{History, HistoryPoint};
 
 use super::*;
 

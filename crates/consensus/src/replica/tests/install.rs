@@ -1,6 +1,6 @@
 //! A follower that needs entries which the leader has trimmed is asked to copy the state, and continues from the copy.
 
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 
 use super::cluster::{self, Cluster, Direct, member};
 use super::*;

@@ -1,7 +1,7 @@
 //! A cell's format level, and the table of terms that level 2 introduces.
 
 use tailwater_api::write;
-use tailwater_eventlog::{Position, TailError};
+use tailwater_model::{Position, TailError};
 
 use super::cluster::{self, Cluster, member};
 use super::*;

@@ -1,6 +1,6 @@
 //! Tail readers and members whose past differs from the cell's.
 
-use tailwater_eventlog::TailError;
+use tailwater_model::TailError;
 
 use super::cluster::{Cluster, member};
 use super::*;

@@ -1,6 +1,6 @@
 //! Reports to operators about members that don't take part because of their data.
 
-use tailwater_eventlog::Position;
+use tailwater_model::Position;
 
 use super::cluster::Cluster;
 use super::*;

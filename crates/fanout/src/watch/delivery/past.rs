@@ -5,7 +5,7 @@
 //! makes clients list again. etcd's API has no better signal for this.
 
 use bytes::{Bytes, BytesMut};
-use tailwater_eventlog::Revision;
+use tailwater_model::Revision;
 
 use super::replay::Message;
 use super::{Delivery, compacted_cancel};

@@ -7,7 +7,7 @@
 //! revision, which never happens by itself under steady writes. So the watchers that are ahead are held back until the
 //! others catch up.
 
-use tailwater_eventlog::Revision;
+use tailwater_model::Revision;
 
 use super::{Delivery, NO_WATCH, Watcher, answer};
 use crate::store::Published;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use tailwater_eventlog::{HistoryError, HistoryEvent, HistoryPoint, Revision};
+use tailwater_model::{HistoryError, HistoryEvent, HistoryPoint, Revision};
 
 use super::{Delivery, Step, UNAVAILABLE, Watcher, answer, first_of, text};
 use crate::StreamEnd;
@@ -305,7 +305,7 @@ impl Delivery {
 }
 
 fn history_answer(
-    answer: Result<tailwater_eventlog::HistoryChunk, HistoryError>,
+    answer: Result<tailwater_model::HistoryChunk, HistoryError>,
     wanted: &Wanted,
     to: Revision,
 ) -> Result<Fetch, StreamEnd> {

@@ -1,7 +1,7 @@
 //! The identity of a group, in as few bytes as possible, because each group has one.
 
 use bytes::Bytes;
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 
 use crate::WatchFilter;
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
-use tailwater_eventlog::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange, Revision, Source};
+use tailwater_model::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange, Revision, Source};
 
 /// Bytes of events in one read of the source.
 const READ_BYTES: usize = 1 << 20;

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use proptest::prelude::*;
-use tailwater_eventlog::KeyRange;
+use tailwater_model::KeyRange;
 
 use super::*;
 use crate::WatchFilter;

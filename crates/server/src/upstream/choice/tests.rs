@@ -1,4 +1,4 @@
-use tailwater_eventlog::MemberId;
+use tailwater_model::MemberId;
 
 use super::*;
 

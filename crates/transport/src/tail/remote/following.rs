@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_eventlog::{Cursor, Fact, Frame, Position, TailError, Term};
+use tailwater_model::{Cursor, Fact, Frame, Position, TailError, Term};
 use tokio::task::JoinHandle;
 use tonic::{Status, Streaming};
 

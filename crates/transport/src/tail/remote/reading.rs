@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{
+use tailwater_model::{
     EventKind, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, KeyRange, Revision, StateChunk, StateQuery,
 };
 use tonic::{Code, Status};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_eventlog::{Cursor, Event, Fact, KeyRange, LiveChunk, Revision, SourceError};
+use tailwater_model::{Cursor, Event, Fact, KeyRange, LiveChunk, Revision, SourceError};
 use tonic::Streaming;
 
 use super::Shared;

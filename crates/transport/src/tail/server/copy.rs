@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{CopyError, CopyPoint, CopyStep, Event, EventLog, HistoryId, LogState, Position, Revision};
+use tailwater_eventlog::{CopyError, CopyPoint, CopyStep, EventLog, LogState};
+use tailwater_model::{Event, HistoryId, Position, Revision};
 use tonic::Status;
 
 use super::{Hold, Inner};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_eventlog::{Cursor, Fact, KeyRange, TailError};
+use tailwater_model::{Cursor, Fact, KeyRange, TailError};
 use tonic::Status;
 
 use super::secrets::Needs;

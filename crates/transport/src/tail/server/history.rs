@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{
+use tailwater_model::{
     Event, HistoryChunk, HistoryError, HistoryPoint, KeyRange, Revision, Source, StateChunk, StateQuery,
 };
 use tonic::Status;

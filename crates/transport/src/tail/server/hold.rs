@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tailwater_eventlog::{CopyPoint, Cursor, EventLog, FoldHold};
+use tailwater_eventlog::{CopyPoint, EventLog, FoldHold};
+use tailwater_model::Cursor;
 
 use super::TailServiceConfig;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tailwater_consensus::Auth;
-use tailwater_eventlog::{Fact, Frame};
+use tailwater_model::{Fact, Frame};
 
 use super::Inner;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
-use tailwater_eventlog::{Cursor, Source, SourceError};
+use tailwater_model::{Cursor, Source, SourceError};
 use tonic::Status;
 
 use super::secrets::Needs;

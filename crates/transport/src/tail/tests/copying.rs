@@ -1,6 +1,7 @@
 //! Tests for copying a member's state over the network.
 
-use tailwater_eventlog::{CopyPoint, KeyRange, MemberId};
+use tailwater_eventlog::CopyPoint;
+use tailwater_model::{KeyRange, MemberId};
 
 use super::*;
 use crate::LinkConfig;

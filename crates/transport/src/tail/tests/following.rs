@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{
+use tailwater_model::{
     History, HistoryError, HistoryPoint, KeyRange, Member, MemberId, Source, SourceError, StateQuery, TailError,
 };
 
@@ -241,7 +241,7 @@ fn remote_history_matches_local_and_is_refused_if_incomplete() {
         while let Some(from) = point {
             let read = |source: &dyn History| source.read(&ranges, from, Revision(290), with_prev, bytes_max).unwrap();
             let (there, here) = (read(&remote), read(&local));
-            let flat = |chunk: &tailwater_eventlog::HistoryChunk| -> Vec<_> {
+            let flat = |chunk: &tailwater_model::HistoryChunk| -> Vec<_> {
                 chunk.events.iter().map(|found| (found.event.clone(), found.prev.clone())).collect()
             };
             assert_eq!(flat(&there), flat(&here));
@@ -349,7 +349,7 @@ async fn a_reader_that_does_not_read_costs_its_source_one_message() {
     let writer = written.await.unwrap();
     // The reader resumes and has missed nothing.
     let mut stream = stalled;
-    let mut assembly = crate::tail::pieces::Assembly::new(begin(), true, tailwater_eventlog::Term(0));
+    let mut assembly = crate::tail::pieces::Assembly::new(begin(), true, tailwater_model::Term(0));
     let mut events = 0;
     while assembly.cursor().position < writer.tail.end().position {
         let message = stream.message().await.unwrap().unwrap();
@@ -433,7 +433,7 @@ fn users_and_roles_are_followed_however_large_they_are() {
     let remote = remote(&[&node]);
     let user = |_| tailwater_api::authpb::User { name: vec![b'u'; LARGE_BYTES / 50], ..Default::default() };
     let users = (0..50).map(user).map(|user| Bytes::from(prost::Message::encode_to_vec(&user))).collect();
-    let facts = vec![Fact::Auth(tailwater_eventlog::AuthFacts { users, ..Default::default() })];
+    let facts = vec![Fact::Auth(tailwater_model::AuthFacts { users, ..Default::default() })];
     let end = Cursor { position: Position(1), ..writer.tail.end() };
     writer.tail.publish(vec![Arc::new(Frame {
         position: end.position,
@@ -460,7 +460,7 @@ fn only_nodes_that_need_auth_secrets_get_them() {
         Description { node: NodeDescription { format_level, ..Default::default() }, ..Default::default() }
     }));
     let user = tailwater_api::authpb::User { name: "u".into(), password: "the hash".into(), ..Default::default() };
-    let auth = tailwater_eventlog::AuthFacts {
+    let auth = tailwater_model::AuthFacts {
         users: vec![prost::Message::encode_to_vec(&user).into()],
         token_secret: "the secret".into(),
         ..Default::default()
@@ -544,7 +544,7 @@ fn a_reader_ahead_of_its_source_learns_who_leads() {
         assert_eq!(remote.follow(cursor, 1 << 20, Duration::from_millis(20)).unwrap().len(), 0);
         node.service.streams() == 1
     });
-    let leader = Fact::Leader(Some(MemberId(2)), tailwater_eventlog::Term(7));
+    let leader = Fact::Leader(Some(MemberId(2)), tailwater_model::Term(7));
     let Cursor { position, revision, .. } = writer.tail.end();
     writer.tail.publish(vec![Arc::new(Frame { position, revision, facts: vec![leader.clone()], ..Frame::default() })]);
     // Give the serving thread time to poll between the two steps.

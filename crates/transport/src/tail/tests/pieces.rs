@@ -4,7 +4,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message as _;
 use tailwater_api::tail as wire;
-use tailwater_eventlog::{Alarm, AlarmKind, AuthFacts, CopyPoint, KeyRange, LogState, Member, MemberId, Term};
+use tailwater_eventlog::{CopyPoint, LogState};
+use tailwater_model::{Alarm, AlarmKind, AuthFacts, KeyRange, Member, MemberId, Term};
 
 use super::*;
 use crate::tail::codec::{self, CodecError};

@@ -6,7 +6,7 @@ use tailwater_api::etcdserverpb as etcd;
 use tailwater_api::peer::{Hello, PeerBatch};
 use tailwater_api::write::{self as pb, write_response::Response};
 use tailwater_consensus::Answer;
-use tailwater_eventlog::{Revision, RowError, StorageError};
+use tailwater_model::{Revision, RowError, StorageError};
 
 use super::super::codec::*;
 use super::*;

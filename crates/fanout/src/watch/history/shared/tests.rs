@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tailwater_eventlog::{
+use tailwater_model::{
     Cursor, Envelope, Event, EventKind, Fact, Frame, HistoryChunk, HistoryError, LeaseId, LiveChunk, SourceError,
     StateChunk, StateQuery, TailError,
 };

@@ -166,7 +166,7 @@ impl Tail {
         }
         let dropped = hot.trim(self.shared.config.hot_bytes_max);
         if !is_passed_on {
-            metrics::gauge!(crate::metrics::TAIL_HOT_BYTES).set(crate::metrics::gauge(hot.bytes as u64));
+            metrics::gauge!(crate::metrics::TAIL_HOT_BYTES).set(hot.bytes as f64);
         }
         drop(hot);
         self.shared.grown.notify_all();

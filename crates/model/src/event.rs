@@ -184,7 +184,7 @@ impl Event {
     ///
     /// # Errors
     /// [`RowError::Malformed`] when the sub-revision is out of range.
-    pub(crate) fn put_without_value(envelope: Envelope, key: &[u8]) -> Result<Self, RowError> {
+    pub fn put_without_value(envelope: Envelope, key: &[u8]) -> Result<Self, RowError> {
         if envelope.sub & WITHOUT_VALUE != 0 {
             return Err(RowError::Malformed("sub-revision out of range"));
         }
@@ -321,7 +321,7 @@ impl Event {
     ///
     /// # Errors
     /// See [`RowError`].
-    pub(crate) fn copied_from_row(row: &[u8]) -> Result<Self, RowError> {
+    pub fn copied_from_row(row: &[u8]) -> Result<Self, RowError> {
         Self::from_row_with(row, |body| Bytes::copy_from_slice(&row[body]))
     }
 

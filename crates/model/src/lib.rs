@@ -1,0 +1,43 @@
+//! The types that storage, consensus and fanouts share. This crate reads no disk and opens no socket.
+//!
+//! * [`Revision`], [`Position`] and [`Cursor`] name a point in history. [`KeyRange`] and [`Scope`] name keys.
+//! * An [`Event`] is one change of one key. It is encoded once, and then stored, sent and delivered as the same bytes.
+//! * A [`Frame`] carries events and [`Fact`]s, and a [`Tail`] holds the newest frames for its readers.
+//! * A [`Source`] feeds a fanout. Start there: its documentation shows how a reader uses the other types.
+//! * [`CountedTree`] is the ordered map that holds the keys in members and in fanouts.
+//!
+//! Invariants:
+//!
+//! * The positions and revisions in a tail never decrease.
+//! * At and above the compacted revision, every source returns complete records with identical bytes.
+
+mod cursor;
+mod event;
+mod fact;
+mod frame;
+mod history;
+pub mod metrics;
+mod priority;
+mod range;
+mod revision;
+mod scope;
+mod source;
+mod storage_error;
+mod tail;
+mod terms;
+mod tree;
+
+pub use cursor::Cursor;
+pub use event::{Envelope, Event, EventKind, RowError};
+pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
+pub use frame::Frame;
+pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
+pub use priority::Background;
+pub use range::KeyRange;
+pub use revision::{HistoryId, LeaseId, MemberId, Position, Revision, Term};
+pub use scope::Scope;
+pub use source::{LiveChunk, Source, SourceError};
+pub use storage_error::StorageError;
+pub use tail::{Tail, TailConfig, TailError};
+pub use terms::ELECTIONS_MAX;
+pub use tree::{CountedTree, TreeIter, TreeKey};

@@ -1,0 +1,107 @@
+//! The source that a fanout follows: the event log in the same process, another node, or another fanout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::{Cursor, Event, Fact, Frame, History, KeyRange, Position, Revision, StorageError, TailError};
+
+/// Provides the current state, all later changes, and older history.
+///
+/// ```text
+///           fold point        compacted revision          revision
+///  ─────────────┼─────────────────────┼──────────────────────┼────────────▶
+///   only live   │ hidden from readers │ every event is kept  │ new frames
+///   keys remain │ and not yet folded  │ `History::read`      │ `follow`
+///  └──────────── `transfer`: the live keys ──────────────────┘
+/// ```
+///
+/// A new reader gets a cursor from [`Source::transfer_begin`], reads the live keys with [`Source::transfer`], and then
+/// calls [`Source::follow`] from that cursor. Its state is complete once it has passed [`Source::transfer_end`].
+///
+/// All calls block, so make them on a dedicated thread. Each reader needs its own instance.
+pub trait Source: History {
+    /// Returns the key ranges that this source holds. Empty means all keys.
+    fn ranges(&self) -> &[KeyRange] {
+        &[]
+    }
+
+    /// Reports that a read has waited long for `position`. A remote source may switch to a node that has reached it.
+    fn is_awaited(&self, position: Position) {
+        let _ = position;
+    }
+
+    /// Starts a transfer. Returns the cursor to follow from afterwards, and the facts at that cursor.
+    ///
+    /// # Errors
+    /// See [`SourceError`]. A local source never fails here.
+    fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError>;
+
+    /// Returns the revision that storage has reached, which may be ahead of the tail. Call it after the last row.
+    ///
+    /// A key that was deleted during the transfer left no row, so the reader's own history starts only here.
+    fn transfer_end(&self) -> Revision;
+
+    /// Returns the live keys after `resume_after`. Their versions may be newer than the transfer's cursor.
+    ///
+    /// # Errors
+    /// See [`SourceError`].
+    fn transfer(
+        &self,
+        range: &KeyRange,
+        resume_after: Option<&Bytes>,
+        bytes_max: usize,
+    ) -> Result<LiveChunk, SourceError>;
+
+    /// Like [`Source::transfer`], but may omit a value if it is the key's first and has at least `unread_bytes_min`
+    /// bytes (see [`Event::is_whole`]). The reader fetches such a value when a client asks for it.
+    ///
+    /// # Errors
+    /// See [`SourceError`].
+    fn transfer_leaving_values(
+        &self,
+        range: &KeyRange,
+        resume_after: Option<&Bytes>,
+        bytes_max: usize,
+        unread_bytes_min: usize,
+    ) -> Result<LiveChunk, SourceError> {
+        let _ = unread_bytes_min;
+        self.transfer(range, resume_after, bytes_max)
+    }
+
+    /// Returns the frames after `cursor`, and waits up to `timeout` for the first. The result is empty if none arrived
+    /// or the source is unreachable.
+    ///
+    /// Frames come from memory if possible, and otherwise from the log. A frame from the log holds many records. Unless
+    /// it reaches the end of the log, it advances the revision but keeps the cursor's position. A frame with only facts
+    /// may also keep the position, because a source learns some facts without applying anything.
+    ///
+    /// # Errors
+    /// [`TailError::Behind`] if the log was compacted past the cursor, and [`TailError::OtherHistory`] if the reader's
+    /// past differs from the source's. In both cases the reader must start a new transfer.
+    fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError>;
+}
+
+/// A chunk of the live keys, in key order.
+#[derive(Debug, Default)]
+pub struct LiveChunk {
+    /// One event (a put) per live key.
+    pub events: Vec<Arc<Event>>,
+    /// The next read continues after this key. `None` at the end.
+    pub resume_after: Option<Bytes>,
+}
+
+/// Why a transfer can't continue.
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    /// The source is unreachable. Retry the same call.
+    #[error("source unavailable: {0}")]
+    Unavailable(String),
+    /// The transfer can't be resumed. Start a new one.
+    #[error("the transfer must begin again: {0}")]
+    Restart(String),
+    /// The storage failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}

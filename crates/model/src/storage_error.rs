@@ -1,0 +1,38 @@
+//! The error that any read or write of stored events can return.
+
+/// Storage failed; the member must stop with this reason.
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    /// RocksDB reported an error: I/O, no space, or corruption with file and offset.
+    #[error("event log: {0}")]
+    Engine(String),
+    /// A row that was once synced can't be read.
+    #[error("event log: {place}: {source}")]
+    Row {
+        /// Column family and key.
+        place: String,
+        /// The fault in the row.
+        source: crate::RowError,
+    },
+    /// The directory has a format that this build does not know.
+    #[error("event log: {path} has format {found}, this build reads {supported}; use the version that wrote it")]
+    Format {
+        /// The directory.
+        path: String,
+        /// The format found.
+        found: u32,
+        /// The newest format that this build supports.
+        supported: u32,
+    },
+    /// An invariant of the stored state does not hold.
+    #[error("event log: {0}")]
+    Inconsistent(String),
+}
+
+#[cfg(feature = "rocksdb")]
+impl From<rocksdb::Error> for StorageError {
+    fn from(error: rocksdb::Error) -> Self {
+        // The message includes the file and offset if RocksDB knows them.
+        Self::Engine(error.into_string())
+    }
+}
