@@ -170,3 +170,19 @@ impl http_body::Body for CallBody {
         })))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tailwater_api::etcdserverpb as pb;
+    use tailwater_api::mvccpb::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn a_response_above_4_gib_is_refused() {
+        // All values share one buffer.
+        let kv = KeyValue { value: Bytes::from(vec![0; 1 << 20]), ..Default::default() };
+        let response = pb::RangeResponse { kvs: vec![kv; 4097], ..Default::default() };
+        assert!(matches!(Answer::message(&response), Err(Fault::Other(Code::ResourceExhausted, _))));
+    }
+}

@@ -139,3 +139,15 @@ fn permissions_follow_role_changes_in_newer_states() {
     assert!(!may(&follower.followed_by(&first.to_facts()), b"c"));
     assert_eq!(follower.followed_by(&first.to_facts()), first);
 }
+
+#[test]
+fn adding_a_user_recomputes_no_permissions() {
+    let mut leader = auth(&[permission(Type::Read, b"a", b"")]);
+    let before = Auth::from_facts(&leader.to_facts());
+    assert!(before.check_range(&caller("u"), Right::Read, b"a", b"").is_ok());
+    leader.insert_user(authpb::User { name: "new".into(), roles: vec!["other".into()], ..Default::default() });
+    assert!(leader.users().all(|user| user.permits.get().is_none()), "nobody has asked the leader");
+    let after = before.followed_by(&leader.to_facts());
+    assert!(Arc::ptr_eq(&before.users["u"], &after.users["u"]), "an unchanged user keeps its permissions");
+    assert!(after.users["new"].permits.get().is_none(), "permissions are computed on first use");
+}

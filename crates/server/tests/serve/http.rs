@@ -365,3 +365,31 @@ fn path_with_double_slashes_is_redirected() {
         assert_eq!((answer.status, answer.header("location")), (307, Some(place)));
     }
 }
+
+#[test]
+fn idle_connection_stays_open() {
+    let server = Server::start(&[]);
+    let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", server.port)).unwrap());
+    // By default, hyper closes a connection that has been idle for 30 s.
+    for seconds in [0, 33] {
+        std::thread::sleep(Duration::from_secs(seconds));
+        stream.get_mut().write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        let answer = next_answer(&mut stream);
+        assert_eq!(answer.first().map(String::as_str), Some("http/1.1 200 ok"), "after {seconds} s");
+    }
+}
+
+#[test]
+fn metrics_of_public_dashboards_exist_from_the_start() {
+    let server = Server::start(&[]);
+    let text = get(server.port, "/metrics").body;
+    for name in [
+        "etcd_debugging_mvcc_db_compaction_keys_total",
+        "etcd_debugging_snap_save_total_duration_seconds_sum",
+        "etcd_server_heartbeat_send_failures_total",
+        "etcd_server_slow_apply_total",
+        "etcd_server_slow_read_indexes_total",
+    ] {
+        assert!(text.lines().any(|line| line.starts_with(name)), "no {name}");
+    }
+}

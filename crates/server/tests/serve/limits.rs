@@ -1,11 +1,15 @@
 //! A server must be able to read back, replicate and back up everything that it accepts.
 
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
 use base64::Engine as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 
+use crate::group::{Group, kill};
 use crate::support::{Server, request};
 
 const TOO_DEEP: &str = "tailwater: txns may be nested at most 40 levels deep";
@@ -73,5 +77,64 @@ async fn a_name_that_no_snapshot_can_hold_is_refused() {
     let mut pieces = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
     while let Some(piece) = pieces.next().await {
         piece.unwrap();
+    }
+}
+
+#[test]
+fn silent_peer_urls_delay_startup_by_one_timeout() {
+    let silent: Vec<_> = (0..6).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let urls: Vec<_> = silent.iter().map(|listener| format!("http://{}", listener.local_addr().unwrap())).collect();
+    let home = tempfile::tempdir().unwrap();
+    let mut server = Server::start_in(home.path(), &[]);
+    let add = serde_json::json!({ "peerURLs": urls, "isLearner": true }).to_string();
+    let rest = format!("Content-Length: {}\r\n\r\n{add}", add.len());
+    let added = request(server.port, "POST", "/v3/cluster/member/add", &rest);
+    assert_eq!(added.status, 200, "{}", added.body);
+    kill(&mut server);
+    let begun = Instant::now();
+    server.again(home.path().join("log2")).wait_ready();
+    // Each URL times out after 5 s, so trying them in turn would take 30 s.
+    assert!(begun.elapsed() < Duration::from_secs(20), "startup took {:?}", begun.elapsed());
+}
+
+#[tokio::test]
+#[ignore = "needs a release build and an idle machine"]
+async fn three_members_store_a_value_of_100_mib() {
+    let mut group = Group::new();
+    let mut members = [0, 1, 2].map(|at| group.start(at, &["--max-request-bytes=209715200"]));
+    members.iter_mut().for_each(Server::wait_ready);
+    let put = pb::PutRequest { key: "big".into(), value: vec![0; 100 << 20].into(), ..Default::default() };
+    let mut errors = Vec::new();
+    for member in &members {
+        match member.kv().await.put(put.clone()).await {
+            Ok(_) => return,
+            Err(status) => errors.push(status),
+        }
+    }
+    panic!("no member stored the value: {errors:?}");
+}
+
+#[tokio::test]
+#[ignore = "needs a release build and an idle machine"]
+async fn reads_continue_after_many_keys_are_deleted() {
+    let server = Server::start(&[]);
+    let mut kv = server.kv().await;
+    let put = |number: usize| {
+        let key = format!("registry/pods/a-namespace/{number:09}").into();
+        let put = pb::PutRequest { key, value: vec![b'x'; 50].into(), ..Default::default() };
+        pb::RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    for first in (0..500_000).step_by(100) {
+        let success = (first..first + 100).map(put).collect();
+        kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
+    }
+    let all = pb::DeleteRangeRequest { key: "registry/".into(), range_end: "registry0".into(), prev_kv: false };
+    assert_eq!(kv.delete_range(all).await.unwrap().into_inner().deleted, 500_000);
+    let deleted = Instant::now();
+    while deleted.elapsed() < Duration::from_secs(8) {
+        let begun = Instant::now();
+        kv.range(pb::RangeRequest { key: "other".into(), ..Default::default() }).await.unwrap();
+        assert!(begun.elapsed() < Duration::from_secs(1), "a read took {:?}", begun.elapsed());
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
