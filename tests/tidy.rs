@@ -161,6 +161,22 @@ fn list_and_watch_paths_build_no_event_messages() {
     }
 }
 
+#[test]
+fn each_of_etcds_error_messages_is_written_once() {
+    let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
+    LAYERS.iter().for_each(|(layer, _)| rust_files(&root().join("crates").join(layer).join("src"), &mut files));
+    for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
+        let text = code(file);
+        let product = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+        let messages = product.split("\"etcdserver: ").skip(1).filter_map(|rest| rest.split('"').next());
+        for message in messages.filter(|message| !message.is_empty()) {
+            let is_table = file.ends_with("gateway/src/status.rs") || file.ends_with("api/src/errors.rs");
+            assert!(is_table && seen.insert(message.to_owned()), "{} repeats {message:?}", file.display());
+        }
+    }
+    assert!(seen.len() > 40, "only {} messages were found", seen.len());
+}
+
 /// The prefixes of our metric names.
 const METRIC_PREFIXES: &[&str] = &["tailwater_", "etcd_", "grpc_server_", "process_", "os_fd_"];
 

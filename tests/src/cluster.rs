@@ -18,8 +18,6 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -134,7 +132,7 @@ impl Cluster {
         let mut members = Vec::new();
         for slot in 0..setup.members {
             let name = format!("m{slot}");
-            members.push(Member::new(slot, name, dir.path(), format!("http://{}", free_address()?), &links).await?);
+            members.push(Member::new(slot, name, dir.path(), format!("http://{}", free_address()), &links).await?);
         }
         let all: Vec<String> = members.iter().map(Member::named_url).collect();
         for member in &mut members {
@@ -577,7 +575,7 @@ impl Member {
 
 /// A peer address for the member in `slot`, and the proxy that others reach it through.
 async fn peer_side(slot: usize, links: &Links) -> anyhow::Result<(SocketAddr, PeerProxy)> {
-    let peer = free_address()?;
+    let peer = free_address();
     let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
     Ok((peer, PeerProxy::start(listener, slot, peer, links.clone())?))
 }
@@ -598,16 +596,6 @@ pub fn connect(url: &str) -> anyhow::Result<Channel> {
     Ok(endpoint.tcp_nodelay(true).connect_timeout(Duration::from_secs(1)).connect_lazy())
 }
 
-/// Returns a loopback address that no other test in this process gets. The port is below the ephemeral range, so the
-/// kernel won't reuse it while its member is down or not yet started.
-fn free_address() -> anyhow::Result<SocketAddr> {
-    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
-    for _ in 0..1000 {
-        let port = 15_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 17_000;
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if std::net::TcpListener::bind(address).is_ok() {
-            return Ok(address);
-        }
-    }
-    bail!("no free port among 1000 tries")
+fn free_address() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], crate::process::free_port()))
 }

@@ -6,11 +6,13 @@
 //! * [`wire`]: protobuf primitives for code that writes message bytes by hand, because an event is encoded once and
 //!   then only copied or referenced.
 //! * [`compare`]: evaluates the comparisons of a txn.
+//! * [`errors`]: error messages that servers and clients share.
 //! * [`grpc`]: reads requests and writes responses in gRPC's framing without building message structs.
 //!
 //! This crate knows nothing of revisions, storage or connections.
 
 pub mod compare;
+pub mod errors;
 pub mod grpc;
 pub mod wire;
 

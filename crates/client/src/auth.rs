@@ -1,5 +1,6 @@
 //! The auth token that is sent with each call.
 
+use tailwater_api::errors;
 use tailwater_api::etcdserverpb::AuthenticateRequest;
 use tailwater_api::etcdserverpb::auth_client::AuthClient;
 use tokio::sync::Mutex;
@@ -9,9 +10,6 @@ use tonic::{Request, Status};
 use crate::Error;
 use crate::config::User;
 use crate::connections::Node;
-
-/// The error that a server returns while authentication is disabled.
-const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
 pub(crate) struct Auth {
     user: Option<User>,
@@ -85,7 +83,7 @@ async fn log_in(node: &Node, user: &User) -> Result<Option<AsciiMetadataValue>, 
                 .map(Some)
                 .map_err(|_| Error::call(&node.url, Status::internal("the token is not a valid header value")))
         }
-        Err(status) if status.message() == NOT_ENABLED => Ok(None),
+        Err(status) if status.message() == errors::AUTH_NOT_ENABLED => Ok(None),
         Err(status) => Err(Error::call(&node.url, status)),
     }
 }

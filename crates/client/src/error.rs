@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tailwater_api::errors;
 use tailwater_tls::TlsError;
 use tonic::{Code, Status};
 
@@ -83,8 +84,7 @@ pub enum Error {
 
 /// etcd's errors for a token that is stale (expired, or issued before a restart or a change to the users), or missing
 /// because auth has been enabled in the meantime.
-const STALE_TOKENS: [&str; 3] =
-    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
+const STALE_TOKENS: [&str; 3] = [errors::INVALID_AUTH_TOKEN, errors::AUTH_OLD_REVISION, errors::USER_EMPTY];
 
 impl Error {
     pub(crate) fn call(endpoint: &str, status: Status) -> Self {
@@ -152,6 +152,6 @@ impl Error {
 
     /// Whether the requested revision has been compacted.
     pub(crate) fn is_compacted(&self) -> bool {
-        matches!(self, Self::Call { status, .. } if status.message() == "etcdserver: mvcc: required revision has been compacted")
+        matches!(self, Self::Call { status, .. } if status.message() == errors::COMPACTED)
     }
 }

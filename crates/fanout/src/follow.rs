@@ -197,7 +197,7 @@ impl Follower {
         self.hub.published.store(Arc::new(lost));
         self.reached.send_modify(|reached| reached.ready = false);
         self.hub.awaited.store(0, Ordering::Relaxed);
-        self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::UNAVAILABLE.into()));
+        self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.into()));
         if let Some(ring) = self.hub.ring.swap(None) {
             ring.close();
         }

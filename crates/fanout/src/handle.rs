@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tailwater_model::{
-    Alarm, AuthFacts, Background, Cursor, KeyRange, Member, MemberId, Position, Revision, Scope, Source, Term,
+    Alarm, AuthFacts, Background, Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Revision, Scope, Source, Term,
 };
 use tokio::sync::watch;
 
@@ -232,11 +232,19 @@ impl Fanout {
     }
 
     /// Returns the current load, including up to `slowest_max` of the slowest streams. This visits every stream, so
-    /// call it once a second, not for every request. [`FanoutLoad::prefixes`] comes from an earlier sample, and is
+    /// call it once a second, not for every request. [`NodeLoad::prefixes`] comes from an earlier sample, and is
     /// empty on the first call.
+    ///
+    /// A fanout doesn't know its process, so [`NodeLoad::resident_bytes`] is 0.
+    #[must_use]
+    pub fn node_load(&self, slowest_max: usize) -> NodeLoad {
+        self.hub.load(slowest_max).0
+    }
+
+    /// Returns [`Fanout::node_load`] in its older form.
     #[must_use]
     pub fn load(&self, slowest_max: usize) -> FanoutLoad {
-        self.hub.load(slowest_max)
+        FanoutLoad::new(self.hub.load(slowest_max))
     }
 
     /// Bytes that watch streams hold for their clients, including shared chunks. Exported as [`metrics::STREAM_BYTES`].

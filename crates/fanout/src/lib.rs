@@ -1,8 +1,17 @@
-//! The read plane: an in-memory store built from a tail, reads at a revision, the watcher registry, delivery and flow
-//! control.
+//! A fanout follows a tail, keeps the live keys and recent history in memory, and serves reads and watches from there.
 //!
-//! It proposes nothing, votes for nothing, and never holds back the tail because a client is slow. Start at
-//! [`Fanout`]; a client's watch RPC is one [`WatchStream`]. [`Fanout::source`] feeds other fanouts from its memory.
+//! It never proposes or votes, and it needs no disk. Start at [`Fanout`]. Each Watch RPC is one [`WatchStream`], and
+//! [`Fanout::source`] lets other fanouts follow this one.
+//!
+//! One thread reads batches from the source, adds them to the store, matches them against groups of watchers, and wakes
+//! the affected streams. A stream pulls its next piece when its client has room; `watch/delivery.rs` decides what that
+//! piece is. All flow control happens there.
+//!
+//! Invariants:
+//!
+//! * A slow client never delays the tail or another watcher. It holds only a cursor and one chunk.
+//! * A revision becomes visible all at once, after all of its events are stored.
+//! * Progress for revision R is sent after every matching event up to R, and before any later event.
 
 mod config;
 mod follow;
@@ -22,11 +31,11 @@ pub use config::FanoutConfig;
 pub use handle::{Fanout, ReadSnapshot};
 #[doc(hidden)]
 pub use handle::{FanoutParts, assemble};
-pub use load::census::PrefixLoad;
+pub use load::released::{FanoutLoad, StreamLoad};
 pub use load::sockets::SocketShare;
 pub use load::text_memory::TextMemory;
-pub use load::{FanoutLoad, StreamLoad};
 pub use read::list::{ListChunk, ListEnd, ListQuery, ListStream};
 pub use read::{ListPermit, RangeAnswer, RangeQuery, ReadError, SortBy};
 pub use source::member_source::MemberSource;
+pub use tailwater_model::PrefixLoad;
 pub use watch::{CreateWatch, StreamEnd, WatchControl, WatchFilter, WatchStream};

@@ -207,18 +207,18 @@ impl Flow {
 
 /// Updates the metrics that the delivery worker reports once a second.
 pub(crate) fn report(hub: &Hub) {
-    let load = hub.load(0);
-    set(WATCH_STREAM_TOTAL, load.streams);
-    set(WATCHER_TOTAL, load.watchers);
-    set(SLOW_WATCHER_TOTAL, load.watchers_behind);
+    let (load, lag) = hub.load(0);
+    gauge!(WATCH_STREAM_TOTAL).set(load.streams as f64);
+    gauge!(WATCHER_TOTAL).set(load.watchers as f64);
+    gauge!(SLOW_WATCHER_TOTAL).set(load.watchers_behind as f64);
     set(PENDING_EVENTS_TOTAL, 0);
-    set(STREAM_BYTES, load.held_bytes);
-    set(STREAM_BYTES_MAX, load.held_bytes_max);
+    gauge!(STREAM_BYTES).set(load.held_bytes as f64);
+    gauge!(STREAM_BYTES_MAX).set(load.held_bytes_max as f64);
     set(SOCKET_BYTES, hub.memory.sockets.load(Ordering::Relaxed));
-    set(STREAMS_BEHIND, load.streams_behind);
+    set(STREAMS_BEHIND, lag.streams);
     set(GROUPS, hub.registry.lock().groups());
     gauge!(LAG_REVISIONS).set(u32::try_from(load.lag_revisions).unwrap_or(u32::MAX));
-    gauge!(LAG_SECONDS).set(load.lag.as_secs_f64());
+    gauge!(LAG_SECONDS).set(lag.age.as_secs_f64());
     for state in WatcherState::ALL {
         let watchers = u32::try_from(hub.memory.watchers_in(state)).unwrap_or(u32::MAX);
         gauge!(WATCHERS, "state" => state.name()).set(watchers);

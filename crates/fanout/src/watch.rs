@@ -255,7 +255,7 @@ pub(crate) fn open(hub: &Arc<Hub>, peer: Option<SocketAddr>) -> (WatchControl, W
     if hub.is_stopped() {
         inbox.end(StreamEnd::Status(UNAVAILABLE, text::STOPPED.into()));
     } else if !hub.is_serving() {
-        inbox.end(StreamEnd::Status(UNAVAILABLE, text::UNAVAILABLE.into()));
+        inbox.end(StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.into()));
     }
     (WatchControl { shared: shared.clone() }, WatchStream { shared, ended: None })
 }

@@ -89,7 +89,7 @@ impl Gateway {
         let target = match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => String::new(),
             Ok(DowngradeAction::Validate | DowngradeAction::Enable) => self.downgrade_target(&request.version).await?,
-            Err(_) => return Err(Fault::Other(Code::Unknown, "etcdserver: unknown method".to_owned())),
+            Err(_) => return Err(Fault::unknown_action()),
         };
         if request.action != DowngradeAction::Validate as i32 {
             // Released versions reject this command from any client, even root. So check permissions here, and propose

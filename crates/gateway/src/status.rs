@@ -3,6 +3,7 @@
 //! etcd's Go client identifies errors by their message, so each message matches etcd's `api/v3rpc/rpctypes/error.go`
 //! byte for byte. The codes control retries and load balancing.
 
+use tailwater_api::errors;
 use tailwater_api::grpc::FrameError;
 use tailwater_consensus::{ApplyError, AuthError, LimitError, ProposeError};
 use tailwater_fanout::ReadError;
@@ -90,7 +91,7 @@ pub(crate) fn code_name(code: i32) -> &'static str {
 }
 
 macro_rules! faults {
-    ($($(#[$doc:meta])* $name:ident => $code:ident, $text:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident => $code:ident, $text:expr;)*) => {
         /// Why a call fails, in etcd's terms.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Fault {
@@ -136,13 +137,13 @@ faults! {
     /// Unknown sort order or target.
     InvalidSortOption => InvalidArgument, "etcdserver: invalid sort option";
     /// The requested revision is below the compacted revision.
-    Compacted => OutOfRange, "etcdserver: mvcc: required revision has been compacted";
+    Compacted => OutOfRange, errors::COMPACTED;
     /// The requested revision is above the current revision.
-    FutureRevision => OutOfRange, "etcdserver: mvcc: required revision is a future revision";
+    FutureRevision => OutOfRange, errors::FUTURE_REVISION;
     /// A NOSPACE alarm is raised.
     NoSpace => ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     /// No such lease.
-    LeaseNotFound => NotFound, "etcdserver: requested lease not found";
+    LeaseNotFound => NotFound, errors::LEASE_NOT_FOUND;
     /// The chosen lease id is taken.
     LeaseExists => FailedPrecondition, "etcdserver: lease already exists";
     /// The TTL exceeds 9,000,000,000 s.
@@ -153,13 +154,13 @@ faults! {
     RequestTooLarge => InvalidArgument, "etcdserver: request is too large";
     /// The server is overloaded. etcd's table says ResourceExhausted, but its server returns the client-side error
     /// value, which is sent as Unknown.
-    TooManyRequests => Unknown, "etcdserver: too many requests";
+    TooManyRequests => Unknown, errors::TOO_MANY_REQUESTS;
     /// No leader is known.
     NoLeader => Unavailable, "etcdserver: no leader";
     /// The leader changed while the request waited.
     LeaderChanged => Unavailable, "etcdserver: leader changed";
     /// The server is shutting down.
-    Stopped => Unavailable, "etcdserver: server stopped";
+    Stopped => Unavailable, errors::STOPPED;
     /// The request timed out.
     Timeout => Unavailable, "etcdserver: request timed out";
     /// A CORRUPT alarm is raised, or the data can't be read.
@@ -192,7 +193,7 @@ faults! {
     /// The target of a leadership transfer is a learner or not a member.
     BadLeaderTransferee => FailedPrecondition, "etcdserver: bad leader transferee";
     /// Required credentials are missing, or the user name is empty.
-    UserEmpty => InvalidArgument, "etcdserver: user name is empty";
+    UserEmpty => InvalidArgument, errors::USER_EMPTY;
     /// No such user.
     UserNotFound => FailedPrecondition, "etcdserver: user name not found";
     /// The user name is taken.
@@ -206,9 +207,9 @@ faults! {
     /// Auth can't be enabled without a root user.
     NoRootUser => FailedPrecondition, "etcdserver: root user does not exist";
     /// Auth can't be enabled unless the root user has the root role.
-    NoRootRole => FailedPrecondition, "etcdserver: root user does not have root role";
+    NoRootRole => FailedPrecondition, errors::NO_ROOT_ROLE;
     /// The user lacks the required permission.
-    PermissionDenied => PermissionDenied, "etcdserver: permission denied";
+    PermissionDenied => PermissionDenied, errors::PERMISSION_DENIED;
     /// A grant request contains no permission.
     PermissionNotGiven => InvalidArgument, "etcdserver: permission not given";
     /// The role does not have the permission to be revoked.
@@ -218,16 +219,16 @@ faults! {
     /// The change would leave auth in an invalid state.
     InvalidAuthManagement => InvalidArgument, "etcdserver: invalid auth management";
     /// Users or roles changed after the token was issued, or during the call.
-    AuthOldRevision => InvalidArgument, "etcdserver: revision of auth store is old";
+    AuthOldRevision => InvalidArgument, errors::AUTH_OLD_REVISION;
     /// A client tried to log in while auth is disabled.
-    AuthNotEnabled => FailedPrecondition, "etcdserver: authentication is not enabled";
+    AuthNotEnabled => FailedPrecondition, errors::AUTH_NOT_ENABLED;
     /// The user name or password is wrong.
     AuthFailed => InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
     /// A user without a password tried to log in, or a password can't be decoded. Not in etcd's table, so its code is
     /// Unknown.
     NoPasswordUser => Unknown, "auth: authentication failed, password was given for no password user";
     /// The token wasn't issued for this cluster, or is no longer valid.
-    InvalidAuthToken => Unauthenticated, "etcdserver: invalid auth token";
+    InvalidAuthToken => Unauthenticated, errors::INVALID_AUTH_TOKEN;
     /// The cluster version is not decided yet.
     ClusterVersionUnavailable => FailedPrecondition, "etcdserver: cluster version not found during downgrade";
     /// The downgrade target is not a valid version.
@@ -244,6 +245,11 @@ faults! {
 }
 
 impl Fault {
+    /// The error for a request whose action is not in the protocol.
+    pub(crate) fn unknown_action() -> Self {
+        Self::Other(Code::Unknown, "etcdserver: unknown method".to_owned())
+    }
+
     /// The error for a method that this version does not serve.
     #[must_use]
     pub fn unserved(service: &str, method: &str) -> Self {

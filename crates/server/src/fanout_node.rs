@@ -19,7 +19,8 @@ use crate::data_dir::Identity;
 use crate::discovery;
 use crate::front::{Front, Plain};
 use crate::host::{Bound, Ending, Host, bind_all, told_to_end};
-use crate::relay_side::{Describer, RelaySide};
+use crate::peer_server::PeerServer;
+use crate::relay_side::{self, Describer};
 use crate::turned_away::Known;
 use crate::turned_away::given_up::GivenUp;
 use crate::upstream::{Found, TELL_INTERVAL, Upstream};
@@ -56,7 +57,7 @@ struct Started {
     gateway: Gateway,
     /// Forwards requests for keys that this node doesn't hold. `None` if it holds all keys.
     forwarder: Option<Forwarder>,
-    relay: RelaySide,
+    relay: PeerServer,
     /// Whether this node is ready to serve clients.
     is_ready: Arc<AtomicBool>,
 }
@@ -203,7 +204,7 @@ impl FanoutNode {
         router: &Router,
         directory: &Arc<Directory>,
         is_ready: &Arc<AtomicBool>,
-    ) -> anyhow::Result<RelaySide> {
+    ) -> anyhow::Result<PeerServer> {
         let is_ready = is_ready.clone();
         let describer = Describer {
             announced: self.config.announced(self.id, directory.cluster_id()),
@@ -217,7 +218,7 @@ impl FanoutNode {
         let version = format!("{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}", self.config.reported_version);
         let listeners = std::mem::take(&mut *self.peer_listeners.lock());
         let at = (listeners, self.peers.handle(), self.config.link());
-        let relay = RelaySide::serve(describer, router.clone(), directory.clone(), version, at)?;
+        let relay = relay_side::serve(describer, router.clone(), directory.clone(), version, at)?;
         let (state, write_plane) = (logins::of_relay(fanout.clone()), Arc::new(router.clone()));
         let voucher = Voucher::new(&self.config.auth, state, write_plane, self.config.request_timeout());
         relay.tail.vouch_with(logins::answer(voucher));

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tailwater_gateway::{Code, Forwarder};
 use tailwater_model::MemberId;
-use tailwater_transport::{Description, NodeDescription, NodeLoad};
+use tailwater_transport::{Description, NodeDescription};
 
 use crate::config::Config;
+use crate::describe::node_load;
 use crate::discovery;
 use crate::front::{Front, Plain};
 use crate::host::{Ending, Host, told_to_end};
+use crate::telemetry;
 use crate::upstream::Upstream;
-use crate::{process, telemetry};
 
 const UNREADY: &str = "tailwater: no replica is known that answers reads";
 
@@ -109,7 +110,7 @@ impl GatewayNode {
                 cluster_id: cluster.node.cluster_id,
                 path: vec![announced.id.0],
                 ready: forwarder.is_ready(),
-                load: NodeLoad { resident_bytes: process::resident_bytes(), ..Default::default() },
+                load: node_load(None),
                 ..announced.clone()
             };
             // A node without a store has no readers.

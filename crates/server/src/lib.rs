@@ -1,6 +1,6 @@
 //! `tailwater`: flags, config, composition of roles, telemetry and shutdown. No logic of its own.
 //!
-//! A library only so that what reads flags and files can be reached by tests; the program is [`run`].
+//! This is a library so that fuzz tests can reach the parsers of flags and files. Start at [`run`].
 
 mod address;
 mod aside;
@@ -40,6 +40,7 @@ mod member;
 mod member_front;
 mod no_source;
 mod open_files;
+mod peer_server;
 mod peer_side;
 mod process;
 mod relay_side;
@@ -69,7 +70,7 @@ use crate::host::Ending;
 use crate::member::MemberNode;
 use crate::roles::Roles;
 
-/// The program: does what its arguments and variables say, and returns what it ends with.
+/// Runs the command that the arguments and the environment name, and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
     if let Some(code) = run_client() {
@@ -109,7 +110,7 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Does what etcdctl does, if the command line is etcdctl's. Its arguments may be any bytes.
+/// Runs a client command if the command line is etcdctl's. Such arguments may hold any bytes.
 fn run_client() -> Option<ExitCode> {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The services that this member offers to the others, and its calls to them: raft messages, the write plane, the tail, copies of the state.
+//! A member's traffic with other nodes: raft messages, the write plane, the tail, and copies of the state.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -9,9 +9,9 @@ use tailwater_fanout::{Fanout, MemberSource};
 use tailwater_gateway::Snapshots;
 use tailwater_model::{MemberId, Source};
 use tailwater_transport::{
-    CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, NodeLoad, PeerPort, Peers, PeersConfig,
-    PortInfo, PortServer, Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig,
-    WriteService, WriteServiceConfig, copy_member_state,
+    CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, PeerPort, Peers, PeersConfig, PortInfo,
+    Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
+    WriteServiceConfig, copy_member_state,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -19,18 +19,17 @@ use crate::address;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::describe::node_load;
-use crate::host::{Bound, serve_nodes};
+use crate::host::Bound;
 use crate::no_source::NoSource;
+use crate::peer_server::PeerServer;
+use crate::snapshots;
 use crate::turned_away::askers::Askers;
 use crate::turned_away::{self, Known};
-use crate::{process, snapshots};
 
-/// The time that other members have to go away when this one stops.
-const GRACE: Duration = Duration::from_secs(1);
-/// Between two attempts to copy the state of another member.
+/// The pause between two attempts to copy the state of another member.
 const COPY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The peer URLs, on a runtime of their own: no client's request is before a heartbeat.
+/// Serves the peer URLs on a separate runtime, so that client requests never delay a heartbeat.
 pub(crate) struct PeerSide {
     peers: Peers,
     runtime: Runtime,
@@ -38,14 +37,14 @@ pub(crate) struct PeerSide {
     link: LinkConfig,
     /// The part of the description that is known from the start.
     announced: NodeDescription,
-    /// The addresses of the members that its data directory began with.
+    /// The peer URLs of the members when the data directory was created.
     first_peer_urls: Vec<String>,
-    /// How this member began; its state is filled in for each answer.
+    /// How this member first started. The current state is filled in for each response.
     standing: Standing,
-    served: parking_lot::Mutex<Option<(PortServer, WriteService, TailService)>>,
-    /// There once this member knows a history.
+    served: parking_lot::Mutex<Option<PeerServer>>,
+    /// Set once this member has a history.
     source: Arc<OnceLock<LocalSource>>,
-    /// There once this member reads its own tail, if it ever does.
+    /// Set once this member's fanout has started, if it has one.
     fanout: Arc<OnceLock<Fanout>>,
     /// Members that don't take part because of their data.
     turned_away: Known,
@@ -54,7 +53,7 @@ pub(crate) struct PeerSide {
 }
 
 impl PeerSide {
-    /// Nothing is served yet.
+    /// Starts the runtime, but serves nothing yet.
     ///
     /// # Errors
     /// No thread can be started.
@@ -90,7 +89,7 @@ impl PeerSide {
         })
     }
 
-    /// Looks again and again who doesn't take part because of its data; never ends.
+    /// Periodically checks which members are turned away. Never returns.
     pub(crate) fn watch_turned_away(&self, consensus: &Consensus) -> impl Future<Output = ()> + Send + 'static {
         let (peers, directory) = (self.peers.clone(), self.directory());
         let known = (self.turned_away.clone(), self.askers.clone());
@@ -102,7 +101,7 @@ impl PeerSide {
         Arc::new(self.peers.clone())
     }
 
-    /// Lets messages in, and serves the listeners.
+    /// Starts accepting connections and passing raft messages to `consensus`.
     ///
     /// # Errors
     /// A listener can't be used.
@@ -116,15 +115,8 @@ impl PeerSide {
         let port = PeerPort::new(info)
             .add_service(self.peers.service().into_server())
             .add_service(self.peers.comparison().into_server())
-            .add_service(self.standing_service(consensus).into_server())
-            .add_service(write.clone().into_server())
-            .add_service(tail.clone().into_grpc())
-            .into_server();
-        for Bound { listener, .. } in &listeners {
-            tracing::info!(address = listener.address()?, "serving peer traffic");
-        }
-        serve_nodes(&port, &listeners, self.runtime.handle())?;
-        *self.served.lock() = Some((port, write, tail));
+            .add_service(self.standing_service(consensus).into_server());
+        *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle())?);
         let directory = self.peers.directory().clone();
         self.runtime.spawn(catch_up(consensus.clone(), directory, self.link.clone()));
         Ok(())
@@ -135,14 +127,14 @@ impl PeerSide {
         assert!(self.source.set(source).is_ok(), "the history is found once");
     }
 
-    /// The read plane whose load is told, from now on.
+    /// Sets the fanout whose load this member reports.
     pub(crate) fn tell_load_of(&self, fanout: Fanout) {
         assert!(self.fanout.set(fanout).is_ok(), "there is one read plane");
     }
 
-    /// The tail that others read from, once it is served.
+    /// Returns the tail service, once it has started.
     pub(crate) fn tail(&self) -> Option<TailService> {
-        self.served.lock().as_ref().map(|(_, _, tail)| tail.clone())
+        self.served.lock().as_ref().map(|server| server.tail.clone())
     }
 
     fn tail_service(&self, consensus: &Consensus) -> TailService {
@@ -195,11 +187,11 @@ impl PeerSide {
     /// Returns a function that describes this member and its readers.
     pub(crate) fn description(&self, consensus: &Consensus) -> impl Fn() -> Description + Send + Sync + 'static {
         let describer = self.describer(consensus);
-        let readers = self.served.lock().as_ref().map(|(_, _, tail)| tail.topology().clone()).unwrap_or_default();
+        let readers = self.served.lock().as_ref().map(|server| server.tail.topology().clone()).unwrap_or_default();
         move || Description { readers: readers.readers(), ..describer.describe() }
     }
 
-    /// Proposals and barriers of this process.
+    /// Creates the router that sends this process's proposals and barriers to the leader.
     pub(crate) fn router(&self, consensus: &Consensus, config: &Config) -> Router {
         Router::new(
             Some(Arc::new(consensus.clone())),
@@ -214,12 +206,12 @@ impl PeerSide {
         self.peers.directory().clone()
     }
 
-    /// Members to which a link is up.
+    /// Returns the members that are currently connected.
     pub(crate) fn active(&self) -> Vec<MemberId> {
         self.peers.active()
     }
 
-    /// Tells what to do if this member reaches others while none of them reaches it.
+    /// Returns a function that gives advice if this member reaches the others but none of them reaches it.
     pub(crate) fn unreached(&self) -> impl Fn() -> Option<String> + Send + 'static {
         let (peers, own) = (self.peers.clone(), self.peers.greeter().member_id());
         move || {
@@ -232,15 +224,8 @@ impl PeerSide {
     /// Ends links and streams.
     pub(crate) fn stop(&self) {
         self.peers.stop();
-        let Some((port, write, tail)) = self.served.lock().take() else { return };
-        write.stop();
-        tail.stop();
-        self.runtime.block_on(async {
-            port.stop(GRACE).await;
-            if tokio::time::timeout(GRACE, tail.ended()).await.is_err() {
-                tracing::warn!("readers of the tail did not let go in time");
-            }
-        });
+        let Some(server) = self.served.lock().take() else { return };
+        self.runtime.block_on(server.stop());
     }
 }
 
@@ -256,7 +241,7 @@ struct Describer {
 }
 
 impl Describer {
-    /// Without its readers.
+    /// Describes the node, without listing its readers.
     fn describe(&self) -> Description {
         let (status, source) = (self.consensus.status(), self.source.get());
         let node = NodeDescription {
@@ -264,11 +249,7 @@ impl Describer {
             path: vec![self.announced.id.0],
             ready: source.is_some(),
             format_level: status.format_level,
-            load: self
-                .fanout
-                .get()
-                .map(node_load)
-                .unwrap_or_else(|| NodeLoad { resident_bytes: process::resident_bytes(), ..Default::default() }),
+            load: node_load(self.fanout.get()),
             ..self.announced.clone()
         };
         let leader = (status.leader != MemberId(0)).then_some(status.leader);
@@ -284,7 +265,7 @@ impl Describer {
     }
 }
 
-/// A member hears from the core while it knows a leader; its age counts from when that ended.
+/// Reports this member's contact with the cell. The age is zero while it knows a leader, and grows after that.
 fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
     let own = consensus.member_id();
     let lost = parking_lot::Mutex::new(None::<Instant>);
@@ -302,7 +283,7 @@ fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
     }
 }
 
-/// Copies the state of another member whenever the replica can't go on without.
+/// Copies the state of another member whenever the replica asks for it.
 async fn catch_up(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig) {
     let mut wanted = consensus.catch_up_wanted();
     loop {

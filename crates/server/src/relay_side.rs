@@ -6,18 +6,16 @@ use std::time::Duration;
 use tailwater_fanout::Fanout;
 use tailwater_model::MemberId;
 use tailwater_transport::{
-    CoreWord, Description, Directory, Greeter, LinkConfig, NodeDescription, PeerPort, PortInfo, PortServer,
-    RemoteSource, Router, TailService, TailServiceConfig, WriteService, WriteServiceConfig,
+    CoreWord, Description, Directory, Greeter, LinkConfig, NodeDescription, PeerPort, PortInfo, RemoteSource, Router,
+    TailService, TailServiceConfig, WriteService, WriteServiceConfig,
 };
 use tokio::runtime::Handle;
 
 use crate::describe::node_load;
-use crate::host::{Bound, serve_nodes};
+use crate::host::Bound;
+use crate::peer_server::PeerServer;
 use crate::turned_away::Known;
 use crate::{hashes, snapshots};
-
-/// The time that readers have to go away when this process stops.
-const GRACE: Duration = Duration::from_secs(1);
 
 /// Describes a fanout.
 #[derive(Clone)]
@@ -27,14 +25,14 @@ pub(crate) struct Describer {
     pub(crate) first_peer_urls: Vec<String>,
     pub(crate) fanout: Fanout,
     pub(crate) remote: Arc<RemoteSource>,
-    /// Whether clients are answered now.
+    /// Whether this fanout currently serves clients.
     pub(crate) is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// This fanout, for a while after it gave up its state.
+    /// Lists this fanout for a while after it has discarded its state.
     pub(crate) turned_away: Known,
 }
 
 impl Describer {
-    /// Without its readers.
+    /// Describes the node, without listing its readers.
     pub(crate) fn describe(&self) -> Description {
         let snapshot = self.fanout.snapshot();
         let CoreWord { path, age, .. } = self.word();
@@ -43,7 +41,7 @@ impl Describer {
             path,
             core_age: age,
             ready: (self.is_ready)(),
-            load: node_load(&self.fanout),
+            load: node_load(Some(&self.fanout)),
             format_level: self.remote.format_level(),
             ..self.announced.clone()
         };
@@ -58,7 +56,7 @@ impl Describer {
         }
     }
 
-    /// Before anything was heard, its own word is as old as can be.
+    /// Reports this fanout's contact with the cell. Before the first contact, the age is the maximum.
     fn word(&self) -> CoreWord {
         let age = Duration::from_secs(u64::from(u32::MAX));
         let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
@@ -66,54 +64,28 @@ impl Describer {
     }
 }
 
-/// The peer port of a fanout.
-pub(crate) struct RelaySide {
-    port: PortServer,
-    write: WriteService,
-    pub(crate) tail: TailService,
-}
-
-impl RelaySide {
-    /// Serves the listeners on `runtime`; without any, nobody can read here.
-    ///
-    /// # Errors
-    /// A listener can't be used.
-    pub(crate) fn serve(
-        describer: Describer,
-        router: Router,
-        directory: Arc<Directory>,
-        version: String,
-        (listeners, runtime, link): (Vec<Bound>, &Handle, LinkConfig),
-    ) -> anyhow::Result<Self> {
-        let id = describer.announced.id;
-        let config = TailServiceConfig { cluster_id: describer.announced.cluster_id, ..Default::default() };
-        let (fanout, words) = (describer.fanout.clone(), describer.clone());
-        let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
-        tail.describe_with(Box::new(move || describer.describe()));
-        let members = directory.clone();
-        tail.serve_snapshots(snapshots::elsewhere(directory.clone(), link.clone()));
-        tail.forward_hashes(Box::new(move |at| Box::pin(hashes::ask(members.clone(), link.clone(), at))));
-        // Its own name, so that a node that means another one notices.
-        let greeter = Greeter::new(MemberId(id.0), directory.clone());
-        let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
-        let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) })
-            .add_service(write.clone().into_server())
-            .add_service(tail.clone().into_grpc())
-            .into_server();
-        for Bound { listener, .. } in &listeners {
-            tracing::info!(address = listener.address()?, "serving peer traffic");
-        }
-        serve_nodes(&port, &listeners, runtime)?;
-        Ok(Self { port, write, tail })
-    }
-
-    /// Sends readers elsewhere.
-    pub(crate) async fn stop(&self) {
-        self.write.stop();
-        self.tail.stop();
-        self.port.stop(GRACE).await;
-        if tokio::time::timeout(GRACE, self.tail.ended()).await.is_err() {
-            tracing::warn!("readers of the tail did not let go in time");
-        }
-    }
+/// Serves the listeners on `runtime`. Without listeners, no node can follow this fanout.
+///
+/// # Errors
+/// A listener can't be used.
+pub(crate) fn serve(
+    describer: Describer,
+    router: Router,
+    directory: Arc<Directory>,
+    version: String,
+    (listeners, runtime, link): (Vec<Bound>, &Handle, LinkConfig),
+) -> anyhow::Result<PeerServer> {
+    let id = describer.announced.id;
+    let config = TailServiceConfig { cluster_id: describer.announced.cluster_id, ..Default::default() };
+    let (fanout, words) = (describer.fanout.clone(), describer.clone());
+    let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
+    tail.describe_with(Box::new(move || describer.describe()));
+    let members = directory.clone();
+    tail.serve_snapshots(snapshots::elsewhere(directory.clone(), link.clone()));
+    tail.forward_hashes(Box::new(move |at| Box::pin(hashes::ask(members.clone(), link.clone(), at))));
+    // Greet with this node's ID, so that a caller that expects another node notices.
+    let greeter = Greeter::new(MemberId(id.0), directory.clone());
+    let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
+    let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) });
+    PeerServer::start(port, write, tail, &listeners, runtime)
 }

@@ -1,49 +1,49 @@
-//! `/status`: what a node says of itself, as JSON. Ids are hex as in logs, keys are escaped as text, and clients and what
-//! they watch are left out for who may not know them.
+//! `/status`: a node's description as JSON. IDs are hexadecimal as in logs, and keys are escaped. Keys and client
+//! addresses are omitted unless the caller may read keys.
 
 use serde::{Deserialize, Serialize};
 use tailwater_ctl::without_controls;
-use tailwater_model::{KeyRange, Member, MemberId};
-use tailwater_transport::{Description, NodeDescription, NodeLoad, PrefixLoad, SlowStream, TurnedAway};
+use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
+use tailwater_transport::{Description, NodeDescription, TurnedAway};
 
-/// A node, who reads from it, and the group as it knows that.
+/// A node, the nodes that follow it, and its view of the cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) node: Node,
     pub(crate) readers: Vec<Node>,
     pub(crate) members: Vec<MemberStatus>,
-    /// Empty: nobody is known to lead.
+    /// The leader's ID, or empty if unknown.
     pub(crate) leader: String,
     pub(crate) term: u64,
-    /// Nodes that don't take part because of their data, as this node knows them; itself, too.
+    /// The nodes that this node knows to be turned away, possibly including itself.
     #[serde(default)]
     pub(crate) turned_away: Vec<Away>,
 }
 
-/// A node that doesn't take part because its data differs from that of the others, or is missing.
+/// A node that is excluded from the cluster because its data is missing or differs from the others'.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Away {
-    /// Empty: not known.
+    /// The node's ID, or empty if unknown.
     pub(crate) id: String,
     pub(crate) name: String,
-    /// One word for programs; see [`crate::turned_away::KINDS`].
+    /// The reason as one machine-readable word; see [`crate::turned_away::KINDS`].
     pub(crate) kind: String,
-    /// One short sentence for people.
+    /// The reason as a short sentence.
     pub(crate) reason: String,
-    /// How far its data goes; 0: not known, as below.
+    /// The last position in the node's data, or 0 if unknown.
     pub(crate) position: u64,
-    /// A node of the other side.
+    /// A node with the conflicting data.
     pub(crate) other_id: String,
     pub(crate) other_name: String,
     pub(crate) other_position: u64,
-    /// Whether the other side goes on. Else neither does yet.
+    /// Whether the side with the conflicting data keeps serving. If not, neither side does yet.
     pub(crate) other_goes_on: bool,
-    /// When it was noticed, in seconds since 1970.
+    /// When the conflict was detected, in seconds since 1970.
     pub(crate) since: u64,
 }
 
-/// One node, by itself or, in parts, by whom it reads from.
+/// A node as it describes itself, or the part that its source knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Node {
     pub(crate) id: String,
@@ -53,63 +53,29 @@ pub(crate) struct Node {
     pub(crate) revision: i64,
     pub(crate) position: u64,
     pub(crate) history_id: String,
-    /// From the core down to this node, which is the last.
+    /// The IDs of the nodes that the tail passes through, from the cell to this node.
     pub(crate) path: Vec<String>,
     pub(crate) core_age_ms: u64,
     pub(crate) client_urls: Vec<String>,
     pub(crate) peer_urls: Vec<String>,
-    /// The ranges that it holds; empty for every key, or, where `is_partial`, if they are not told.
+    /// The key ranges that the node holds. Empty if it holds all keys, or if the caller may not see keys.
     pub(crate) ranges: Vec<Range>,
-    /// Whether there are keys that it does not hold.
+    /// Whether the node holds only some keys.
     #[serde(default)]
     pub(crate) is_partial: bool,
     pub(crate) version: String,
     pub(crate) cluster_id: String,
-    pub(crate) load: Load,
-    /// The format level of the group, as a member tells it; 0 if not told.
+    pub(crate) load: NodeLoad,
+    /// The cluster's format level, or 0 if not reported.
     #[serde(default)]
     pub(crate) format_level: u32,
 }
 
-/// Half open; `end` empty: one key, or, as "\0", every key from `start` on.
+/// A half-open key range. An empty `end` means one key, and a zero byte means all keys from `start` on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Range {
     pub(crate) start: String,
     pub(crate) end: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Load {
-    pub(crate) streams: u64,
-    pub(crate) watchers: u64,
-    pub(crate) watchers_behind: u64,
-    pub(crate) held_bytes: u64,
-    pub(crate) held_bytes_max: u64,
-    pub(crate) window_bytes: u64,
-    pub(crate) lag_revisions: u64,
-    pub(crate) keys: u64,
-    pub(crate) resident_bytes: u64,
-    pub(crate) slowest: Vec<Slow>,
-    /// Sent to watchers since the process began.
-    #[serde(default)]
-    pub(crate) events: u64,
-    #[serde(default)]
-    pub(crate) prefixes: Vec<Prefix>,
-}
-
-/// Watchers whose keys all begin alike.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Prefix {
-    pub(crate) prefix: String,
-    pub(crate) watchers: u64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Slow {
-    pub(crate) peer: String,
-    pub(crate) range: Range,
-    pub(crate) backlog_revisions: i64,
-    pub(crate) held_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,20 +94,20 @@ pub(crate) fn json(told: &impl Serialize) -> String {
 }
 
 impl Node {
-    /// Whether it only hands calls on to other nodes, and so has no revision that could be behind.
+    /// Whether the node only forwards calls. Such a node has no revision, so it can't lag.
     pub(crate) fn is_only_gateway(&self) -> bool {
         self.roles == ["gateway"]
     }
 }
 
 impl Status {
-    /// Leaves out keys and clients, for callers that may not read keys; as in metrics.
+    /// Removes keys and client addresses, for callers that may not read keys.
     pub(crate) fn without_keys(mut self) -> Self {
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
             node.load.prefixes.clear();
             for stream in &mut node.load.slowest {
-                (stream.peer, stream.range) = (String::new(), Range::default());
+                (stream.peer, stream.range_start, stream.range_end) = Default::default();
             }
         }
         self
@@ -152,8 +118,11 @@ fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-fn text(key: &[u8]) -> String {
-    key.escape_ascii().to_string()
+impl Range {
+    /// Escapes etcd's `key` and `range_end`.
+    pub(crate) fn new(start: &[u8], end: &[u8]) -> Self {
+        Self { start: start.escape_ascii().to_string(), end: end.escape_ascii().to_string() }
+    }
 }
 
 impl From<Description> for Status {
@@ -202,58 +171,12 @@ impl From<NodeDescription> for Node {
             client_urls: node.client_urls,
             peer_urls: node.peer_urls,
             is_partial: !node.ranges.is_empty(),
-            ranges: node.ranges.into_iter().map(Range::from).collect(),
+            ranges: node.ranges.iter().map(KeyRange::to_etcd).map(|(start, end)| Range::new(&start, &end)).collect(),
             version: node.version,
             cluster_id: hex(node.cluster_id),
-            load: node.load.into(),
+            load: node.load,
             format_level: node.format_level,
         }
-    }
-}
-
-impl From<KeyRange> for Range {
-    fn from(range: KeyRange) -> Self {
-        match range {
-            KeyRange::Key(key) => Self { start: text(&key), end: String::new() },
-            KeyRange::Span(start, end) => Self { start: text(&start), end: text(&end) },
-            KeyRange::From(start) => Self { start: text(&start), end: text(&[0]) },
-        }
-    }
-}
-
-impl From<NodeLoad> for Load {
-    fn from(load: NodeLoad) -> Self {
-        Self {
-            streams: load.streams,
-            watchers: load.watchers,
-            watchers_behind: load.watchers_behind,
-            held_bytes: load.held_bytes,
-            held_bytes_max: load.held_bytes_max,
-            window_bytes: load.window_bytes,
-            lag_revisions: load.lag_revisions,
-            keys: load.keys,
-            resident_bytes: load.resident_bytes,
-            slowest: load.slowest.into_iter().map(Slow::from).collect(),
-            events: load.events,
-            prefixes: load.prefixes.into_iter().map(Prefix::from).collect(),
-        }
-    }
-}
-
-impl From<SlowStream> for Slow {
-    fn from(stream: SlowStream) -> Self {
-        Self {
-            peer: stream.peer,
-            range: Range { start: text(&stream.range_start), end: text(&stream.range_end) },
-            backlog_revisions: stream.backlog_revisions,
-            held_bytes: stream.held_bytes,
-        }
-    }
-}
-
-impl From<PrefixLoad> for Prefix {
-    fn from(load: PrefixLoad) -> Self {
-        Self { prefix: text(&load.prefix), watchers: load.watchers }
     }
 }
 
@@ -268,7 +191,7 @@ impl From<Member> for MemberStatus {
 mod tests {
     use std::time::Duration;
 
-    use tailwater_model::{Cursor, HistoryId, Position, Revision, Term};
+    use tailwater_model::{Cursor, HistoryId, Position, PrefixLoad, Revision, SlowStream, Term};
 
     use super::*;
 
@@ -307,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_says_nothing_to_a_terminal() {
+    fn control_characters_in_names_are_escaped() {
         let node = Node { name: "a\x1b[31m\u{7f}\u{9b}2J\u{202e}".into(), ..Node::default() };
         let text = json(&node);
         assert!(text.is_ascii() && !text.contains(|c: char| c.is_control()), "{text}");
@@ -315,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_not_read_keys_is_told_neither_keys_nor_clients() {
+    fn keys_and_clients_are_hidden_without_read_access() {
         let slow = SlowStream { peer: "10.9.9.9:7".into(), range_start: "secret".into(), ..Default::default() };
         let prefixes = vec![PrefixLoad { prefix: "secret".into(), watchers: 3 }];
         let load = NodeLoad { watchers: 3, slowest: vec![slow], prefixes, ..Default::default() };
@@ -329,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_node_says_can_be_read() {
+    fn the_status_of_an_older_node_can_be_read() {
         let mut json = serde_json::to_value(Status::default()).expect("plain fields");
         json.as_object_mut().expect("a status").remove("turned_away");
         for later in ["is_partial", "format_level"] {

@@ -6,14 +6,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::Serialize;
+use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
 use tailwater_transport::{LinkConfig, describe, fetch_text};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::flags::{StatusFlags, refuse};
-use crate::status::{self, Away, Load, MemberStatus, Node, Prefix, Slow, Status};
+use crate::status::{self, Away, MemberStatus, Node, Status};
 
 mod apart;
 mod table;
@@ -89,12 +91,12 @@ impl Surveyed {
 
 impl Survey {
     /// Returns the slowest watch streams across all nodes, largest backlog first.
-    pub(crate) fn slowest(&self, count_max: usize) -> Vec<(&Surveyed, &Slow)> {
+    pub(crate) fn slowest(&self, count_max: usize) -> Vec<(&Surveyed, &SlowStream)> {
         let all = self.nodes.iter().flat_map(|surveyed| {
             let slowest = surveyed.node.load.slowest.iter();
             slowest.map(move |stream| (surveyed, stream))
         });
-        let mut streams: Vec<(&Surveyed, &Slow)> = all.collect();
+        let mut streams: Vec<(&Surveyed, &SlowStream)> = all.collect();
         streams.sort_by_key(|(_, stream)| std::cmp::Reverse(stream.backlog_revisions));
         streams.truncate(count_max);
         streams
@@ -102,13 +104,13 @@ impl Survey {
 
     /// Returns the most watched prefixes across all nodes, in descending order. Each node reports only its top
     /// prefixes, so a prefix with a few watchers on each of many nodes may be missing.
-    pub(crate) fn prefixes(&self, count_max: usize) -> Vec<Prefix> {
-        let mut sums = BTreeMap::<&str, u64>::new();
+    pub(crate) fn prefixes(&self, count_max: usize) -> Vec<PrefixLoad> {
+        let mut sums = BTreeMap::<&Bytes, u64>::new();
         for load in self.nodes.iter().flat_map(|surveyed| &surveyed.node.load.prefixes) {
             *sums.entry(&load.prefix).or_default() += load.watchers;
         }
-        let mut prefixes: Vec<Prefix> =
-            sums.into_iter().map(|(prefix, watchers)| Prefix { prefix: prefix.to_owned(), watchers }).collect();
+        let mut prefixes: Vec<PrefixLoad> =
+            sums.into_iter().map(|(prefix, watchers)| PrefixLoad { prefix: prefix.clone(), watchers }).collect();
         prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.watchers));
         prefixes.truncate(count_max);
         prefixes
@@ -154,7 +156,7 @@ impl Lately {
     pub(crate) fn note(&mut self, survey: &Survey, now: Instant) {
         for surveyed in survey.nodes.iter().filter(|surveyed| !surveyed.is_only_remembered && !surveyed.is_member) {
             // Don't remember the load, because the clients may move to other nodes.
-            let node = Node { load: Load::default(), ..surveyed.node.clone() };
+            let node = Node { load: NodeLoad::default(), ..surveyed.node.clone() };
             self.nodes.insert(node.id.clone(), (node, now));
         }
         self.nodes.retain(|_, (_, found)| now.duration_since(*found) < LATELY);

@@ -27,13 +27,14 @@ mod vouch;
 pub use codec::CodecError;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
 pub use describe::{DescribeFailed, describe};
-pub use description::{Description, NodeDescription, NodeLoad, PrefixLoad, SlowStream, TurnedAway};
+pub use description::{Description, NodeDescription, TurnedAway};
 pub use hash::{HashFailed, fetch_hash, fetch_hash_kv, fetch_snapshot};
 pub use remote::{RemoteSource, RemoteSourceConfig};
 pub use server::{
     CoreWord, CoreWordTeller, DescriptionTeller, HashForwarder, SnapshotMessages, SnapshotOpener, SourceFactory,
     TailService, TailServiceConfig, VouchAnswerer,
 };
+pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 pub use topology::{Reader, Topology};
 pub use vouch::fetch_vouched;
 

@@ -55,7 +55,7 @@ impl Cluster {
     pub async fn add_fanout(&mut self, fanout: Fanout) -> anyhow::Result<usize> {
         anyhow::ensure!(self.kind() == Kind::Tailwater, "only a Tailwater has fanouts");
         let slot = self.members.len();
-        let (name, client) = (format!("f{slot}"), format!("http://{}", free_address()?));
+        let (name, client) = (format!("f{slot}"), format!("http://{}", free_address()));
         let mut member = Member::new(slot, name, self.dir.path(), client, &self.links).await?;
         member.fanout = Some(fanout);
         self.members.push(member);

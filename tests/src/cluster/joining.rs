@@ -13,7 +13,7 @@ impl Cluster {
     pub async fn add_member(&mut self) -> anyhow::Result<(usize, String)> {
         self.replaced += 1;
         let slot = self.members.len();
-        let (name, client) = (format!("m{slot}r{}", self.replaced), format!("http://{}", free_address()?));
+        let (name, client) = (format!("m{slot}r{}", self.replaced), format!("http://{}", free_address()));
         let mut member = Member::new(slot, name, self.dir.path(), client, &self.links).await?;
         let others = self.members.iter().take(self.size());
         let all: Vec<String> = others.chain([&member]).map(Member::named_url).collect();

@@ -1,5 +1,6 @@
 //! `auth`.
 
+use tailwater_api::errors;
 use tailwater_client::{Client, Error, api as pb};
 
 use crate::command::{Call, Command};
@@ -46,7 +47,7 @@ async fn enable(mut call: Call) -> Result<(), Failure> {
 async fn enable_with_root(client: &Client) -> Result<(), Error> {
     let enabled = client.auth_enable(pb::AuthEnableRequest {}).await;
     match &enabled {
-        Err(error) if failure::reason(error) == "etcdserver: root user does not have root role" => {
+        Err(error) if failure::reason(error) == errors::NO_ROOT_ROLE => {
             client.role_add(pb::AuthRoleAddRequest { name: "root".to_owned() }).await?;
             let (user, role) = ("root".to_owned(), "root".to_owned());
             client.user_grant_role(pb::AuthUserGrantRoleRequest { user, role }).await?;

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use tailwater_api::errors;
 use tailwater_client::api as pb;
 use tokio::task::JoinSet;
 
@@ -92,7 +93,7 @@ async fn check(settings: &Settings, endpoint: String) -> Health {
     let took = go::duration(started.elapsed());
     // "Permission denied" also counts as healthy, because the server had to look up the user.
     let error = match read {
-        Err(failure) if failure.text() != "etcdserver: permission denied" => failure.text().to_owned(),
+        Err(failure) if failure.text() != errors::PERMISSION_DENIED => failure.text().to_owned(),
         _ => {
             let request = pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Get.into(), ..Default::default() };
             match settings.timed(client.alarm(request)).await {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tailwater_api::errors;
 use tailwater_client::api as pb;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -113,7 +114,7 @@ async fn keep_alive(mut call: Call) -> Result<(), Failure> {
         let answer = client.lease_keep_alive(id).await;
         let answer = answer.map_err(|error| Failure::from(error).with_code(failure::BAD_CONNECTION))?;
         if answer.ttl <= 0 {
-            return Err(Failure::new(failure::BAD_CONNECTION, "etcdserver: requested lease not found"));
+            return Err(Failure::new(failure::BAD_CONNECTION, errors::LEASE_NOT_FOUND));
         }
         return settings.print(&Answer::LeaseKeptAlive(answer));
     }

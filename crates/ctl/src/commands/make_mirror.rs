@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tailwater_api::errors;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_api::mvccpb::event::EventType;
 use tailwater_client::api::request_op::Request;
@@ -150,7 +151,7 @@ impl Mirror {
             if answer.canceled {
                 let reason = match answer.compact_revision {
                     0 => answer.cancel_reason,
-                    _ => "etcdserver: mvcc: required revision has been compacted".to_owned(),
+                    _ => errors::COMPACTED.to_owned(),
                 };
                 return Err(Failure::new(failure::ERROR, reason));
             }

@@ -6,6 +6,7 @@ use std::cell::RefCell;
 use std::os::unix::ffi::OsStringExt;
 use std::rc::Rc;
 
+use tailwater_api::errors;
 use tailwater_client::api as pb;
 use tailwater_client::{Client, KeyRange, Watch};
 use tokio::sync::mpsc;
@@ -149,8 +150,8 @@ async fn follow(
 /// Formats the reason why the server canceled a watch.
 fn cancellation(answer: &pb::WatchResponse) -> String {
     match answer.cancel_reason.as_str() {
-        _ if answer.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted".to_owned(),
-        "" => "etcdserver: mvcc: required revision is a future revision".to_owned(),
+        _ if answer.compact_revision != 0 => errors::COMPACTED.to_owned(),
+        "" => errors::FUTURE_REVISION.to_owned(),
         reason if reason.starts_with("etcdserver: ") || reason.starts_with("rpc error: ") => reason.to_owned(),
         reason => format!("rpc error: code = FailedPrecondition desc = {reason}"),
     }

@@ -1,55 +1,45 @@
-//! Watchers counted by prefix, for anyone who looks at this node. There may be a million groups, so they are looked at a
-//! part at a time, on a thread of its own, and only while somebody asks.
+//! Counts watchers by prefix for status pages. There may be a million groups, so a separate thread counts them in parts,
+//! and only while the result is being requested.
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
+use tailwater_model::PrefixLoad;
 
 use crate::hub::Hub;
 use crate::watch::group::{KeyView, Kind, SharedGroup};
 
-/// Prefixes that are told.
+/// Maximum number of prefixes reported.
 const PREFIXES_MAX: usize = 16;
-/// Prefixes that are counted apart; beyond it those with fewer watchers are forgotten, half of them at a time.
+/// Maximum number of prefixes tracked. At this limit, the half with the fewest watchers is dropped.
 const COUNTED_MAX: usize = 1024;
 /// Longer prefixes are counted by their first bytes.
 const PREFIX_BYTES_MAX: usize = 256;
-/// Groups that are taken under the registry's lock at once: some tens of microseconds of it.
+/// Groups copied per hold of the registry's lock, which takes tens of microseconds.
 const PART_GROUPS: usize = 4096;
-/// Between two parts: a million groups cost a hundredth of a CPU.
+/// The pause between two parts. With it, a million groups cost 1% of a CPU.
 const PART_PAUSE: Duration = Duration::from_millis(100);
-/// Between two counts.
+/// The pause between two counts.
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// Watchers whose keys all begin alike.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PrefixLoad {
-    /// The longest beginning that the keys of the watched range share, cut at 256 bytes. Of a single key: up to its last
-    /// slash.
-    pub prefix: Bytes,
-    /// How many watch such a range.
-    pub watchers: u64,
-}
 
 /// The last count, and whether another one is wanted.
 #[derive(Debug, Default)]
 pub(crate) struct Census {
-    told: Mutex<Vec<PrefixLoad>>,
+    latest: Mutex<Vec<PrefixLoad>>,
     wanted: AtomicBool,
 }
 
 impl Census {
-    /// The prefixes with most watchers as they were counted last, the most first; they are counted anew soon.
+    /// Returns the most watched prefixes of the last count, and requests a new count.
     pub(crate) fn prefixes(&self) -> Vec<PrefixLoad> {
         self.wanted.store(true, Ordering::Relaxed);
-        self.told.lock().clone()
+        self.latest.lock().clone()
     }
 
-    /// Counts while somebody asks, until the fanout has stopped.
+    /// Counts on request until the fanout stops.
     pub(crate) fn run(&self, hub: &Hub) {
         while !hub.is_stopped() {
             if self.wanted.swap(false, Ordering::Relaxed) {
@@ -59,7 +49,7 @@ impl Census {
         }
     }
 
-    /// One count; `pause` is called between two parts.
+    /// Counts all groups once, and calls `pause` between parts.
     fn count(&self, hub: &Hub, pause: impl Fn()) {
         let mut counts = Counts::default();
         let mut next = 0;
@@ -75,7 +65,7 @@ impl Census {
             }
             pause();
         }
-        *self.told.lock() = counts.most();
+        *self.latest.lock() = counts.most();
     }
 }
 

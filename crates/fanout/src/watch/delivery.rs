@@ -33,14 +33,12 @@ use watchers::Watchers;
 
 /// Error texts sent to clients. Most are etcd's.
 pub(crate) mod text {
-    pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+    pub(crate) use tailwater_api::errors::{COMPACTED, HISTORY_UNAVAILABLE, STOPPED, TOO_MANY_REQUESTS};
+
     pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
     pub(crate) const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-    pub(crate) const STOPPED: &str = "etcdserver: server stopped";
-    pub(crate) const TOO_MANY: &str = "etcdserver: too many requests";
     pub(crate) const ELSEWHERE: &str = "tailwater: no live tail here, resume elsewhere";
     pub(crate) const OUT_OF_SCOPE: &str = "tailwater: no replica here covers the range";
-    pub(crate) const UNAVAILABLE: &str = "etcdserver: watch history unavailable, resume elsewhere";
 }
 
 /// gRPC's UNAVAILABLE.
@@ -304,7 +302,7 @@ impl Delivery {
 
     fn answer(&mut self, head: Head) {
         if self.answers.len() >= ANSWERS_MAX {
-            return self.inbox.end(StreamEnd::Status(RESOURCE_EXHAUSTED, text::TOO_MANY.into()));
+            return self.inbox.end(StreamEnd::Status(RESOURCE_EXHAUSTED, text::TOO_MANY_REQUESTS.into()));
         }
         self.answers.push_back(head);
         self.inbox.wake();

@@ -523,25 +523,5 @@ fn end_of(fault: &Fault) -> End {
 fn status_of(headers: &HeaderMap) -> Option<End> {
     let code = headers.get("grpc-status")?.to_str().ok()?.parse().ok()?;
     let text = headers.get("grpc-message").map_or(&[][..], HeaderValue::as_bytes);
-    Some((code, percent_decode(text)))
-}
-
-/// Decodes a percent-encoded gRPC status message.
-fn percent_decode(text: &[u8]) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        let hex = text.get(at + 1..at + 3).and_then(|hex| std::str::from_utf8(hex).ok());
-        match hex.filter(|_| text[at] == b'%').and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                at += 3;
-            }
-            None => {
-                out.push(text[at]);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    Some((code, grpc::percent_decode(text)))
 }

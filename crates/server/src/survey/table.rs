@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 
 use tailwater_ctl::without_controls;
+use tailwater_model::SlowStream;
 use tailwater_model::Term;
 use time::OffsetDateTime;
 
 use super::{Survey, Surveyed};
-use crate::status::{Away, Slow};
+use crate::status::Away;
 
 /// The runbook section about diverged data.
 const MANUAL: &str = "\"A disk came back or was lost\" in docs/operating/runbook.md";
@@ -123,9 +124,9 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
 }
 
 /// Formats a slow stream. Shows a dash for the client and range if the node withheld them.
-fn slow_row((surveyed, stream): (&Surveyed, &Slow)) -> Vec<String> {
+fn slow_row((surveyed, stream): (&Surveyed, &SlowStream)) -> Vec<String> {
     let told = |text: String| if text.is_empty() { "-".into() } else { text };
-    let range = format!("{} {}", stream.range.start, stream.range.end).trim().to_owned();
+    let range = format!("{} {}", stream.range_start.escape_ascii(), stream.range_end.escape_ascii()).trim().to_owned();
     let backlog = stream.backlog_revisions.to_string();
     vec![surveyed.node.name.clone(), told(stream.peer.clone()), told(range), backlog, bytes(stream.held_bytes)]
 }

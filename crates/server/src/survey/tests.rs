@@ -1,6 +1,5 @@
 use super::table::render;
 use super::*;
-use crate::status::Range;
 
 fn node(id: &str, path: &[&str], revision: i64) -> Node {
     Node {
@@ -25,14 +24,15 @@ fn answers() -> BTreeMap<String, Status> {
         let (members, leader) = (members.clone(), leader.into());
         (node.id.clone(), Status { node, readers, members, leader, term, turned_away: Vec::new() })
     };
-    let slow = Slow {
+    let slow = SlowStream {
         peer: "10.0.0.9:77".into(),
-        range: Range { start: "/a/".into(), end: "/a0".into() },
+        range_start: "/a/".into(),
+        range_end: "/a0".into(),
         backlog_revisions: 12,
         held_bytes: 2048,
     };
     let mut leaf = node("b", &["1", "a", "b"], 8);
-    leaf.load = Load { held_bytes_max: 1 << 28, slowest: vec![slow], ..Default::default() };
+    leaf.load = NodeLoad { held_bytes_max: 1 << 28, slowest: vec![slow], ..Default::default() };
     BTreeMap::from([
         // Node 1 has not seen the new term yet.
         status(node("1", &["1"], 9), vec![node("a", &[], 9)], "2", 3),
@@ -127,7 +127,7 @@ async fn unreported_node_is_remembered_for_a_while() {
 
 #[test]
 fn watchers_of_a_prefix_are_summed_over_nodes() {
-    let load = |prefix: &str, watchers| Prefix { prefix: prefix.into(), watchers };
+    let load = |prefix: &'static str, watchers| PrefixLoad { prefix: prefix.into(), watchers };
     let mut answers = answers();
     answers.get_mut("1").expect("a member").node.load.prefixes = vec![load("/a/", 5), load("/b/", 4)];
     answers.get_mut("b").expect("a leaf").node.load.prefixes = vec![load("/b/", 3), load("/c/", 1)];

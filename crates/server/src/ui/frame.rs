@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use tailwater_model::PrefixLoad;
 
-use crate::status::{Away, Prefix, Range};
+use crate::status::{Away, Range};
 use crate::survey::{Survey, Surveyed, Unanswered};
 
 /// Maximum numbers of slow streams, prefixes and unresponsive nodes to show.
@@ -31,7 +32,7 @@ pub(super) struct Frame<'a> {
     nodes: Vec<NodeView<'a>>,
     slowest: Vec<StreamView<'a>>,
     /// `None` unless the viewer may see keys.
-    prefixes: Option<Vec<Prefix>>,
+    prefixes: Option<Vec<PrefixLoad>>,
     errors: &'a [Unanswered],
     turned_away: Vec<AwayView<'a>>,
 }
@@ -91,7 +92,7 @@ impl<'a> Frame<'a> {
             backlog_revisions: stream.backlog_revisions,
             held_bytes: stream.held_bytes,
             peer: with_keys.then_some(&*stream.peer),
-            range: with_keys.then(|| range(&stream.range)),
+            range: with_keys.then(|| range(&Range::new(&stream.range_start, &stream.range_end))),
         });
         Self {
             at_ms: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),

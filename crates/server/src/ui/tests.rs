@@ -4,9 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
 use sha2::{Digest as _, Sha256};
+use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 
 use super::*;
-use crate::status::{Load, Node, Range, Slow};
+use crate::status::{Node, Range};
 use crate::survey::Surveyed;
 
 const FAST: Duration = Duration::from_millis(20);
@@ -15,14 +16,15 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A single-node cluster with sensitive keys and client addresses.
 fn survey() -> Survey {
-    let slow = Slow {
+    let slow = SlowStream {
         peer: "10.9.9.9:7".into(),
-        range: Range { start: "/secret/key".into(), end: String::new() },
+        range_start: "/secret/key".into(),
+        range_end: "".into(),
         backlog_revisions: 3,
         held_bytes: 4,
     };
-    let prefixes = vec![crate::status::Prefix { prefix: "/secret/".into(), watchers: 5 }];
-    let load = Load { watchers: 5, slowest: vec![slow], prefixes, ..Default::default() };
+    let prefixes = vec![PrefixLoad { prefix: "/secret/".into(), watchers: 5 }];
+    let load = NodeLoad { watchers: 5, slowest: vec![slow], prefixes, ..Default::default() };
     let ranges = vec![Range { start: "/secret/".into(), end: "/secret0".into() }];
     let node = Node { id: "ab".into(), name: "one".into(), load, ranges, is_partial: true, ..Default::default() };
     Survey { nodes: vec![Surveyed { node, answered: true, ..Default::default() }], ..Default::default() }

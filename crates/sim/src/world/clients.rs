@@ -29,8 +29,6 @@ pub(super) struct Client {
     lease: Option<LeaseId>,
     /// The keys that the client has read, with their mod revisions.
     pub(super) seen: BTreeMap<Bytes, Revision>,
-    /// Number of puts with a lease.
-    leased: u64,
 }
 
 pub(super) enum State {
@@ -51,7 +49,7 @@ pub(super) enum State {
 
 impl Client {
     pub(super) fn new(index: usize) -> Self {
-        Self { index, state: State::Thinking, member: index, lease: None, seen: BTreeMap::new(), leased: 0 }
+        Self { index, state: State::Thinking, member: index, lease: None, seen: BTreeMap::new() }
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -176,7 +174,6 @@ impl World {
                 }
                 _ => {
                     let n = self.random.between(0, 5);
-                    self.clients[index].leased += 1;
                     Kind::Put { key: Bytes::from(format!("l/{lease}/{n}")), lease, prev_kv: roll.is_multiple_of(2) }
                 }
             };

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tailwater_api::tail as wire;
-use tailwater_model::{Cursor, KeyRange, Member, MemberId, Position, Term};
+use tailwater_model::{Cursor, KeyRange, Member, MemberId, NodeLoad, Position, PrefixLoad, SlowStream, Term};
 
 use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range_out};
 
@@ -13,109 +12,56 @@ use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range
 pub struct NodeDescription {
     /// The node's ID: a member's own, or a random one.
     pub id: MemberId,
-    /// `--name`.
+    /// The node's `--name`.
     pub name: String,
-    /// "consensus", "fanout", "gateway".
+    /// Any of "consensus", "fanout" and "gateway".
     pub roles: Vec<String>,
-    /// Where clients reach it; empty when they don't.
+    /// The node's client URLs. Empty if it serves no clients.
     pub client_urls: Vec<String>,
-    /// Where it serves the tail and the write plane; empty when it doesn't.
+    /// The URLs where the node serves the tail and the write plane, if any.
     pub peer_urls: Vec<String>,
-    /// The ranges that it holds; empty for every key.
+    /// The key ranges that the node holds; empty for every key.
     pub ranges: Vec<KeyRange>,
-    /// Up to where it can be read. Of a reader, told by its source: what was sent to it.
+    /// How far the node has applied the tail. When a source describes a reader, this is how far it has sent.
     pub reached: Cursor,
-    /// Node ids from the core down to this node, which is the last.
+    /// The IDs of the nodes that the tail passes through, from the cell to this node.
     pub path: Vec<u64>,
-    /// Since the core was last heard at the head of that path.
+    /// The time since the last contact with the cell along that path.
     pub core_age: Duration,
     /// The program's version, "major.minor.patch".
     pub version: String,
-    /// The group.
+    /// The ID of the cluster.
     pub cluster_id: u64,
-    /// Whether it answers reads: caught up, and hearing from the core.
+    /// Whether the node serves reads: it has caught up and is in contact with the cell.
     pub ready: bool,
     /// The load of its read plane.
     pub load: NodeLoad,
-    /// The format level of the group, as this member has applied it; 0: not told.
+    /// The format level that this member has applied, or 0 if not reported.
     pub format_level: u32,
 }
 
-/// The load of a node's read plane.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeLoad {
-    /// Open watch streams.
-    pub streams: u64,
-    /// Watchers on them.
-    pub watchers: u64,
-    /// Those that are catching up.
-    pub watchers_behind: u64,
-    /// Bytes that streams hold for their clients.
-    pub held_bytes: u64,
-    /// The bound of `held_bytes`.
-    pub held_bytes_max: u64,
-    /// Bytes of recent events in memory.
-    pub window_bytes: u64,
-    /// Revisions that the slowest watcher has yet to be sent.
-    pub lag_revisions: u64,
-    /// Live keys.
-    pub keys: u64,
-    /// Resident memory of the process.
-    pub resident_bytes: u64,
-    /// A few streams, the furthest behind first.
-    pub slowest: Vec<SlowStream>,
-    /// Sent to watchers since the process began.
-    pub events: u64,
-    /// Where most watchers look, the most first.
-    pub prefixes: Vec<PrefixLoad>,
-}
-
-/// Watchers whose keys all begin alike.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PrefixLoad {
-    /// The common prefix of their ranges.
-    pub prefix: Bytes,
-    /// How many watchers.
-    pub watchers: u64,
-}
-
-/// A watch stream that is behind.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SlowStream {
-    /// The client's address and port.
-    pub peer: String,
-    /// The range of its watcher that is furthest behind, as in a watch request.
-    pub range_start: Bytes,
-    /// See `range_start`.
-    pub range_end: Bytes,
-    /// Revisions that it has yet to be sent.
-    pub backlog_revisions: i64,
-    /// Bytes held for it.
-    pub held_bytes: u64,
-}
-
-/// A node that doesn't take part because its data differs from that of the others, or is missing.
+/// A node that is excluded from the cluster because its data is missing or differs from the others'.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TurnedAway {
     /// Its ID; 0 if not known.
     pub id: MemberId,
-    /// `--name`.
+    /// The node's `--name`.
     pub name: String,
-    /// One word for programs.
+    /// The reason as one machine-readable word.
     pub kind: String,
-    /// One short sentence for people.
+    /// The reason as a short sentence.
     pub reason: String,
-    /// How far its data goes; 0: not known.
+    /// The last position in the node's data, or 0 if unknown.
     pub position: Position,
-    /// A node of the other side; 0: none is known.
+    /// A node with the conflicting data, or 0 if none is known.
     pub other_id: MemberId,
     /// That node's name.
     pub other_name: String,
-    /// How far the data of the other side goes; 0: not known.
+    /// The last position in the conflicting data, or 0 if unknown.
     pub other_position: Position,
-    /// Whether the other side goes on. Else neither does yet.
+    /// Whether the side with the conflicting data keeps serving. If not, neither side does yet.
     pub other_goes_on: bool,
-    /// When it was noticed, in seconds since 1970.
+    /// When the conflict was detected, in seconds since 1970.
     pub since: u64,
 }
 
@@ -126,16 +72,16 @@ pub struct Description {
     pub node: NodeDescription,
     /// The nodes that follow it now.
     pub readers: Vec<NodeDescription>,
-    /// The members of the group, as it knows them.
+    /// The members of the cell that the node knows.
     pub members: Vec<Member>,
     /// The leader, if it knows one.
     pub leader: Option<MemberId>,
     /// The term.
     pub term: Term,
-    /// Nodes that don't take part because of their data, as this node knows them; itself, too.
+    /// The nodes that this node knows to be turned away, possibly including itself.
     pub turned_away: Vec<TurnedAway>,
-    /// Where the members were that the node's data directory began with. They may have left since. A relay passes on what it was
-    /// told.
+    /// The peer URLs of the members when the node's data directory was created. These members may have left since. A
+    /// relay reports its upstream's list.
     pub first_peer_urls: Vec<String>,
 }
 
@@ -154,7 +100,7 @@ impl NodeDescription {
             version: self.version.clone(),
             cluster_id: self.cluster_id,
             ready: self.ready,
-            load: Some(self.load.to_wire()),
+            load: Some(load_out(&self.load)),
             format_level: self.format_level,
         }
     }
@@ -173,61 +119,59 @@ impl NodeDescription {
             version: node.version,
             cluster_id: node.cluster_id,
             ready: node.ready,
-            load: node.load.map(NodeLoad::from_wire).unwrap_or_default(),
+            load: node.load.map(load_in).unwrap_or_default(),
             format_level: node.format_level,
         }
     }
 }
 
-impl NodeLoad {
-    fn to_wire(&self) -> wire::NodeLoad {
-        let slow = |stream: &SlowStream| wire::SlowStream {
-            peer: stream.peer.clone(),
-            range_start: stream.range_start.clone(),
-            range_end: stream.range_end.clone(),
-            backlog_revisions: stream.backlog_revisions,
-            held_bytes: stream.held_bytes,
-        };
-        let prefix = |load: &PrefixLoad| wire::PrefixLoad { prefix: load.prefix.clone(), watchers: load.watchers };
-        wire::NodeLoad {
-            streams: self.streams,
-            watchers: self.watchers,
-            watchers_behind: self.watchers_behind,
-            held_bytes: self.held_bytes,
-            held_bytes_max: self.held_bytes_max,
-            window_bytes: self.window_bytes,
-            lag_revisions: self.lag_revisions,
-            keys: self.keys,
-            resident_bytes: self.resident_bytes,
-            slowest: self.slowest.iter().map(slow).collect(),
-            events: self.events,
-            prefixes: self.prefixes.iter().map(prefix).collect(),
-        }
+fn load_out(load: &NodeLoad) -> wire::NodeLoad {
+    let slow = |stream: &SlowStream| wire::SlowStream {
+        peer: stream.peer.clone(),
+        range_start: stream.range_start.clone(),
+        range_end: stream.range_end.clone(),
+        backlog_revisions: stream.backlog_revisions,
+        held_bytes: stream.held_bytes,
+    };
+    let prefix = |load: &PrefixLoad| wire::PrefixLoad { prefix: load.prefix.clone(), watchers: load.watchers };
+    wire::NodeLoad {
+        streams: load.streams,
+        watchers: load.watchers,
+        watchers_behind: load.watchers_behind,
+        held_bytes: load.held_bytes,
+        held_bytes_max: load.held_bytes_max,
+        window_bytes: load.window_bytes,
+        lag_revisions: load.lag_revisions,
+        keys: load.keys,
+        resident_bytes: load.resident_bytes,
+        slowest: load.slowest.iter().map(slow).collect(),
+        events: load.events,
+        prefixes: load.prefixes.iter().map(prefix).collect(),
     }
+}
 
-    fn from_wire(load: wire::NodeLoad) -> Self {
-        let slow = |stream: wire::SlowStream| SlowStream {
-            peer: stream.peer,
-            range_start: stream.range_start,
-            range_end: stream.range_end,
-            backlog_revisions: stream.backlog_revisions,
-            held_bytes: stream.held_bytes,
-        };
-        let prefix = |load: wire::PrefixLoad| PrefixLoad { prefix: load.prefix, watchers: load.watchers };
-        Self {
-            streams: load.streams,
-            watchers: load.watchers,
-            watchers_behind: load.watchers_behind,
-            held_bytes: load.held_bytes,
-            held_bytes_max: load.held_bytes_max,
-            window_bytes: load.window_bytes,
-            lag_revisions: load.lag_revisions,
-            keys: load.keys,
-            resident_bytes: load.resident_bytes,
-            slowest: load.slowest.into_iter().map(slow).collect(),
-            events: load.events,
-            prefixes: load.prefixes.into_iter().map(prefix).collect(),
-        }
+fn load_in(load: wire::NodeLoad) -> NodeLoad {
+    let slow = |stream: wire::SlowStream| SlowStream {
+        peer: stream.peer,
+        range_start: stream.range_start,
+        range_end: stream.range_end,
+        backlog_revisions: stream.backlog_revisions,
+        held_bytes: stream.held_bytes,
+    };
+    let prefix = |load: wire::PrefixLoad| PrefixLoad { prefix: load.prefix, watchers: load.watchers };
+    NodeLoad {
+        streams: load.streams,
+        watchers: load.watchers,
+        watchers_behind: load.watchers_behind,
+        held_bytes: load.held_bytes,
+        held_bytes_max: load.held_bytes_max,
+        window_bytes: load.window_bytes,
+        lag_revisions: load.lag_revisions,
+        keys: load.keys,
+        resident_bytes: load.resident_bytes,
+        slowest: load.slowest.into_iter().map(slow).collect(),
+        events: load.events,
+        prefixes: load.prefixes.into_iter().map(prefix).collect(),
     }
 }
 
@@ -368,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_unknown() {
+    fn missing_fields_get_defaults() {
         assert_eq!(Description::from_wire(wire::DescribeResponse::default()), Description::default());
     }
 }

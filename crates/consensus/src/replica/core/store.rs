@@ -3,7 +3,7 @@
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage};
 
-use crate::raft_log::{RaftLogError, RaftLogView};
+use crate::raft_log::RaftLogView;
 
 /// The log and the applied configuration.
 pub(super) struct RaftStore {
@@ -14,14 +14,6 @@ pub(super) struct RaftStore {
     pub(super) conf_state: ConfState,
     /// The applied index, or that of a newer change of configuration.
     pub(super) applied: u64,
-}
-
-fn store_error(error: RaftLogError) -> raft::Error {
-    match error {
-        RaftLogError::Compacted { .. } => raft::Error::Store(raft::StorageError::Compacted),
-        RaftLogError::Unavailable { .. } => raft::Error::Store(raft::StorageError::Unavailable),
-        other => raft::Error::Store(raft::StorageError::Other(Box::new(other))),
-    }
 }
 
 impl Storage for RaftStore {
@@ -36,11 +28,11 @@ impl Storage for RaftStore {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        self.view.entries(low, high, max_size.into()).map_err(store_error)
+        self.view.entries(low, high, max_size.into()).map_err(raft::Error::from)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        self.view.term(index).map_err(store_error)
+        self.view.term(index).map_err(raft::Error::from)
     }
 
     fn first_index(&self) -> raft::Result<u64> {

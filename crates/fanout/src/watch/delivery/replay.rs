@@ -326,7 +326,7 @@ fn history_answer(
 }
 
 fn unavailable() -> StreamEnd {
-    StreamEnd::Status(UNAVAILABLE, text::UNAVAILABLE.to_owned())
+    StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.to_owned())
 }
 
 fn hide_compacted(events: &mut [HistoryEvent], compacted: Revision) {

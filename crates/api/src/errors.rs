@@ -1,0 +1,28 @@
+//! The error messages that fanouts or clients need as well as the gateway. Clients match them word for word.
+//!
+//! The gateway's `status` module has all of etcd's other messages, and maps each error to its gRPC code.
+
+/// The requested revision is below the compacted revision.
+pub const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+/// The requested revision is above the current revision.
+pub const FUTURE_REVISION: &str = "etcdserver: mvcc: required revision is a future revision";
+/// The lease has expired or never existed.
+pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
+/// The server is overloaded.
+pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+/// The server is shutting down.
+pub const STOPPED: &str = "etcdserver: server stopped";
+/// Auth is enabled, and the call names no user.
+pub const USER_EMPTY: &str = "etcdserver: user name is empty";
+/// Auth can't be enabled until the user `root` has the role `root`.
+pub const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
+/// The user lacks the permission for the call.
+pub const PERMISSION_DENIED: &str = "etcdserver: permission denied";
+/// Users or roles have changed since the token was issued.
+pub const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
+/// A client tried to log in while auth is disabled.
+pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+/// The token is invalid or has expired.
+pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";
+/// A fanout can't reach the history that a watcher needs. etcd has no such error.
+pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, resume elsewhere";
