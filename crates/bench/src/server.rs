@@ -127,11 +127,11 @@ struct Place {
 impl Running {
     /// Starts one server and waits until it answers.
     pub(crate) async fn start(program: &Program, data: &Path, pin: bool, arguments: &[String]) -> anyhow::Result<Self> {
-        Self::start_group(program, 1, data, pin, arguments).await
+        Self::start_cluster(program, 1, data, pin, arguments).await
     }
 
     /// Starts a cluster and waits until each member responds. With `pin`, all members share one CPU.
-    pub(crate) async fn start_group(
+    pub(crate) async fn start_cluster(
         program: &Program,
         members: usize,
         data: &Path,

@@ -182,7 +182,7 @@ async fn measure(
         Run::Large => return long::large(program, data, pin).await,
         Run::MostNodes => return long::most_nodes(program, data, pin).await,
     };
-    let mut running = Running::start_group(program, experiment.members, data, pin, &[]).await?;
+    let mut running = Running::start_cluster(program, experiment.members, data, pin, &[]).await?;
     if let Some(before) = experiment.before.filter(|_| program.name != ECHO) {
         let report = load(before, &running.endpoint).await?;
         anyhow::ensure!(report.is_good(), "{}: {}", program.name, report.text());

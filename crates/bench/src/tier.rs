@@ -7,8 +7,8 @@
 
 pub(crate) mod bound;
 pub(crate) mod clients;
+mod cluster;
 pub(crate) mod figures;
-mod group;
 pub(crate) mod growth;
 pub(crate) mod isolation;
 pub(crate) mod lists;

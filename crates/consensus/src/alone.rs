@@ -35,7 +35,7 @@ pub(crate) fn go_on_alone(
     let view = log.view();
     let skips = config.skip_unreadable_entries;
     replay(machine, events, &view, recovered.last_index, skips)?;
-    if !machine.group().members.iter().any(|member| member.id == config.member_id) {
+    if !machine.cell().members.iter().any(|member| member.id == config.member_id) {
         return Err(StartError::Config("--force-new-cluster found no cluster data for this member".to_owned()));
     }
     let last_term = view.term(recovered.last_index).map_err(raft_log_error)?;
@@ -44,8 +44,8 @@ pub(crate) fn go_on_alone(
     let command = write::Command { command: Some(Command::ForceNewCluster(forced)), ..Default::default() };
     let entry = Entry { index: recovered.last_index + 1, term, data: one_command(&command), ..Default::default() };
     let hard_state = HardState { term, vote: config.member_id.0, commit: entry.index };
-    tracing::warn!(member = config.member_id.0, at = entry.index, "the group goes on as this member alone");
-    let members = machine.group().members.into_iter().map(|member| member.id.0);
+    tracing::warn!(member = config.member_id.0, at = entry.index, "the cluster continues with this member alone");
+    let members = machine.cell().members.into_iter().map(|member| member.id.0);
     let others: Vec<u64> = members.filter(|id| *id != config.member_id.0).collect();
     log.note_left_behind(&others).map_err(raft_log_error)?;
     recovered.last_index = entry.index;
@@ -129,7 +129,7 @@ fn replay(
             }
         }
         // Raft starts with the final membership, so it doesn't need the individual changes.
-        machine.take_group_changed();
+        machine.take_cell_changed();
         events.write(&machine.take_output().write)?;
     }
     Ok(())

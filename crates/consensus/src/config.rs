@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tailwater_model::{Member, MemberId};
+use tailwater_model::{Member, MemberId, defaults};
 
 /// Replica settings. Validated by [`crate::Consensus::start`].
 #[derive(Clone, Debug)]
@@ -78,22 +78,22 @@ impl ConsensusConfig {
             founding: true,
             force_new_cluster: false,
             skip_unreadable_entries: false,
-            learners_max: 1,
+            learners_max: defaults::LEARNERS_MAX,
             strict_reconfig_check: true,
-            heartbeat_interval: Duration::from_millis(100),
-            election_ticks: 10,
-            request_bytes_max: 1536 << 10,
+            heartbeat_interval: defaults::HEARTBEAT_INTERVAL,
+            election_ticks: defaults::ELECTION_TICKS as usize,
+            request_bytes_max: defaults::REQUEST_BYTES_MAX,
             batch_bytes_max: 4 << 20,
             proposal_queue_bytes_max: 256 << 20,
             apply_lag_max: 5000,
             request_timeout: Duration::from_secs(7),
             lease_ttl_min: 2,
             quota_bytes: 0,
-            memtable_bytes: 64 << 20,
-            block_cache_bytes: 128 << 20,
-            raft_log_bytes: 64 << 20,
-            raft_recent_bytes_max: 64 << 20,
-            tail_hot_bytes_max: 64 << 20,
+            memtable_bytes: defaults::CACHE_BYTES / 5,
+            block_cache_bytes: defaults::CACHE_BYTES / 5 * 2,
+            raft_log_bytes: defaults::RAFT_LOG_BYTES as u64,
+            raft_recent_bytes_max: defaults::CACHE_BYTES / 5,
+            tail_hot_bytes_max: defaults::CACHE_BYTES / 5,
             sync_delay: Duration::ZERO,
         }
     }

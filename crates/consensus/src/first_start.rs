@@ -5,15 +5,15 @@
 //! the IO: it sends the requests, persists the list in [`Step::Hold`], and responds to other members with
 //! [`FirstStart::standing`].
 
+mod cell;
 mod core;
-mod group;
 #[cfg(test)]
 mod tests;
 
 use tailwater_model::{Member, MemberId, Position, Term};
 
+pub use cell::{Own, nobody_to_join};
 pub use core::{FirstStart, Running, Step, Waits, Word};
-pub use group::{Own, nobody_to_join};
 
 /// A member's identity. Created once, then read from the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -162,7 +162,7 @@ impl Consensus {
     /// reason.
     #[must_use]
     pub fn is_removed(&self, member: MemberId) -> bool {
-        self.shared.group.lock().removed.binary_search(&member).is_ok()
+        self.shared.cell.lock().removed.binary_search(&member).is_ok()
     }
 
     /// Whether this member was forced to continue without `member`, whose cell may still be running. The transport
@@ -234,7 +234,7 @@ impl Consensus {
         if self.status().leader != self.shared.config.member_id {
             return Err(ProposeError::NoLeader);
         }
-        if !self.shared.group.lock().conf_state.voters.contains(&to.0) {
+        if !self.shared.cell.lock().conf_state.voters.contains(&to.0) {
             return Err(ProposeError::BadTransferee);
         }
         self.shared.inbox.lock().move_leader = Some(to);
@@ -269,7 +269,7 @@ impl Consensus {
         if let Some(change) = Change::of(&command).filter(|_| shared.config.strict_reconfig_check)
             && let Some(peers) = self.peers.upgrade()
         {
-            reach::check_connected(change, shared.config.member_id, &shared.group.lock().members, &*peers)?;
+            reach::check_connected(change, shared.config.member_id, &shared.cell.lock().members, &*peers)?;
         }
         if self.alarm_instead_of(&command).is_some() {
             raise_no_space(shared);

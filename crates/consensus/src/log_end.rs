@@ -57,8 +57,8 @@ pub(crate) fn refuse_loss(
 
 /// Whether the latest membership stored in this directory includes another voter.
 fn has_other_voters(found: &FoundLog, machine: &Machine, config: &ConsensusConfig) -> Result<bool, StartError> {
-    let group = machine.group();
-    let members = if machine.bootstrapped() { &group.members } else { &config.initial_members };
+    let cell = machine.cell();
+    let members = if machine.bootstrapped() { &cell.members } else { &config.initial_members };
     let voters = members.iter().filter(|member| !member.is_learner);
     let mut voters: BTreeSet<u64> = voters.map(|member| member.id.0).collect();
     let view = found.view();

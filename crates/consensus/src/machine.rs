@@ -44,7 +44,7 @@ use crate::{Answer, ApplyError, Auth};
 use encode::PREFIXES;
 pub(crate) use lease::{LeaseChange, LeaseRecord};
 pub use level::FORMAT_LEVEL;
-pub(crate) use members::{Group, conf_state_of, member_message};
+pub(crate) use members::{Cell, conf_state_of, member_message};
 
 /// The machine's read access to storage: one event at a time, located through the key index.
 pub(crate) trait Values {
@@ -97,7 +97,7 @@ pub(crate) struct Output {
     /// Whether a compaction was accepted.
     pub(crate) compacted: bool,
     /// Whether the members or the raft configuration have changed.
-    pub(crate) group_changed: bool,
+    pub(crate) cell_changed: bool,
 }
 
 /// The deterministic state machine. One owner: the apply thread.
@@ -202,8 +202,8 @@ impl Machine {
     }
 
     /// Whether the membership has changed since the last call.
-    pub(crate) fn take_group_changed(&mut self) -> bool {
-        std::mem::take(&mut self.output.group_changed)
+    pub(crate) fn take_cell_changed(&mut self) -> bool {
+        std::mem::take(&mut self.output.cell_changed)
     }
 
     /// The leases, by id.

@@ -249,7 +249,7 @@ impl Shared {
 
     /// Number of voters in the membership applied on this member.
     pub(crate) fn voters(&self) -> u32 {
-        u32::try_from(self.group.lock().conf_state.voters.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.cell.lock().conf_state.voters.len()).unwrap_or(u32::MAX)
     }
 }
 

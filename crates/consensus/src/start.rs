@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::alone::{finish, go_on_alone};
 use crate::log_end::{follow_state, refuse_loss, settle_install};
-use crate::machine::{Group, Machine, conf_state_of, member_message};
+use crate::machine::{Cell, Machine, conf_state_of, member_message};
 use crate::parts::Parts;
 use crate::raft_log::{Disk, FoundLog, RaftLog, RaftLogConfig, RealDisk};
 use crate::replica::apply::Applier;
@@ -141,7 +141,7 @@ pub fn assemble_at(
     let found = FoundLog::read(Arc::clone(&disk), log_config).map_err(raft_log_error)?;
     refuse_loss(&found, &events, &machine, &config)?;
     if config.force_new_cluster {
-        check_nobody_leads(&config, &machine.group().members, &*peers)?;
+        check_nobody_leads(&config, &machine.cell().members, &*peers)?;
     }
     let lost_commit = found.lost().map_or(0, |lost| lost.commit);
     let (mut raft_log, mut recovered) = found.open().map_err(raft_log_error)?;
@@ -151,7 +151,9 @@ pub fn assemble_at(
     }
     follow_state(&mut raft_log, &mut recovered, machine.state())?;
     if recovered.doubtful {
-        tracing::warn!("this member's log was cut: it keeps its vote until its group shows that nothing is missing");
+        tracing::warn!(
+            "this member's log was cut: it will not vote until the other members confirm that nothing is missing"
+        );
     }
     if let Some(cut) = &recovered.cut {
         tracing::warn!(file = cut.file, offset = cut.offset, bytes = cut.bytes, reason = cut.reason, "raft log cut");
@@ -162,15 +164,15 @@ pub fn assemble_at(
     }
     let left_behind = RaftLog::left_behind(&*disk).map_err(raft_log_error)?;
     let (applied, is_new) = (machine.state().applied, !machine.bootstrapped());
-    let group = group(&config, &machine)?;
-    let is_alone = group.conf_state.voters == [config.member_id.0];
+    let cell = cell(&config, &machine)?;
+    let is_alone = cell.conf_state.voters == [config.member_id.0];
     if recovered.doubtful && is_alone {
         // There is no other voter that could know more than this log does.
         raft_log.settle().map_err(raft_log_error)?;
         recovered.doubtful = false;
     }
     // Use the configured members until the log or the state provides a member list.
-    peers.set_members(if group.members.is_empty() { &config.initial_members } else { &group.members });
+    peers.set_members(if cell.members.is_empty() { &config.initial_members } else { &cell.members });
     let core_config = CoreConfig {
         member_id: config.member_id,
         election_ticks: config.election_ticks,
@@ -188,13 +190,13 @@ pub fn assemble_at(
     let committed = recovered.hard_state.commit.min(recovered.last_index);
     let view = raft_log.view();
     view.learn_terms(machine.terms());
-    let core = ReplicaCore::new(core_config, view.clone(), recovered.hard_state, group.clone())
+    let core = ReplicaCore::new(core_config, view.clone(), recovered.hard_state, cell.clone())
         .map_err(|error| StartError::Config(error.to_string()))?;
 
     // A removed member whose removal wasn't confirmed before the restart stops as soon as a peer confirms it.
-    let removed_ticks = group.removed.contains(&config.member_id).then_some(config.election_ticks);
+    let removed_ticks = cell.removed.contains(&config.member_id).then_some(config.election_ticks);
     let wake = Parker::new();
-    let shared = Arc::new(shared(config, chosen.proposer_id, &machine, group, left_behind, wake.unparker().clone()));
+    let shared = Arc::new(shared(config, chosen.proposer_id, &machine, cell, left_behind, wake.unparker().clone()));
     shared.note_level(machine.level());
     let (log_tx, log_jobs) = queue(JOBS_MAX);
     let (apply, apply_jobs) = queue(JOBS_MAX);
@@ -264,16 +266,16 @@ fn check_nobody_leads(
 
 /// Returns raft's initial membership: the stored members, or else the founders. A joining member has none until the log
 /// or a copied state provides it.
-fn group(config: &ConsensusConfig, machine: &Machine) -> Result<Group, StartError> {
-    let mut group = machine.group();
+fn cell(config: &ConsensusConfig, machine: &Machine) -> Result<Cell, StartError> {
+    let mut cell = machine.cell();
     if !machine.bootstrapped() && config.founding {
         if !config.initial_members.iter().any(|member| member.id == config.member_id) {
             return Err(StartError::Config("this member is not among the initial members".to_owned()));
         }
-        group.conf_state = conf_state_of(&config.initial_members);
-        group.members.clone_from(&config.initial_members);
+        cell.conf_state = conf_state_of(&config.initial_members);
+        cell.members.clone_from(&config.initial_members);
     }
-    Ok(group)
+    Ok(cell)
 }
 
 /// Yields the source that fanouts follow, once there is a history.
@@ -325,7 +327,7 @@ fn shared(
     config: ConsensusConfig,
     proposer_id: u64,
     machine: &Machine,
-    group: Group,
+    cell: Cell,
     left_behind: Vec<u64>,
     wake: Unparker,
 ) -> Shared {
@@ -333,7 +335,7 @@ fn shared(
     let mut lessor = Lessor::new(tick_ms);
     lessor.replace(machine.lease_times());
     let state = machine.state();
-    let members = if machine.bootstrapped() { &group.members } else { &config.initial_members };
+    let members = if machine.bootstrapped() { &cell.members } else { &config.initial_members };
     let member = members.iter().find(|member| member.id == config.member_id);
     let status = ConsensusStatus {
         term: Term(state.applied_term.0),
@@ -365,7 +367,7 @@ fn shared(
         // Resume any compaction that a crash or stop interrupted.
         fold_wanted: AtomicBool::new(state.compacted.0 > 0),
         status: Mutex::new(status),
-        group: Mutex::new(group),
+        cell: Mutex::new(cell),
         left_behind,
         strangers: Mutex::default(),
         misfits: Mutex::default(),

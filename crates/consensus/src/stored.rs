@@ -44,12 +44,12 @@ impl StoredState {
         // An empty key index is enough. It is only needed for lease attachments, which are stored in the events.
         let machine = Machine::load(KeyIndex::default(), state, rows.iter().cloned())?;
         let lease = |(id, ttl, remaining)| StoredLease { id, ttl, remaining };
-        let group = machine.group();
+        let cell = machine.cell();
         Ok(Self {
             leases: machine.lease_times().map(lease).collect(),
             alarms: machine.alarms().collect(),
-            members: group.members,
-            removed: group.removed,
+            members: cell.members,
+            removed: cell.removed,
             cluster_version: machine.cluster_version().to_owned(),
             auth: machine.auth_facts(),
         })

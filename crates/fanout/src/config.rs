@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tailwater_model::KeyRange;
+use tailwater_model::{KeyRange, defaults};
 
 /// The settings of a fanout.
 #[derive(Clone, Debug)]
@@ -51,13 +51,13 @@ impl Default for FanoutConfig {
         Self {
             cluster_id: 0,
             member_id: 0,
-            window_bytes_max: 256 << 20,
-            stream_chunk_bytes: 64 << 10,
-            list_memory_bytes_max: 256 << 20,
-            watch_memory_bytes_max: 256 << 20,
+            window_bytes_max: defaults::FANOUT_WINDOW_BYTES,
+            stream_chunk_bytes: defaults::STREAM_CHUNK_BYTES,
+            list_memory_bytes_max: defaults::LIST_MEMORY_BYTES,
+            watch_memory_bytes_max: defaults::WATCH_MEMORY_BYTES,
             response_bytes_max: 1 << 20,
             fragment_bytes_max: 2 << 20,
-            progress_interval: Duration::from_secs(600),
+            progress_interval: defaults::PROGRESS_INTERVAL,
             ranges: Vec::new(),
             relay_bytes_max: 0,
             unread_value_bytes_min: None,

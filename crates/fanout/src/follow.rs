@@ -3,14 +3,13 @@
 //! The order of steps for a batch matters: first versions and window, then the groups' shared chunks, then the root,
 //! and last the wake-ups. So a reader that sees a revision as published finds all of its data.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use tailwater_model::{
-    Cursor, Frame, HistoryId, Position, Revision, Source, SourceError, StorageError, Tail, TailConfig, TailError,
+    Cursor, Frame, HistoryId, Position, Source, SourceError, StorageError, Tail, TailConfig, TailError,
 };
 
 use crate::hub::Hub;
@@ -19,7 +18,8 @@ use crate::store::version::UnreadValues;
 use crate::store::{Published, Store, segment_bytes};
 use crate::watch::delivery::{UNAVAILABLE, text};
 use crate::watch::group::SharedGroup;
-use crate::watch::registry::{Batch, Matched, ShareBounds};
+use crate::watch::group::recent::RecentChunks;
+use crate::watch::registry::{Batch, ShareBounds};
 use crate::{FanoutConfig, ReadSnapshot, StreamEnd};
 
 /// Maximum bytes of frames per read of the tail, and of rows per step of a transfer.
@@ -30,8 +30,6 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_millis(100);
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(20);
 /// Once a read has waited this long for a position, the source is asked to check whether another node has it.
 const AWAITED_MAX: Duration = Duration::from_millis(500);
-/// Shared chunks are kept this long for streams that lag slightly. Slower streams read the window.
-const CHUNK_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The position that is visible to reads, and the fanout's status.
 #[derive(Clone, Copy, Debug, Default)]
@@ -350,45 +348,4 @@ fn committed(frames: &[Arc<Frame>], now: Instant) -> Instant {
     // Another machine's clock may be ahead.
     let ago = wall.saturating_sub(Duration::from_millis(applied_at_ms));
     now.checked_sub(ago).unwrap_or(now)
-}
-
-/// A chunk that a group holds.
-struct Shared {
-    since: Instant,
-    bytes: usize,
-    last: Revision,
-    group: SharedGroup,
-}
-
-/// Tracks the groups' shared chunks, oldest first, to limit their total size and age.
-#[derive(Default)]
-struct RecentChunks {
-    chunks: VecDeque<Shared>,
-    bytes: usize,
-}
-
-impl RecentChunks {
-    /// Hands each group its chunks; returns the groups.
-    fn keep(&mut self, matched: Vec<Matched>, now: Instant) -> Vec<SharedGroup> {
-        let mut groups = Vec::with_capacity(matched.len());
-        for Matched { group, chunks, dropped } in matched {
-            for chunk in &chunks {
-                let (bytes, last) = (chunk.memory_bytes(), chunk.last());
-                self.bytes += bytes;
-                self.chunks.push_back(Shared { since: now, bytes, last, group: group.clone() });
-            }
-            group.append(chunks, dropped);
-            groups.push(group);
-        }
-        groups
-    }
-
-    fn shrink(&mut self, bytes_max: usize, now: Instant) {
-        let is_due =
-            |bytes: usize, shared: &mut Shared| bytes > bytes_max || now.duration_since(shared.since) >= CHUNK_LIFETIME;
-        while let Some(shared) = self.chunks.pop_front_if(|shared| is_due(self.bytes, shared)) {
-            shared.group.drop_until(shared.last);
-            self.bytes -= shared.bytes;
-        }
-    }
 }

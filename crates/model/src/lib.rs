@@ -12,6 +12,7 @@
 //! * At and above the compacted revision, every source returns complete records with identical bytes.
 
 mod cursor;
+pub mod defaults;
 mod event;
 mod fact;
 mod frame;

@@ -1,5 +1,8 @@
 //! Validates the flags once and converts them into each crate's configuration.
 
+pub(crate) mod auth_flags;
+pub(crate) mod duration;
+pub(crate) mod roles;
 mod tls;
 mod urls;
 
@@ -9,31 +12,23 @@ use std::time::Duration;
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::FanoutConfig;
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
-use tailwater_model::{KeyRange, MemberId};
+use tailwater_model::{KeyRange, MemberId, defaults};
 use tailwater_transport::{LinkConfig, NodeDescription};
 
+use self::roles::Roles;
 pub(crate) use self::tls::{TlsSides, explain};
 use self::urls::Urls;
 pub(crate) use self::urls::{Listen, PEER_FLAG, Place, authority, lead_to_same, with_small_scheme};
-use crate::connection::{ConnectionLimits, Keepalive};
+use crate::clients::connection::{ConnectionLimits, Keepalive};
 use crate::data_dir::{DataDir, Founding, Identity};
-use crate::duration;
 use crate::flags::Flags;
-use crate::founding;
-use crate::roles::{self, Roles};
+use crate::startup::founding;
 use crate::telemetry::LogConfig;
 
-/// Default `--window-bytes` for a member, which reads older events from its local disk.
-const WINDOW_BYTES_OF_MEMBER: usize = 64 << 20;
-/// Default `--window-bytes` for a fanout, which must fetch older events from another node.
-const WINDOW_BYTES_OF_FANOUT: usize = 256 << 20;
 /// Default URL for clients.
 pub(crate) const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 /// Default URL for other nodes.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
-
-/// etcd's default quota.
-const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 
 /// Bytes of recent frames that a relay keeps for its readers, as a member's tail does.
 const RELAY_BYTES_MAX: usize = 64 << 20;
@@ -181,7 +176,7 @@ impl Config {
             requested_bytes_max: flags.max_request_bytes as usize,
             txn_ops_max: flags.max_txn_ops as usize,
             quota_bytes: match flags.quota_backend_bytes {
-                0 => QUOTA_BYTES_DEFAULT,
+                0 => defaults::QUOTA_BYTES as u64,
                 bytes => u64::try_from(bytes).unwrap_or(0),
             },
             auto_compaction: auto_compaction(flags)?,
@@ -189,9 +184,9 @@ impl Config {
             raft_log_bytes: flags.raft_log_bytes.max(RAFT_LOG_BYTES_MIN),
             cache_bytes: at_least("cache-bytes", flags.cache_bytes, CACHE_BYTES_MIN)?,
             window_bytes: flags.window_bytes.unwrap_or(if roles.is_member() {
-                WINDOW_BYTES_OF_MEMBER
+                defaults::MEMBER_WINDOW_BYTES
             } else {
-                WINDOW_BYTES_OF_FANOUT
+                defaults::FANOUT_WINDOW_BYTES
             }),
             stream_chunk_bytes: at_least("stream-chunk-bytes", flags.stream_chunk_bytes, 4096)?,
             watch_memory_bytes: at_least("watch-memory-bytes", flags.watch_memory_bytes, flags.stream_chunk_bytes)?,
@@ -210,7 +205,7 @@ impl Config {
             access: AccessControl { origins: list(&flags.cors), hosts: list(&flags.host_whitelist) },
             json_gateway: flags.enable_grpc_gateway,
             extensive_metrics: flags.metrics == "extensive",
-            auth: crate::auth_flags::parse(flags)?,
+            auth: auth_flags::parse(flags)?,
         })
     }
 
@@ -259,7 +254,6 @@ impl Config {
             stream_chunk_bytes: self.stream_chunk_bytes,
             watch_memory_bytes_max: self.watch_memory_bytes,
             list_memory_bytes_max: self.list_memory_bytes,
-            response_bytes_max: 1 << 20,
             fragment_bytes_max: self.request_bytes_max + 512 * 1024,
             progress_interval: self.progress_interval,
             ranges: self.ranges.clone(),
@@ -437,7 +431,7 @@ fn progress_interval(flags: &Flags) -> Result<Duration, String> {
     let interval = duration::parse(&flags.watch_progress_notify_interval)
         .map_err(|reason| format!("--watch-progress-notify-interval: {reason}"))?;
     if interval.is_zero() {
-        return Ok(Duration::from_secs(600));
+        return Ok(defaults::PROGRESS_INTERVAL);
     }
     if interval < Duration::from_millis(100) {
         return Err("--watch-progress-notify-interval must be at least 100ms, or 0 for 10m".into());

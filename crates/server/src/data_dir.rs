@@ -19,9 +19,10 @@ use sha1::{Digest, Sha1};
 pub(crate) use tailwater_consensus::first_start::{Beginning, Founding, Identity, Told};
 use tailwater_model::{Member, MemberId};
 
-use crate::lock_file::{LOCK_FILE, LockFile};
+use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
+pub(crate) mod lock_file;
 mod log_place;
 
 pub(crate) use access::keep_new_files_private;

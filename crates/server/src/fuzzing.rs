@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use crate::config::duration;
 use crate::etcd_name::{self, Asked, config_file};
-use crate::{config, duration, flags};
+use crate::{config, flags};
 
 /// Parses `text` as a duration and as a URL. Returns whether either succeeded.
 ///

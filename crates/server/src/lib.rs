@@ -2,73 +2,38 @@
 //!
 //! This is a library so that fuzz tests can reach the parsers of flags and files. Start at [`run`].
 
-mod address;
-mod aside;
-mod auth_flags;
-mod bench;
-mod bootstrap;
-mod cells;
-mod completion;
+mod clients;
+mod commands;
 mod config;
-mod connection;
-mod corruption;
 mod data_dir;
-mod describe;
-mod dev;
-mod discovery;
-mod duration;
 mod etcd_name;
-mod exposition;
-mod fanout_node;
-mod first_start;
 mod flags;
-mod founding;
-mod front;
 #[doc(hidden)]
 pub mod fuzzing;
-mod gateway_node;
-mod hashes;
-mod help;
-mod histogram;
-mod host;
-mod ids;
-mod in_turn;
-mod listener;
-mod lock_file;
-mod logins;
-mod member;
-mod member_front;
-mod no_source;
-mod open_files;
-mod peer_server;
-mod peer_side;
-mod process;
-mod relay_side;
-mod roles;
-mod snapshot;
-mod snapshots;
+mod metrics;
+mod node;
+mod peers;
+mod startup;
 mod status;
 mod survey;
 mod telemetry;
-mod threads;
 mod turned_away;
 mod ui;
-mod upstream;
 mod version;
-mod welcome;
-mod write_route;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use crate::commands::{bench, cells, completion, dev, snapshot};
 use crate::config::Config;
+use crate::config::roles::Roles;
 use crate::data_dir::DataDir;
-use crate::fanout_node::FanoutNode;
 use crate::flags::Parsed;
-use crate::gateway_node::GatewayNode;
-use crate::host::Ending;
-use crate::member::MemberNode;
-use crate::roles::Roles;
+use crate::node::fanout_node::FanoutNode;
+use crate::node::gateway_node::GatewayNode;
+use crate::node::host::{self, Ending};
+use crate::node::member::MemberNode;
+use crate::startup::{bootstrap, open_files, threads};
 
 /// Runs the command that the arguments and the environment name, and returns its exit code.
 #[must_use]

@@ -341,7 +341,7 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &buckets)
         .context("the buckets of the histograms")?;
     let recorder = builder.install_recorder().context("the recorder of metrics")?;
-    crate::help::describe();
+    crate::metrics::help::describe();
     Ok(recorder)
 }
 

@@ -192,8 +192,8 @@ impl Member {
     }
 
     /// Returns the flags that describe the initial cluster, given the current member list.
-    pub(crate) fn founding(&self, group: Vec<Listed>) -> Founding {
-        Founding { members: group, identity: Identity { member_id: self.id.0, cluster_id: 1 }, joins: self.joins }
+    pub(crate) fn founding(&self, cell: Vec<Listed>) -> Founding {
+        Founding { members: cell, identity: Identity { member_id: self.id.0, cluster_id: 1 }, joins: self.joins }
     }
 
     /// Returns the flags that describe the member itself.

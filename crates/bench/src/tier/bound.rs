@@ -15,7 +15,7 @@ use tailwater_api::etcdserverpb as pb;
 
 use super::Common;
 use super::clients::{Arguments as Watching, Clients, LAST, Mode};
-use super::group::Group;
+use super::cluster::Cluster;
 use super::puts::Target;
 use crate::load::{connect, kv};
 
@@ -70,8 +70,8 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let flags = [format!("--watch-memory-bytes={}", arguments.watch_memory_bytes)];
     let mut held = Vec::new();
     for stalled in [false, true] {
-        let group = Group::start(&common, &program, &flags).await?;
-        held.push(pass(&arguments, group, stalled).await?);
+        let cluster = Cluster::start(&common, &program, &flags).await?;
+        held.push(pass(&arguments, cluster, stalled).await?);
     }
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     println!("| run | MiB before | MiB at most (process and sockets) |\n|---|---|---|");
@@ -93,20 +93,20 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// Performs one run: writes the keys to list, opens the stalled clients, writes the events, then resumes the clients.
-async fn pass(arguments: &Arguments, group: Group, stalled: bool) -> anyhow::Result<Held> {
-    let group = Arc::new(group);
-    let endpoint = group.members.endpoint.clone();
+async fn pass(arguments: &Arguments, cluster: Cluster, stalled: bool) -> anyhow::Result<Held> {
+    let cluster = Arc::new(cluster);
+    let endpoint = cluster.members.endpoint.clone();
     let keys = arguments.ranges * 8;
     let listed = Target { endpoint: endpoint.clone(), prefix: LISTED, keys: arguments.listed, value_bytes: 1024 };
     let target = Target { endpoint, prefix: PREFIX, keys, value_bytes: arguments.value_bytes };
     listed.fill(arguments.listed).await?;
     let mut clients = Vec::new();
     if stalled {
-        clients = open(arguments, &group, keys).await?;
+        clients = open(arguments, &cluster, keys).await?;
     }
-    let before = group.reader_bytes()?;
+    let before = cluster.reader_bytes()?;
     let most = Arc::new(AtomicU64::new(before));
-    let sampler = tokio::spawn(sample(Arc::clone(&group), Arc::clone(&most)));
+    let sampler = tokio::spawn(sample(Arc::clone(&cluster), Arc::clone(&most)));
     target.fill(arguments.bytes / arguments.value_bytes as u64).await?;
     finish_ranges(&target, arguments.ranges).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -118,13 +118,13 @@ async fn pass(arguments: &Arguments, group: Group, stalled: bool) -> anyhow::Res
     }
     sampler.abort();
     drop(sampler.await);
-    Arc::into_inner(group).context("the sampler has ended")?.stop().await?;
+    Arc::into_inner(cluster).context("the sampler has ended")?.stop().await?;
     Ok(Held { before, most: most_bytes })
 }
 
-async fn open(arguments: &Arguments, group: &Group, keys: u64) -> anyhow::Result<Vec<Clients>> {
+async fn open(arguments: &Arguments, cluster: &Cluster, keys: u64) -> anyhow::Result<Vec<Clients>> {
     let watching = |streams: u64, mode: Mode| Watching {
-        endpoints: group.readers(),
+        endpoints: cluster.readers(),
         connections: arguments.connections,
         streams,
         watches: 1,
@@ -156,9 +156,9 @@ async fn finish_ranges(target: &Target, ranges: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn sample(group: Arc<Group>, most: Arc<AtomicU64>) -> anyhow::Result<()> {
+async fn sample(cluster: Arc<Cluster>, most: Arc<AtomicU64>) -> anyhow::Result<()> {
     loop {
-        most.fetch_max(group.reader_bytes()?, Ordering::Relaxed);
+        most.fetch_max(cluster.reader_bytes()?, Ordering::Relaxed);
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }

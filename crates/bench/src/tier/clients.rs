@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::group::nice;
+use super::cluster::nice;
 use crate::connection::Connection;
 use crate::load::{connect, kv};
 

@@ -12,7 +12,7 @@ use clap::{Args, Parser};
 use tailwater_api::etcdserverpb as pb;
 
 use super::Common;
-use super::group::{Fanout, Group};
+use super::cluster::{Cluster, Fanout};
 use super::puts::Target;
 use crate::connection::Connection;
 use crate::load::{connect, watch};
@@ -115,28 +115,28 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 async fn cost(arguments: &Arguments, program: &Program, axis: Axis, step: u64) -> anyhow::Result<Cost> {
     let common = Common { fanouts: 0, ..arguments.common.clone() };
-    let group = Group::start(&common, program, &[]).await?;
+    let cluster = Cluster::start(&common, program, &[]).await?;
     let keys = if axis == Axis::Keys { step } else { KEYS };
     let history = if axis == Axis::History { step } else { 0 };
-    let target = Target { endpoint: group.members.endpoint.clone(), prefix: "/put/", keys, value_bytes: 256 };
+    let target = Target { endpoint: cluster.members.endpoint.clone(), prefix: "/put/", keys, value_bytes: 256 };
     target.fill(keys + history).await?;
     let mut fanouts = Vec::new();
     for _ in 0..if axis == Axis::Fanouts { step } else { 0 } {
-        fanouts.push(Fanout::start(program, &group.members.peers[..1], common.pin, &[]).await?);
+        fanouts.push(Fanout::start(program, &cluster.members.peers[..1], common.pin, &[]).await?);
     }
     let watches = if axis == Axis::Watchers { idle_watches(&target.endpoint, step).await? } else { Vec::new() };
-    group.settle().await?;
-    let before = group.cpu_seconds()?.0;
+    cluster.settle().await?;
+    let before = cluster.cpu_seconds()?.0;
     let measured = target.open_loop(arguments.rate, Duration::from_secs(arguments.seconds)).await?;
-    let used = group.cpu_seconds()?.0 - before;
+    let used = cluster.cpu_seconds()?.0 - before;
     anyhow::ensure!(measured.failed == 0, "{} puts failed", measured.failed);
     let cost = Cost {
         cpu_micros_per_put: used * 1e6 / measured.latency.len().max(1) as f64,
         p99_ms: millis(measured.latency.value_at_quantile(0.99)),
-        memory_mib: group.members.memory_bytes()? as f64 / f64::from(1 << 20),
+        memory_mib: cluster.members.memory_bytes()? as f64 / f64::from(1 << 20),
     };
     drop((watches, fanouts));
-    group.stop().await?;
+    cluster.stop().await?;
     Ok(cost)
 }
 

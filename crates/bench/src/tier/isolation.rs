@@ -12,8 +12,8 @@ use clap::Args;
 
 use super::Common;
 use super::clients::{Arguments as Watching, Clients, Mode};
+use super::cluster::Cluster;
 use super::figures::Figures;
-use super::group::Group;
 use super::puts::Target;
 use crate::server::Program;
 use crate::stalled::{current_revision, millis};
@@ -90,9 +90,9 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 impl Experiment {
     /// Runs one round on one server. Returns the put rate that it used.
     async fn round(&mut self, program: &Program, rate: u64) -> anyhow::Result<u64> {
-        let group = Group::start(&self.arguments.common, program, &[]).await?;
+        let cluster = Cluster::start(&self.arguments.common, program, &[]).await?;
         let target = Target {
-            endpoint: group.members.endpoint.clone(),
+            endpoint: cluster.members.endpoint.clone(),
             prefix: PREFIX,
             keys: self.arguments.keys,
             value_bytes: self.arguments.value_bytes,
@@ -102,30 +102,30 @@ impl Experiment {
         let rate = if rate > 0 { rate } else { target.greatest_rate(Duration::from_secs(5)).await? / 2 };
         // The first writes finish work left over from the fill, which has nothing to do with watchers.
         target.open_loop(rate, WARM_UP).await?;
-        self.phase(program, &group, &target, rate, BASE, None).await?;
+        self.phase(program, &cluster, &target, rate, BASE, None).await?;
         for live in self.arguments.live.clone() {
-            let watching = Watching { streams: live, ranges: live.min(self.arguments.keys), ..self.watching(&group) };
+            let watching = Watching { streams: live, ranges: live.min(self.arguments.keys), ..self.watching(&cluster) };
             let clients = Clients::start(&watching, self.arguments.common.pin).await?;
-            self.phase(program, &group, &target, rate, &format!("{live} live"), Some(clients)).await?;
+            self.phase(program, &cluster, &target, rate, &format!("{live} live"), Some(clients)).await?;
         }
-        self.phase(program, &group, &target, rate, AGAIN, None).await?;
+        self.phase(program, &cluster, &target, rate, AGAIN, None).await?;
         if self.arguments.stalled > 0 {
             let stalled = self.arguments.stalled;
-            let watching = Watching { streams: stalled, mode: Mode::Stalled, ..self.watching(&group) };
+            let watching = Watching { streams: stalled, mode: Mode::Stalled, ..self.watching(&cluster) };
             let clients = Clients::start(&watching, self.arguments.common.pin).await?;
             target.open_loop(rate, STALLING).await?;
-            self.phase(program, &group, &target, rate, &format!("{stalled} stalled"), Some(clients)).await?;
+            self.phase(program, &cluster, &target, rate, &format!("{stalled} stalled"), Some(clients)).await?;
         }
         if self.arguments.behind > 0 {
-            self.behind(program, &group, &target, rate, first).await?;
+            self.behind(program, &cluster, &target, rate, first).await?;
         }
-        group.stop().await?;
+        cluster.stop().await?;
         Ok(rate)
     }
 
-    fn watching(&self, group: &Group) -> Watching {
+    fn watching(&self, cluster: &Cluster) -> Watching {
         Watching {
-            endpoints: group.readers(),
+            endpoints: cluster.readers(),
             connections: self.arguments.connections,
             streams: 1,
             watches: 1,
@@ -145,20 +145,20 @@ impl Experiment {
     async fn behind(
         &mut self,
         program: &Program,
-        group: &Group,
+        cluster: &Cluster,
         target: &Target,
         rate: u64,
         first: i64,
     ) -> anyhow::Result<()> {
         let last = current_revision(&target.endpoint).await?;
-        let watching = Watching { connections: 1, start: first, live_at: last, ..self.watching(group) };
+        let watching = Watching { connections: 1, start: first, live_at: last, ..self.watching(cluster) };
         let mut clients = Clients::start(&watching, self.arguments.common.pin).await?;
         let name = self.behind_name();
         let live = tokio::spawn(async move {
             let line = tokio::time::timeout(LIVE_WITHIN, clients.line()).await;
             (line, clients)
         });
-        self.phase(program, group, target, rate, &name, None).await?;
+        self.phase(program, cluster, target, rate, &name, None).await?;
         let (line, clients) = live.await?;
         let seconds = match line {
             Ok(line) => line?.trim_start_matches("live ").parse::<f64>()? / 1000.0,
@@ -171,22 +171,22 @@ impl Experiment {
     async fn phase(
         &mut self,
         program: &Program,
-        group: &Group,
+        cluster: &Cluster,
         target: &Target,
         rate: u64,
         name: &str,
         mut clients: Option<Clients>,
     ) -> anyhow::Result<()> {
         if clients.is_none() && name != self.behind_name() {
-            group.settle().await?;
+            cluster.settle().await?;
         }
-        let before = group.cpu_seconds()?;
+        let before = cluster.cpu_seconds()?;
         let events = match &mut clients {
             Some(clients) => clients.count().await?,
             None => 0,
         };
         let measured = target.open_loop(rate, Duration::from_secs(self.arguments.seconds)).await?;
-        let after = group.cpu_seconds()?;
+        let after = cluster.cpu_seconds()?;
         anyhow::ensure!(measured.failed == 0, "{}: {} puts failed", program.name, measured.failed);
         #[expect(clippy::cast_precision_loss, reason = "figures for people")]
         let per_write = |seconds: f64| seconds * 1e6 / measured.latency.len().max(1) as f64;

@@ -12,8 +12,8 @@ use clap::Args;
 
 use super::Common;
 use super::clients::{Arguments as Listing, Clients, Mode};
+use super::cluster::Cluster;
 use super::figures::Figures;
-use super::group::Group;
 use super::puts::Target;
 use crate::server::Program;
 use crate::stalled::millis;
@@ -94,8 +94,8 @@ async fn one_round(
     rate: Option<u64>,
     figures: &mut Figures,
 ) -> anyhow::Result<u64> {
-    let group = Arc::new(Group::start(&arguments.common, program, &[]).await?);
-    let endpoint = group.members.endpoint.clone();
+    let cluster = Arc::new(Cluster::start(&arguments.common, program, &[]).await?);
+    let endpoint = cluster.members.endpoint.clone();
     let store =
         Target { endpoint: endpoint.clone(), prefix: LISTED, keys: arguments.keys, value_bytes: arguments.value_bytes };
     store.fill(arguments.keys).await?;
@@ -103,16 +103,16 @@ async fn one_round(
     // This also runs long enough to fill the caches and buffers that grow with puts.
     let greatest = target.greatest_rate(Duration::from_secs(5)).await?;
     let rate = rate.unwrap_or(greatest / 2);
-    group.settle().await?;
+    cluster.settle().await?;
     target.open_loop(rate, WARM_UP).await?;
     for scenario in [BASE, UNARY, AGAIN, STREAMED] {
         if scenario == STREAMED && program.name == "etcd" {
             continue;
         }
-        phase(arguments, program, &group, (&target, rate), scenario, figures).await?;
+        phase(arguments, program, &cluster, (&target, rate), scenario, figures).await?;
     }
-    if let Some(group) = Arc::into_inner(group) {
-        group.stop().await?;
+    if let Some(cluster) = Arc::into_inner(cluster) {
+        cluster.stop().await?;
     }
     Ok(rate)
 }
@@ -121,15 +121,15 @@ async fn one_round(
 async fn phase(
     arguments: &Arguments,
     program: &Program,
-    group: &Arc<Group>,
+    cluster: &Arc<Cluster>,
     (target, rate): (&Target, u64),
     scenario: &str,
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let most = Arc::new(AtomicU64::new(0));
     // For etcd, the last member is a follower.
-    let reader = group.readers().pop().expect("a group has a reader");
-    let before = group.bytes_of(&reader)?;
+    let reader = cluster.readers().pop().expect("a cluster has a reader");
+    let before = cluster.bytes_of(&reader)?;
     let mode = match scenario {
         UNARY => Some(Mode::Unary),
         STREAMED => Some(Mode::Streamed),
@@ -140,12 +140,12 @@ async fn phase(
         None => None,
     };
     let sampler = {
-        let (group, most) = (Arc::clone(group), Arc::clone(&most));
+        let (cluster, most) = (Arc::clone(cluster), Arc::clone(&most));
         tokio::spawn(async move {
             loop {
                 // Use a blocking thread, because waiting for `ss` on the runtime's only thread would delay the puts.
-                let (group, reader) = (Arc::clone(&group), reader.clone());
-                let bytes = tokio::task::spawn_blocking(move || group.bytes_of(&reader)).await??;
+                let (cluster, reader) = (Arc::clone(&cluster), reader.clone());
+                let bytes = tokio::task::spawn_blocking(move || cluster.bytes_of(&reader)).await??;
                 most.fetch_max(bytes, Ordering::Relaxed);
                 tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
@@ -153,9 +153,9 @@ async fn phase(
             anyhow::Ok(())
         })
     };
-    let cpu = group.cpu_seconds()?.0;
+    let cpu = cluster.cpu_seconds()?.0;
     let measured = target.open_loop(rate, Duration::from_secs(arguments.seconds)).await?;
-    let cpu = group.cpu_seconds()?.0 - cpu;
+    let cpu = cluster.cpu_seconds()?.0 - cpu;
     sampler.abort();
     drop(sampler.await);
     let finished = match &mut clients {

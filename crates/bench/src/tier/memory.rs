@@ -13,8 +13,8 @@ use tailwater_api::etcdserverpb as pb;
 
 use super::Common;
 use super::clients::{Arguments as Watching, Clients, Mode};
+use super::cluster::{Cluster, Fanout};
 use super::figures::Figures;
-use super::group::{Fanout, Group};
 use super::puts::Target;
 use crate::load::{connect, kv};
 use crate::server::Program;
@@ -106,21 +106,21 @@ async fn watchers(
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
     let common = Common { members: 1, fanouts: 1, ..arguments.common.clone() };
-    let group = Group::start(&common, program, &[]).await?;
-    let reader = |group: &Group| match group.fanouts.first() {
+    let cluster = Cluster::start(&common, program, &[]).await?;
+    let reader = |cluster: &Cluster| match cluster.fanouts.first() {
         Some(fanout) => fanout.resident_bytes(),
-        None => group.members.memory_bytes(),
+        None => cluster.members.memory_bytes(),
     };
     let keys = streams * watches;
-    let target = Target { endpoint: group.members.endpoint.clone(), prefix: PREFIX, keys, value_bytes: 1024 };
+    let target = Target { endpoint: cluster.members.endpoint.clone(), prefix: PREFIX, keys, value_bytes: 1024 };
     // Warm up first, so that the baseline includes the memory that puts and the first connections allocate.
     let lag = streams * arguments.lag;
     target.fill(lag).await?;
     tokio::time::sleep(SETTLING).await;
-    let before = reader(&group)?;
+    let before = reader(&cluster)?;
     let clients = Clients::start(
         &Watching {
-            endpoints: group.readers().into_iter().take(1).collect(),
+            endpoints: cluster.readers().into_iter().take(1).collect(),
             connections: arguments.connections,
             streams,
             watches,
@@ -135,11 +135,11 @@ async fn watchers(
     )
     .await?;
     tokio::time::sleep(SETTLING).await;
-    let idle = reader(&group)?.saturating_sub(before) as f64;
+    let idle = reader(&cluster)?.saturating_sub(before) as f64;
     target.fill(lag).await?;
     tokio::time::sleep(SETTLING).await;
-    let lagging = reader(&group)?.saturating_sub(before) as f64;
-    let all = group.reader_bytes()? as f64 / f64::from(1 << 20);
+    let lagging = reader(&cluster)?.saturating_sub(before) as f64;
+    let all = cluster.reader_bytes()? as f64 / f64::from(1 << 20);
     eprintln!("  idle {:.0}, lagging {:.0} B a stream", idle / streams as f64, lagging / streams as f64);
     for (figure, value) in [
         ("streams", streams as f64),
@@ -152,16 +152,16 @@ async fn watchers(
         figures.add(program.name, name, figure, value);
     }
     clients.stop().await?;
-    group.stop().await
+    cluster.stop().await
 }
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 async fn stored(arguments: &Arguments, program: &Program, figures: &mut Figures) -> anyhow::Result<()> {
     const VALUE_BYTES: usize = 512;
     let common = Common { members: 1, fanouts: 0, ..arguments.common.clone() };
-    let group = Group::start(&common, program, &[]).await?;
+    let cluster = Cluster::start(&common, program, &[]).await?;
     let target = Target {
-        endpoint: group.members.endpoint.clone(),
+        endpoint: cluster.members.endpoint.clone(),
         prefix: PREFIX,
         keys: arguments.stored,
         value_bytes: VALUE_BYTES,
@@ -177,16 +177,16 @@ async fn stored(arguments: &Arguments, program: &Program, figures: &mut Figures)
         let above = (bytes as f64 - values) / arguments.stored as f64;
         figures.add(program.name, scenario, "B/key above values", above);
     };
-    add("store", group.members.memory_bytes()?);
+    add("store", cluster.members.memory_bytes()?);
     // Data in memory-mapped files becomes resident only after it is read.
-    read_once(&group.members.endpoint, arguments.stored).await?;
-    add("store, read once", group.members.memory_bytes()?);
+    read_once(&cluster.members.endpoint, arguments.stored).await?;
+    add("store, read once", cluster.members.memory_bytes()?);
     if program.name == "tailwater" {
-        let fanout = Fanout::start(program, &group.members.peers, common.pin, &[]).await?;
+        let fanout = Fanout::start(program, &cluster.members.peers, common.pin, &[]).await?;
         tokio::time::sleep(SETTLING).await;
         add("store of a fanout", fanout.resident_bytes()?);
     }
-    group.stop().await
+    cluster.stop().await
 }
 
 /// Lists everything in pages.

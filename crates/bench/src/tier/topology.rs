@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Common;
+use super::cluster::{Cluster, Fanout};
 use super::figures::Figures;
-use super::group::{Fanout, Group};
 use super::puts::Target;
 use crate::server::Program;
 use crate::stalled::millis;
@@ -62,18 +62,18 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     for round in 0..arguments.rounds {
         eprintln!("round {} of {}", round + 1, arguments.rounds);
         let common = Common { fanouts: 0, ..arguments.common.clone() };
-        let group = Group::start(&common, &program, &[]).await?;
+        let cluster = Cluster::start(&common, &program, &[]).await?;
         let target =
-            Target { endpoint: group.members.endpoint.clone(), prefix: "/put/", keys: 10_000, value_bytes: 1024 };
+            Target { endpoint: cluster.members.endpoint.clone(), prefix: "/put/", keys: 10_000, value_bytes: 1024 };
         if arguments.rate == 0 {
             // Run this in every round, to fill the caches and buffers that grow with puts.
             let greatest = target.greatest_rate(Duration::from_secs(5)).await?;
             rate = if rate == 0 { greatest / 2 } else { rate };
         }
         for shape in SHAPES {
-            phase(&arguments, &program, &group, (&target, rate), shape, &mut figures).await?;
+            phase(&arguments, &program, &cluster, (&target, rate), shape, &mut figures).await?;
         }
-        group.stop().await?;
+        cluster.stop().await?;
     }
     println!("Medians of {} rounds, {} s a phase.", arguments.rounds, arguments.seconds);
     figures.print(&["puts/s", "p99 ms", "leader us/put", "consensus us/put", "bytes sent/put"]);
@@ -91,12 +91,12 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 async fn phase(
     arguments: &Arguments,
     program: &Program,
-    group: &Group,
+    cluster: &Cluster,
     (target, rate): (&Target, u64),
     (name, direct, behind): (&'static str, usize, usize),
     figures: &mut Figures,
 ) -> anyhow::Result<()> {
-    let counter = Counter::start(&group.members.peers[0]).await?;
+    let counter = Counter::start(&cluster.members.peers[0]).await?;
     let mut fanouts = Vec::new();
     for _ in 0..direct {
         fanouts.push(Fanout::start(program, std::slice::from_ref(&counter.url), arguments.common.pin, &[]).await?);
@@ -107,9 +107,9 @@ async fn phase(
     }
     // Keep the initial state transfer out of the measurement.
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let before = (group.members.leader_usage()?.cpu_seconds, group.cpu_seconds()?.0, counter.sent());
+    let before = (cluster.members.leader_usage()?.cpu_seconds, cluster.cpu_seconds()?.0, counter.sent());
     let measured = target.open_loop(rate, Duration::from_secs(arguments.seconds)).await?;
-    let after = (group.members.leader_usage()?.cpu_seconds, group.cpu_seconds()?.0, counter.sent());
+    let after = (cluster.members.leader_usage()?.cpu_seconds, cluster.cpu_seconds()?.0, counter.sent());
     anyhow::ensure!(measured.failed == 0, "{} puts failed", measured.failed);
     let puts = measured.latency.len().max(1) as f64;
     for (figure, value) in [

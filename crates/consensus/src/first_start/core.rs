@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tailwater_model::Member;
 
-use super::group::{self, Own};
+use super::cell::{self, Own};
 use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};
 
 /// A decision that later responses could change must stay the same for this long. Members of older versions also get
@@ -171,27 +171,27 @@ impl FirstStart {
     /// Returns the next step, and whether it is final regardless of further responses.
     fn decide(&self, now: Duration) -> (Step, bool) {
         if self.nodes.is_empty() {
-            return (Step::Refuse(group::nobody_to_join("--initial-cluster names no other member")), true);
+            return (Step::Refuse(cell::nobody_to_join("--initial-cluster names no other member")), true);
         }
         let holds = !self.told.founders.is_empty();
         if holds && self.running().any(|(_, running)| running.founders == self.told.founders) {
             // A founder has started, so every founder has held this list. If this member had already published itself,
             // it would have a stored identity, unless its disk was rolled back.
-            let mut refusals = self.running().filter_map(|(_, one)| group::has_published(&one.group, &self.own));
+            let mut refusals = self.running().filter_map(|(_, one)| cell::has_published(&one.group, &self.own));
             return (refusals.next().map_or_else(|| self.found(), Step::Refuse), true);
         }
         let with_history: Vec<_> = self.running().filter(|(_, running)| running.group.has_history).collect();
         if let Some((_, running)) = with_history.first() {
             if holds {
                 let cluster_id = running.group.cluster_id;
-                return (Step::Refuse(group::founded_without(cluster_id, &self.own)), false);
+                return (Step::Refuse(cell::founded_without(cluster_id, &self.own)), false);
             }
             let has_settled = |node: &Node| node.running_since.is_some_and(|since| now >= since + SETTLING);
             let can_tell =
                 |(node, running): &&(&Node, &Running)| running.is_caught_up.unwrap_or_else(|| has_settled(node));
             let witness = |(_, running): &(&Node, &'_ Running)| (running.founders.clone(), running.group.clone());
             let witnesses: Vec<_> = with_history.iter().filter(can_tell).map(witness).collect();
-            return group::judge(&witnesses, &self.own).unwrap_or((Step::Wait(Waits::Others), true));
+            return cell::judge(&witnesses, &self.own).unwrap_or((Step::Wait(Waits::Others), true));
         }
         if self.founding.joins { (Step::Wait(self.silent()), true) } else { self.found_with_others() }
     }

@@ -137,7 +137,7 @@ pub(super) fn text(text: &str) -> Vec<u8> {
 pub(super) fn conf_state(conf: &ConfState) -> Vec<u8> {
     let mut out = vec![FORMAT, u8::from(conf.auto_leave)];
     for ids in [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next] {
-        out.extend(u32::try_from(ids.len()).expect("a group has few members").to_be_bytes());
+        out.extend(u32::try_from(ids.len()).expect("a cell has few members").to_be_bytes());
         ids.iter().for_each(|id| out.extend(id.to_be_bytes()));
     }
     out

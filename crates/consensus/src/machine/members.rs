@@ -14,7 +14,7 @@ use crate::{Answer, ApplyError};
 
 /// The cell's membership at one position, for raft and the transport.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Group {
+pub(crate) struct Cell {
     /// The raft configuration.
     pub(crate) conf_state: ConfState,
     /// The members, sorted by ID; empty before bootstrap.
@@ -30,7 +30,8 @@ impl Machine {
             return Ok(Answer::Done);
         }
         if request.restored != self.restored {
-            let reason = "this member began with another backup than its group: restore all of them from the same file";
+            let reason =
+                "this member was restored from another backup than the others: restore all members from the same file";
             return Err(StorageError::Inconsistent(reason.into()).into());
         }
         self.state.history = HistoryId(request.history_id);
@@ -155,8 +156,8 @@ impl Machine {
     }
 
     /// Returns the current membership.
-    pub(crate) fn group(&self) -> Group {
-        Group {
+    pub(crate) fn cell(&self) -> Cell {
+        Cell {
             conf_state: self.conf_state.clone(),
             members: self.members.values().cloned().collect(),
             removed: self.removed.iter().copied().collect(),
@@ -186,7 +187,7 @@ impl Machine {
         self.conf_state = conf_state_of(&members);
         self.store(encode::CONF_STATE.to_vec(), Some(encode::conf_state(&self.conf_state)));
         self.output.facts.push(Fact::Members(members));
-        self.output.group_changed = true;
+        self.output.cell_changed = true;
     }
 }
 

@@ -20,7 +20,7 @@ use super::entry::{commands, unreadable};
 use super::queue::Receiver;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
-use crate::machine::{Group, LeaseChange, Machine, MachineError, Output, quota};
+use crate::machine::{Cell, LeaseChange, Machine, MachineError, Output, quota};
 use crate::raft_log::RaftLogView;
 use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
 
@@ -67,7 +67,7 @@ pub(crate) struct Applier {
     /// The latest leader fact passed to the tail.
     leader: Option<Fact>,
     /// Membership changes from entries that haven't been written yet.
-    groups: Vec<(u64, Group)>,
+    cells: Vec<(u64, Cell)>,
     /// Facts to publish at the end of the round.
     facts: Vec<Fact>,
     answers: Vec<Answered>,
@@ -99,7 +99,7 @@ impl Applier {
             peers,
             installed: Position(0),
             leader: None,
-            groups: Vec::new(),
+            cells: Vec::new(),
             facts: Vec::new(),
             answers: Vec::new(),
             physical: VecDeque::new(),
@@ -218,8 +218,8 @@ impl Applier {
                 error => error,
             })?;
         }
-        if self.machine.take_group_changed() {
-            self.groups.push((entry.index, self.machine.group()));
+        if self.machine.take_cell_changed() {
+            self.cells.push((entry.index, self.machine.cell()));
         }
         Ok(())
     }
@@ -263,8 +263,8 @@ impl Applier {
             metrics::histogram!(crate::metrics::COMMIT_SECONDS).record(began.elapsed().as_secs_f64());
             let state = output.write.log_state;
             count(&output);
-            if let Some((_, group)) = self.groups.last() {
-                self.peers.set_members(&group.members);
+            if let Some((_, cell)) = self.cells.last() {
+                self.peers.set_members(&cell.members);
             }
             let mut facts = output.facts;
             self.shared.note_auth(&facts);
@@ -294,13 +294,13 @@ impl Applier {
             metrics::gauge!(crate::metrics::PROPOSALS_APPLIED).set(state.applied.0 as f64);
             self.shared.bootstrapped.store(self.machine.bootstrapped(), Ordering::Release);
             self.shared.note_level(self.machine.level());
-            let has_groups = !self.groups.is_empty();
-            if has_groups {
+            let has_cells = !self.cells.is_empty();
+            if has_cells {
                 // Queue the changes before raising the position, because raft must know every change up to that
                 // position.
-                self.shared.inbox.lock().groups.append(&mut self.groups);
+                self.shared.inbox.lock().cells.append(&mut self.cells);
             }
-            if self.shared.applied.raise(state.applied.0) || has_groups {
+            if self.shared.applied.raise(state.applied.0) || has_cells {
                 self.shared.wake();
             }
         } else if let Some(tail) = self.tail.as_ref().filter(|_| !self.facts.is_empty()) {
@@ -335,8 +335,8 @@ impl Applier {
         self.shared.note_level(self.machine.level());
         self.installed = copied.applied;
         self.shared.shown.store(copied.applied.0, Ordering::Release);
-        let group = self.machine.group();
-        self.peers.set_members(&group.members);
+        let cell = self.machine.cell();
+        self.peers.set_members(&cell.members);
         self.shared.lessor.lock().replace(self.machine.lease_times());
         match &self.tail {
             Some(tail) => {
@@ -350,7 +350,7 @@ impl Applier {
         }
         self.shared.fold_wanted.store(true, Ordering::Release);
         self.shared.bootstrapped.store(self.machine.bootstrapped(), Ordering::Release);
-        let install = Install { index: copied.applied.0, term: copied.applied_term.0, group };
+        let install = Install { index: copied.applied.0, term: copied.applied_term.0, cell };
         self.shared.inbox.lock().install = Some(install);
         let _ = self.shared.applied.raise(copied.applied.0);
         // The replica thread must see the install even if it awaits no position.

@@ -4,6 +4,7 @@
 //! Invariants: at most one appended batch of proposals is waiting for a sync; a barrier only joins a leadership
 //! confirmation that starts after the barrier arrived.
 
+mod barriers;
 mod commits;
 mod doubt;
 mod election;
@@ -12,7 +13,6 @@ mod membership;
 mod past;
 mod peers;
 mod proposals;
-mod reads;
 mod rivals;
 mod slow_disk;
 mod store;
@@ -25,9 +25,9 @@ use tailwater_model::{Member, MemberId, Position, Term};
 use tokio::sync::oneshot;
 
 use crate::ProposeError;
-use crate::machine::Group;
+use crate::machine::Cell;
 use crate::raft_log::{LogPoint, RaftLogView};
-use commits::changes_group;
+use commits::changes_cell;
 use doubt::Doubt;
 pub(crate) use election::next_term;
 pub(crate) use install::Install;
@@ -126,7 +126,7 @@ pub(crate) struct ReplicaCore {
     refused: Vec<(u64, ProposeError)>,
     /// The applied membership, and the index of the entry that last changed it.
     members: Vec<Member>,
-    group_index: u64,
+    cell_index: u64,
     /// The tick of the last message from each member.
     heard: BTreeMap<u64, u64>,
     /// The tick at which each lagging member was last asked to copy the state.
@@ -187,13 +187,13 @@ pub(crate) struct ReplicaCore {
 }
 
 impl ReplicaCore {
-    /// Creates a core from the recovered state. `group` is the membership at the applied position. A sole voter
+    /// Creates a core from the recovered state. `cell` is the membership at the applied position. A sole voter
     /// campaigns immediately. A member without a configuration waits for messages from a leader.
     pub(crate) fn new(
         config: CoreConfig,
         view: RaftLogView,
         mut hard_state: HardState,
-        group: Group,
+        cell: Cell,
     ) -> raft::Result<Self> {
         hard_state.commit = hard_state.commit.max(config.applied.0);
         let noted = hard_state.commit;
@@ -211,18 +211,18 @@ impl ReplicaCore {
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             ..Default::default()
         };
-        let alone = group.conf_state.voters == [config.member_id.0];
+        let alone = cell.conf_state.voters == [config.member_id.0];
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let store = RaftStore { view, hard_state, conf_state: group.conf_state, applied: config.applied.0 };
+        let store = RaftStore { view, hard_state, conf_state: cell.conf_state, applied: config.applied.0 };
         let node = RawNode::new(&raft_config, store, &logger)?;
         let mut core = Self {
             node,
             queue: VecDeque::new(),
             changes: VecDeque::new(),
             refused: Vec::new(),
-            members: group.members,
-            group_index: config.applied.0,
-            removed: group.removed.contains(&config.member_id),
+            members: cell.members,
+            cell_index: config.applied.0,
+            removed: cell.removed.contains(&config.member_id),
             heard: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             strays: BTreeMap::new(),
@@ -397,7 +397,7 @@ impl ReplicaCore {
         self.tell_applied(&mut messages);
         let entries = ready.take_entries();
         let (number, mut sync, mut hard_state) = (ready.number(), ready.must_sync(), ready.hs().cloned());
-        let has_change = committed.iter().any(changes_group);
+        let has_change = committed.iter().any(changes_cell);
         sync |= has_change;
         if has_change || !entries.is_empty() {
             // The commit index may have advanced earlier without being written.

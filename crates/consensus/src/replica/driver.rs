@@ -46,7 +46,7 @@ use super::log::LogJob;
 use super::queue::Sender;
 use super::shared::Shared;
 use super::wall_clock;
-use crate::machine::Group;
+use crate::machine::Cell;
 use crate::peers::send_all;
 use crate::turned_away::Misfits;
 use crate::{Difference, Past, PeerTransport, ProposeError, Rank, Stranger};
@@ -221,11 +221,11 @@ impl Driver {
         self.core.on_persisted(self.shared.persisted.get());
         let install = inbox.install.take();
         let installed = install.as_ref().map_or(u64::MAX, |install| install.index);
-        let after = inbox.groups.partition_point(|(index, _)| *index < installed);
-        let after = inbox.groups.split_off(after);
-        self.reconfigure(std::mem::take(&mut inbox.groups));
+        let after = inbox.cells.partition_point(|(index, _)| *index < installed);
+        let after = inbox.cells.split_off(after);
+        self.reconfigure(std::mem::take(&mut inbox.cells));
         if let Some(install) = install {
-            self.note_group(&install.group);
+            self.note_cell(&install.cell);
             self.core.install(install);
         }
         self.reconfigure(after);
@@ -261,22 +261,22 @@ impl Driver {
         self.core.spare_commit_messages();
     }
 
-    fn reconfigure(&mut self, groups: Vec<(u64, Group)>) {
-        for (index, group) in groups {
-            self.note_group(&group);
-            self.core.reconfigure(index, group);
+    fn reconfigure(&mut self, cells: Vec<(u64, Cell)>) {
+        for (index, cell) in cells {
+            self.note_cell(&cell);
+            self.core.reconfigure(index, cell);
         }
     }
 
-    fn note_group(&mut self, group: &Group) {
+    fn note_cell(&mut self, cell: &Cell) {
         let own = self.shared.config.member_id;
-        let member = group.members.iter().find(|member| member.id == own);
+        let member = cell.members.iter().find(|member| member.id == own);
         self.shared.status.lock().is_learner = member.is_some_and(|member| member.is_learner);
-        if group.removed.contains(&own) && self.removed_ticks.is_none() {
+        if cell.removed.contains(&own) && self.removed_ticks.is_none() {
             tracing::warn!("this member was removed from the cluster and will stop");
             self.removed_ticks = Some(0);
         }
-        self.shared.group.lock().clone_from(group);
+        self.shared.cell.lock().clone_from(cell);
     }
 
     /// Carries out the core's outputs until there are none left.

@@ -16,7 +16,7 @@ use super::driver::REMOVED;
 use super::lessor::Lessor;
 use super::progress::Progress;
 use super::question::Question;
-use crate::machine::Group;
+use crate::machine::Cell;
 use crate::past::Heard;
 use crate::turned_away::Misfits;
 use crate::{Applied, ConsensusConfig, ConsensusStatus, ProposeError};
@@ -35,10 +35,10 @@ pub(crate) struct Inbox {
     /// The encoded size of `messages` in bytes.
     pub(crate) message_bytes: usize,
     /// The membership after each applied entry that changed it, with that entry's index, in order.
-    pub(crate) groups: Vec<(u64, Group)>,
+    pub(crate) cells: Vec<(u64, Cell)>,
     /// The raft log may be trimmed up to this index; 0 if upkeep hasn't requested a trim.
     pub(crate) trim: u64,
-    /// A copied state that the apply thread has switched to, after all of `groups`.
+    /// A copied state that the apply thread has switched to, after all of `cells`.
     pub(crate) install: Option<Install>,
     /// Peers to which a message was lost.
     pub(crate) unreachable: Vec<MemberId>,
@@ -96,7 +96,7 @@ pub(crate) struct Shared {
     pub(crate) fold_wanted: AtomicBool,
     pub(crate) status: Mutex<ConsensusStatus>,
     /// The applied membership, for use by the handle.
-    pub(crate) group: Mutex<Group>,
+    pub(crate) cell: Mutex<Cell>,
     /// Members that were left behind by `--force-new-cluster`.
     pub(crate) left_behind: Vec<u64>,
     /// Members with a different past.

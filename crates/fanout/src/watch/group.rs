@@ -19,6 +19,7 @@ use crate::watch::inbox::Inbox;
 use crate::watch::registry::ShareBounds;
 
 mod key;
+pub(crate) mod recent;
 
 pub(crate) use key::{GroupKey, KeyView, Kind};
 

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use tailwater_tls::socket_path;
 
 use super::{CLIENT_URL_DEFAULT, PEER_URL_DEFAULT};
+use crate::config::roles::Roles;
 use crate::flags::Flags;
-use crate::roles::Roles;
 
 /// Name of the flag that sets the peer listeners.
 pub(crate) const PEER_FLAG: &str = "listen-peer-urls";

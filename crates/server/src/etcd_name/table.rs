@@ -21,13 +21,13 @@ pub(super) enum Kind {
 /// The meaning of a flag here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// The flag of the same name, where this build has one; else nothing.
+    /// Maps to our flag of the same name, if this build has one.
     Ours,
-    /// The flag of this name.
+    /// Maps to our flag of this name.
     As(&'static str),
-    /// Accepted and told once: why it means nothing.
+    /// Accepted without effect. The log gives this reason once.
     Nothing(&'static str),
-    /// Not accepted but with one of these values: why, since to go on would be worse.
+    /// Refused with this reason, unless the value is one of those listed.
     Refused(&'static [&'static str], &'static str),
 }
 
@@ -48,7 +48,7 @@ const NO_V2_DISCOVERY: &str = "there is no v2 API; see --discovery-endpoints and
 const NO_V2: &str = "there is no v2 API";
 const NO_RAFT_SNAPSHOTS: &str = "raft entries are trimmed by bytes; see --raft-log-bytes";
 const NO_TRACING: &str = "spans are not exported; use /metrics and the log";
-const ALWAYS: &str = "it is always so";
+const ALWAYS: &str = "this is always on";
 const IGNORED: &str = "etcd ignores it as well";
 
 /// Every flag of etcd.
@@ -94,10 +94,10 @@ pub(super) const ROWS: &[Row] = &[
     row("experimental-bootstrap-defrag-threshold-megabytes", Uint, Nothing(NO_BBOLT)),
     row("max-learners", Int, Ours),
     row("experimental-max-learners", Int, As("max-learners")),
-    row("compaction-batch-limit", Int, Nothing("compaction stops nobody")),
-    row("experimental-compaction-batch-limit", Int, Nothing("compaction stops nobody")),
-    row("compaction-sleep-interval", Duration, Nothing("compaction stops nobody")),
-    row("experimental-compaction-sleep-interval", Duration, Nothing("compaction stops nobody")),
+    row("compaction-batch-limit", Int, Nothing("compaction does not block clients")),
+    row("experimental-compaction-batch-limit", Int, Nothing("compaction does not block clients")),
+    row("compaction-sleep-interval", Duration, Nothing("compaction does not block clients")),
+    row("experimental-compaction-sleep-interval", Duration, Nothing("compaction does not block clients")),
     row("watch-progress-notify-interval", Duration, Ours),
     row("experimental-watch-progress-notify-interval", Duration, As("watch-progress-notify-interval")),
     row("feature-gates", Gates, Ours),
@@ -229,7 +229,7 @@ pub(super) const ROWS: &[Row] = &[
     row("vv", Bool, Nothing(IGNORED)),
 ];
 
-/// The gates that etcd knows, and the flag that one of them is here.
+/// etcd's feature gates, each with the flag that it maps to, if any.
 pub(super) const GATES: &[(&str, Option<&str>)] = &[
     ("AllAlpha", None),
     ("AllBeta", None),
@@ -244,7 +244,7 @@ pub(super) const GATES: &[(&str, Option<&str>)] = &[
     ("PriorityRequest", None),
 ];
 
-/// The flag of this name.
+/// Looks up a flag by name.
 pub(super) fn find(name: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| row.name == name)
 }

@@ -1,8 +1,9 @@
 //! Flags of `tailwater serve`, in the order of its help. `help.rs` defines where each section starts.
 
 use clap::{ArgAction, Args};
+use tailwater_model::defaults;
 
-use super::units::{milliseconds, seconds, size};
+use super::units::{milliseconds, seconds, size, size_text};
 use super::{DiscoveryFlags, TlsFlags};
 
 /// The etcd version that is reported to clients by default.
@@ -52,13 +53,13 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "etcd-cluster")]
     pub(crate) initial_cluster_token: String,
     /// Time between two heartbeats of the leader; a plain number is milliseconds
-    #[arg(long, default_value = "100ms", value_parser = milliseconds)]
+    #[arg(long, default_value = format!("{:?}", defaults::HEARTBEAT_INTERVAL), value_parser = milliseconds)]
     pub(crate) heartbeat_interval: u32,
     /// Time without a leader before an election; a plain number is milliseconds
-    #[arg(long, default_value = "1s", value_parser = milliseconds)]
+    #[arg(long, default_value = format!("{:?}", defaults::HEARTBEAT_INTERVAL * defaults::ELECTION_TICKS), value_parser = milliseconds)]
     pub(crate) election_timeout: u32,
     /// Maximum number of learners in the cluster
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, default_value_t = defaults::LEARNERS_MAX)]
     pub(crate) max_learners: u32,
     /// Reject membership changes that could cause a loss of quorum
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
@@ -83,22 +84,22 @@ pub(crate) struct Flags {
     #[arg(long)]
     pub(crate) wal_dir: Option<String>,
     /// Size of the raft log kept for lagging members; a member that falls further behind copies the whole state
-    #[arg(long, default_value = "64MiB", value_parser = size::<u64>)]
+    #[arg(long, default_value = size_text(defaults::RAFT_LOG_BYTES), value_parser = size::<u64>)]
     pub(crate) raft_log_bytes: u64,
     /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
-    #[arg(long, default_value = "320MiB", value_parser = size::<usize>)]
+    #[arg(long, default_value = size_text(defaults::CACHE_BYTES), value_parser = size::<usize>)]
     pub(crate) cache_bytes: usize,
     /// Size of the recent events kept in memory [default: 256MiB; 64MiB on a member, which has older ones on its disk]
     #[arg(long, value_parser = size::<usize>)]
     pub(crate) window_bytes: Option<usize>,
     /// Size of the output buffer of each watch stream
-    #[arg(long, default_value = "64KiB", value_parser = size::<usize>)]
+    #[arg(long, default_value = size_text(defaults::STREAM_CHUNK_BYTES), value_parser = size::<usize>)]
     pub(crate) stream_chunk_bytes: usize,
     /// Total memory limit for watch streams and streamed lists
-    #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
+    #[arg(long, default_value = size_text(defaults::WATCH_MEMORY_BYTES), value_parser = size::<usize>)]
     pub(crate) watch_memory_bytes: usize,
     /// Total memory limit for large single-message lists; lists that would exceed it are rejected
-    #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
+    #[arg(long, default_value = size_text(defaults::LIST_MEMORY_BYTES), value_parser = size::<usize>)]
     pub(crate) list_memory_bytes: usize,
     /// Accepted for compatibility with etcd and ignored: the raft log is trimmed by size
     #[arg(long, default_value_t = 10_000)]
@@ -108,10 +109,10 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "")]
     pub(crate) prefixes: String,
     /// Maximum size of a request
-    #[arg(long, default_value = "1.5MiB", value_parser = size::<u32>)]
+    #[arg(long, default_value = size_text(defaults::REQUEST_BYTES_MAX), value_parser = size::<u32>)]
     pub(crate) max_request_bytes: u32,
     /// Maximum number of operations in a transaction
-    #[arg(long, default_value_t = 128)]
+    #[arg(long, default_value_t = defaults::TXN_OPS_MAX)]
     pub(crate) max_txn_ops: u32,
     /// Maximum number of concurrent calls per connection [default: no limit]
     #[arg(long, default_value_t = u32::MAX)]
@@ -194,4 +195,34 @@ pub(crate) struct Flags {
 
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_help_and_the_manual_state_the_real_defaults() {
+        let command = Flags::augment_args(clap::Command::new("serve"));
+        let flag = |name| command.get_arguments().find(|flag| flag.get_long() == Some(name)).expect("a flag");
+        for (name, default) in [
+            ("quota-backend-bytes", size_text(defaults::QUOTA_BYTES)),
+            ("window-bytes", size_text(defaults::FANOUT_WINDOW_BYTES)),
+            ("window-bytes", size_text(defaults::MEMBER_WINDOW_BYTES)),
+            ("watch-progress-notify-interval", format!("{}m", defaults::PROGRESS_INTERVAL.as_secs() / 60)),
+        ] {
+            assert!(flag(name).get_help().expect("a help text").to_string().contains(&default), "--{name}");
+        }
+        let page = include_str!("../../../../docs/operating/limits.md").replace(' ', "");
+        for (name, default) in [
+            ("max-request-bytes", size_text(defaults::REQUEST_BYTES_MAX)),
+            ("max-txn-ops", defaults::TXN_OPS_MAX.to_string()),
+            ("max-learners", defaults::LEARNERS_MAX.to_string()),
+            ("quota-backend-bytes", size_text(defaults::QUOTA_BYTES)),
+            ("list-memory-bytes", size_text(defaults::LIST_MEMORY_BYTES)),
+            ("watch-memory-bytes", size_text(defaults::WATCH_MEMORY_BYTES)),
+        ] {
+            assert!(page.lines().any(|row| row.contains(name) && row.contains(&format!("|{default}|"))), "--{name}");
+        }
+    }
 }

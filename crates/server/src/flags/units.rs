@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::duration;
+use crate::config::duration;
 
 /// Size units in lower case: binary units, including Kubernetes's spellings, and decimal units.
 const SIZES: &[(&str, u64)] = &[
@@ -77,6 +77,13 @@ fn count(text: &str, unit: Duration, name: &str) -> Result<u32, String> {
         return Err(expected());
     }
     u32::try_from(nanos / unit.as_nanos()).map_err(|_| "this is too long".to_owned())
+}
+
+/// Formats a size with the largest binary unit that fits, such as `1.5MiB`.
+pub(super) fn size_text(bytes: usize) -> String {
+    let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    let (name, unit) = units.into_iter().find(|(_, unit)| bytes >= *unit).unwrap_or(("B", 1));
+    format!("{}{name}", bytes as f64 / unit as f64)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Members whose peer address has changed.
 
-use crate::group::{Group, kill, run_commands};
+use crate::cluster::{Cluster, kill, run_commands};
 use crate::support::{Server, free_port};
 
 /// Returns the log line that suggests a `member update` command.
@@ -11,8 +11,8 @@ fn advice(member: &mut Server) -> String {
 
 #[test]
 fn moved_member_suggests_the_update_command() {
-    let mut group = Group::new();
-    let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
+    let mut cluster = Cluster::new();
+    let mut members: Vec<Server> = (0..3).map(|at| cluster.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);
 
     // The member's address changes, but it still advertises the old one. It can reach its peers, but they can't reach
@@ -20,19 +20,19 @@ fn moved_member_suggests_the_update_command() {
     kill(&mut members[2]);
     let moved = format!("http://127.0.0.1:{}", free_port());
     let listen = format!("--listen-peer-urls={moved}");
-    members[2] = group.start(2, &[&listen]);
+    members[2] = cluster.start(2, &[&listen]);
     run_commands(&advice(&mut members[2]).replace("=URL", &format!("={moved}")));
     members[2].wait_ready();
 
     // This time the member advertises its new address. The peers reach it there, although the member list is outdated.
     kill(&mut members[2]);
-    group.peer_urls[2] = vec![format!("http://127.0.0.1:{}", free_port())];
-    let listen = format!("--listen-peer-urls={}", group.peer_urls[2][0]);
-    members[2] = group.start(2, &[&listen]);
+    cluster.peer_urls[2] = vec![format!("http://127.0.0.1:{}", free_port())];
+    let listen = format!("--listen-peer-urls={}", cluster.peer_urls[2][0]);
+    members[2] = cluster.start(2, &[&listen]);
     members[2].wait_ready();
     run_commands(&advice(&mut members[2]));
     kill(&mut members[2]);
-    members[2] = group.start(2, &[&listen]);
+    members[2] = cluster.start(2, &[&listen]);
     members[2].wait_ready();
     assert!(!members[2].log().contains("member update"), "{}", members[2].log());
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::group::{Group, kill, run_commands};
+use crate::cluster::{Cluster, kill, run_commands};
 use crate::support::{Server, get};
 
 /// Waits until `member` reports that exactly the members in `names` can't start because their data directories are
@@ -22,46 +22,46 @@ fn wait_for_turned_away(member: &Server, names: &[&str]) {
 
 #[test]
 fn a_cluster_is_founded_by_all_members_and_a_lost_disk_is_replaced_by_the_commands_in_the_log() {
-    let mut group = Group::new();
-    let mut first = group.start(0, &[]);
-    let mut second = group.start(1, &[]);
+    let mut cluster = Cluster::new();
+    let mut first = cluster.start(0, &[]);
+    let mut second = cluster.start(1, &[]);
     first.wait_for("waiting for other members");
-    assert!(first.log().contains(&format!("\"members\":\"m2={}\"", group.peer_urls[2][0])), "{}", first.log());
+    assert!(first.log().contains(&format!("\"members\":\"m2={}\"", cluster.peer_urls[2][0])), "{}", first.log());
     kill(&mut second);
-    second = group.start(1, &[]);
+    second = cluster.start(1, &[]);
     second.wait_for("waiting for other members");
-    assert!(!group.data(0).join("IDENTITY").exists() && !group.data(1).join("IDENTITY").exists());
-    let mut third = group.start(2, &[]);
+    assert!(!cluster.data(0).join("IDENTITY").exists() && !cluster.data(1).join("IDENTITY").exists());
+    let mut third = cluster.start(2, &[]);
     [&mut first, &mut second, &mut third].into_iter().for_each(Server::wait_ready);
 
     kill(&mut third);
-    std::fs::remove_dir_all(group.data(2)).unwrap();
+    std::fs::remove_dir_all(cluster.data(2)).unwrap();
     for state in ["new", "existing"] {
         let flag = format!("--initial-cluster-state={state}");
-        let mut refused = group.start(2, &[&flag]);
+        let mut refused = cluster.start(2, &[&flag]);
         assert_eq!(refused.wait().code(), Some(1));
         assert!(refused.log().contains("has already been bootstrapped"), "{}", refused.log());
-        assert!(!group.data(2).join("IDENTITY").exists());
+        assert!(!cluster.data(2).join("IDENTITY").exists());
         [&first, &second].into_iter().for_each(|member| wait_for_turned_away(member, &["m2"]));
         if state == "existing" {
             run_commands(refused.log().lines().last().unwrap());
         }
     }
-    let mut third = group.start(2, &["--initial-cluster-state=existing"]);
+    let mut third = cluster.start(2, &["--initial-cluster-state=existing"]);
     third.wait_ready();
     [&first, &second, &third].into_iter().for_each(|member| wait_for_turned_away(member, &[]));
 }
 
 #[test]
 fn two_empty_members_do_not_found_a_cluster_while_the_third_may_have_data() {
-    let mut group = Group::new();
-    let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
+    let mut cluster = Cluster::new();
+    let mut members: Vec<Server> = (0..3).map(|at| cluster.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);
     members.iter_mut().for_each(kill);
-    (1..3).for_each(|at| std::fs::remove_dir_all(group.data(at)).unwrap());
-    let mut empty: Vec<Server> = (1..3).map(|at| group.start(at, &[])).collect();
+    (1..3).for_each(|at| std::fs::remove_dir_all(cluster.data(at)).unwrap());
+    let mut empty: Vec<Server> = (1..3).map(|at| cluster.start(at, &[])).collect();
     empty.iter_mut().for_each(|member| member.wait_for("waiting for other members"));
-    let _old = group.start(0, &[]);
+    let _old = cluster.start(0, &[]);
     for member in &mut empty {
         assert_eq!(member.wait().code(), Some(1));
         assert!(member.log().contains("start one that has it with --force-new-cluster"), "{}", member.log());
@@ -71,8 +71,8 @@ fn two_empty_members_do_not_found_a_cluster_while_the_third_may_have_data() {
 /// A supervisor with `Restart=on-failure` must not keep restarting a removed member.
 #[test]
 fn removed_member_exits_successfully_on_every_start() {
-    let mut group = Group::new();
-    let mut members: Vec<Server> = (0..3).map(|at| group.start(at, &[])).collect();
+    let mut cluster = Cluster::new();
+    let mut members: Vec<Server> = (0..3).map(|at| cluster.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);
     let status: serde_json::Value = serde_json::from_str(&get(members[2].port, "/status").body).unwrap();
     let id = status["node"]["id"].as_str().unwrap();
@@ -81,6 +81,6 @@ fn removed_member_exits_successfully_on_every_start() {
     for _ in 0..2 {
         assert_eq!(removed.wait().code(), Some(0), "{}", removed.log());
         assert!(removed.log().contains("this member was removed from the cluster and ends"), "{}", removed.log());
-        removed = group.start(2, &[]);
+        removed = cluster.start(2, &[]);
     }
 }

@@ -9,7 +9,7 @@ use tailwater_api::etcdserverpb::request_op::Request;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 
-use crate::group::{Group, kill};
+use crate::cluster::{Cluster, kill};
 use crate::support::{Server, request};
 
 const TOO_DEEP: &str = "tailwater: txns may be nested at most 40 levels deep";
@@ -100,8 +100,8 @@ fn silent_peer_urls_delay_startup_by_one_timeout() {
 #[tokio::test]
 #[ignore = "needs a release build and an idle machine"]
 async fn three_members_store_a_value_of_100_mib() {
-    let mut group = Group::new();
-    let mut members = [0, 1, 2].map(|at| group.start(at, &["--max-request-bytes=209715200"]));
+    let mut cluster = Cluster::new();
+    let mut members = [0, 1, 2].map(|at| cluster.start(at, &["--max-request-bytes=209715200"]));
     members.iter_mut().for_each(Server::wait_ready);
     let put = pb::PutRequest { key: "big".into(), value: vec![0; 100 << 20].into(), ..Default::default() };
     let mut errors = Vec::new();

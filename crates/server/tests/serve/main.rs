@@ -4,13 +4,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;
+mod cluster;
 mod data_dir;
 mod dev;
 mod discovery;
 mod etcd_name;
 mod first_start;
 mod flags;
-mod group;
 mod grpc;
 mod http;
 mod lifecycle;

@@ -118,10 +118,10 @@ impl Member {
     }
 
     /// Restores a stopped member as if from a backup taken at `revision`.
-    pub(crate) fn restore(&mut self, truth: &Truth, revision: Revision, group: &[Listed]) -> Result<(), StorageError> {
+    pub(crate) fn restore(&mut self, truth: &Truth, revision: Revision, cell: &[Listed]) -> Result<(), StorageError> {
         self.empty();
         let unpublished = |member: &Listed| Listed { client_urls: Vec::new(), ..member.clone() };
-        self.begun = Some(self.founding(group.iter().map(unpublished).collect()).beginning());
+        self.begun = Some(self.founding(cell.iter().map(unpublished).collect()).beginning());
         std::fs::create_dir_all(&self.dir).map_err(|error| StorageError::Engine(error.to_string()))?;
         let mut founder = Founder::new(&self.dir.join("state"), Revision(0))?;
         for event in truth.events(&KeyRange::all(), Revision(2), revision) {

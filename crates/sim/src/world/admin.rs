@@ -25,7 +25,7 @@ pub(super) struct Admin {
     /// The highest member ID assigned so far.
     newest_id: u64,
     changes: u64,
-    group: Vec<Listed>,
+    cell: Vec<Listed>,
     at: Position,
     /// The target number of voters.
     aim: usize,
@@ -34,19 +34,19 @@ pub(super) struct Admin {
 
 impl Admin {
     pub(super) fn new(members: usize) -> Self {
-        let group = (1..=members as u64).map(listed).collect();
-        Self { requests: ADMIN, newest_id: members as u64, changes: 0, group, at: Position(0), aim: members, shrunk: 0 }
+        let cell = (1..=members as u64).map(listed).collect();
+        Self { requests: ADMIN, newest_id: members as u64, changes: 0, cell, at: Position(0), aim: members, shrunk: 0 }
     }
 
     /// Returns the latest observed member list.
-    pub(super) fn group(&self) -> &[Listed] {
-        &self.group
+    pub(super) fn cell(&self) -> &[Listed] {
+        &self.cell
     }
 
     /// Resets the position and client URLs when the members start a new history.
     pub(super) fn begin_anew(&mut self) {
         self.at = Position(0);
-        self.group.iter_mut().for_each(|member| member.client_urls.clear());
+        self.cell.iter_mut().for_each(|member| member.client_urls.clear());
     }
 
     /// Returns a new request ID.
@@ -71,23 +71,22 @@ impl Admin {
     }
 
     fn voters(&self) -> usize {
-        self.group.iter().filter(|member| !member.is_learner).count()
+        self.cell.iter().filter(|member| !member.is_learner).count()
     }
 
     /// Whether a member is in the cell.
     pub(super) fn has(&self, id: MemberId) -> bool {
-        self.group.iter().any(|member| member.id == id)
+        self.cell.iter().any(|member| member.id == id)
     }
 
     /// Records a member list seen in a member's tail.
-    pub(super) fn group_is(&mut self, at: Position, members: &[Listed]) {
+    pub(super) fn cell_is(&mut self, at: Position, members: &[Listed]) {
         if at > self.at {
             let before = self.voters();
-            let kinds =
-                |group: &[Listed]| group.iter().map(|member| (member.id, member.is_learner)).collect::<Vec<_>>();
-            self.changes += u64::from(kinds(&self.group) != kinds(members));
+            let kinds = |cell: &[Listed]| cell.iter().map(|member| (member.id, member.is_learner)).collect::<Vec<_>>();
+            self.changes += u64::from(kinds(&self.cell) != kinds(members));
             self.at = at;
-            self.group = members.to_vec();
+            self.cell = members.to_vec();
             self.shrunk += u64::from(before > 1 && self.voters() == 1);
         }
     }
@@ -145,7 +144,7 @@ impl World {
             // Favor a single voter, which exposes the most bugs.
             self.admin.aim = if self.random.chance(400) { 1 } else { 1 + self.random.index(VOTERS_MAX) };
         }
-        let learner = self.admin.group.iter().find(|member| member.is_learner).map(|member| member.id);
+        let learner = self.admin.cell.iter().find(|member| member.is_learner).map(|member| member.id);
         if let Some(learner) = learner
             && self.random.chance(if voters > self.admin.aim { 200 } else { 800 })
         {
@@ -155,7 +154,7 @@ impl World {
         // Occasionally move away from the target, so that members also get replaced.
         let shrinks = (voters > self.admin.aim) != self.random.chance(200);
         if shrinks && voters > 1 {
-            let all = &self.admin.group;
+            let all = &self.admin.cell;
             let any = all[self.random.index(all.len())].id;
             let id = self.leading().filter(|_| self.random.chance(500)).map_or(any, |leader| self.members[leader].id);
             return Some(Command::MemberRemove(write::MemberRemove { id: id.0 }));
@@ -171,8 +170,8 @@ impl World {
     }
 
     /// May hang the disk of the last voter, which can elect itself whether or not its log is synced.
-    pub(super) fn hang_when_alone(&mut self, member: usize, group: &[Listed]) {
-        let mut voters = group.iter().filter(|listed| !listed.is_learner);
+    pub(super) fn hang_when_alone(&mut self, member: usize, cell: &[Listed]) {
+        let mut voters = cell.iter().filter(|listed| !listed.is_learner);
         let is_alone =
             voters.next().is_some_and(|voter| voter.id == self.members[member].id) && voters.next().is_none();
         if is_alone && self.settle_by.is_none() && self.leading() != Some(member) && self.random.chance(700) {
@@ -182,7 +181,7 @@ impl World {
 
     /// Starts members that are in the member list but have never run.
     pub(super) fn start_listed(&mut self) {
-        for member in self.admin.group.clone() {
+        for member in self.admin.cell.clone() {
             let is_there = |known: &Member| known.id == member.id || known.listed.peer_urls == member.peer_urls;
             if self.members.iter().any(is_there) {
                 continue;
@@ -207,7 +206,7 @@ impl World {
         if self.admin.has(id) {
             return broken(
                 Guarantee::Sound,
-                format!("member {member} says that it was removed, and the group lists it"),
+                format!("member {member} says that it was removed, and the cell lists it"),
             );
         }
         self.trace.step(self.now, "left", &[member as u64]);

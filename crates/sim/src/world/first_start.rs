@@ -27,7 +27,7 @@ impl World {
         if self.members[member].asking.is_some() {
             return Ok(());
         }
-        let group = self.admin.group().to_vec();
+        let group = self.admin.cell().to_vec();
         let disk = self.random.any();
         let this = &mut self.members[member];
         let founding = this.founding(group);

@@ -21,7 +21,7 @@ impl World {
     pub(super) fn replace(&mut self, member: usize) -> Checked {
         let this = &self.members[member];
         let (has_begun, listed) = (this.begun.is_some(), this.listed.clone());
-        let known = self.admin.group().iter().find(|known| known.peer_urls == listed.peer_urls);
+        let known = self.admin.cell().iter().find(|known| known.peer_urls == listed.peer_urls);
         let command = match known {
             Some(known) if !has_begun && known.id == this.id => {
                 Some(Command::MemberRemove(write::MemberRemove { id: known.id.0 }))
@@ -48,7 +48,7 @@ impl World {
     /// Publishes a running member's client URLs, retrying until they appear in the member list.
     pub(super) fn publish(&mut self, at: At) -> Checked {
         let (id, listed) = (self.members[at.member].id, self.members[at.member].listed.clone());
-        let is_known = self.admin.group().iter().any(|known| known.id == id && !known.client_urls.is_empty());
+        let is_known = self.admin.cell().iter().any(|known| known.id == id && !known.client_urls.is_empty());
         if !self.is_running(at) || is_known {
             return Ok(());
         }

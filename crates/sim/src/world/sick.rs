@@ -39,7 +39,7 @@ impl World {
     pub(super) fn sicken(&mut self) -> bool {
         let was_ahead = matches!(self.sick, Sick::Ahead);
         self.sick = Sick::Over;
-        let voters = self.admin.group().iter().filter(|member| !member.is_learner).count();
+        let voters = self.admin.cell().iter().filter(|member| !member.is_learner).count();
         let is_wanted = self.config.bug.map_or_else(|| self.random.chance(500), |bug| bug == Bug::SlowLeader);
         if !was_ahead || voters < 3 || !is_wanted {
             return false;

@@ -272,12 +272,12 @@ impl World {
         for frame in frames {
             self.oracle.frame(at.member, observed.revision, &frame, &ticks)?;
             observed = observed.after(&frame);
-            let group = frame.facts.iter().rev().find_map(|fact| match fact {
+            let cell = frame.facts.iter().rev().find_map(|fact| match fact {
                 Fact::Members(members) => Some(members),
                 _ => None,
             });
-            if let Some(members) = group {
-                self.admin.group_is(frame.position, members);
+            if let Some(members) = cell {
+                self.admin.cell_is(frame.position, members);
                 self.hang_when_alone(at.member, members);
             }
         }

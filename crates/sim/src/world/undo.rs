@@ -98,10 +98,10 @@ impl World {
         } else {
             self.crash_all(&all);
         }
-        let (old, group) = (self.oracle.truth.clone(), self.admin.group().to_vec());
+        let (old, cell) = (self.oracle.truth.clone(), self.admin.cell().to_vec());
         for (member, disk) in disks.into_iter().enumerate().filter(|(member, _)| back.contains(member)) {
             match undone {
-                Undone::Restored => self.members[member].restore(&old, moment.revision(), &group).map_err(|error| {
+                Undone::Restored => self.members[member].restore(&old, moment.revision(), &cell).map_err(|error| {
                     Violation { guarantee: Guarantee::Sound, what: format!("a backup can't be restored: {error}") }
                 })?,
                 _ => self.members[member].put_back(disk).map_err(unsound)?,

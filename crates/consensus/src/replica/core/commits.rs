@@ -33,7 +33,7 @@ impl ReplicaCore {
     /// and a member that has left can no longer be asked.
     pub(super) fn hold_changes(&mut self, number: u64, mut committed: Vec<Entry>, free: &mut Vec<Entry>) {
         if self.committed.is_empty() {
-            let held = committed.iter().position(changes_group).unwrap_or(committed.len());
+            let held = committed.iter().position(changes_cell).unwrap_or(committed.len());
             free.extend(committed.drain(..held));
         }
         if !committed.is_empty() {
@@ -52,6 +52,6 @@ impl ReplicaCore {
 }
 
 /// Whether an entry changes the cell's configuration.
-pub(super) fn changes_group(entry: &Entry) -> bool {
+pub(super) fn changes_cell(entry: &Entry) -> bool {
     entry.entry_type() != EntryType::EntryNormal
 }

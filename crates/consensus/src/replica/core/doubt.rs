@@ -40,7 +40,7 @@ pub(super) struct Doubt {
     asked: Option<u64>,
     /// The index and voters of the newest configuration that another member has applied. It is committed, and the
     /// members that committed it have all earlier entries. So there is no need to wait for voters that have since left.
-    group: (u64, Vec<u64>),
+    cell: (u64, Vec<u64>),
     /// Members that asked for this member's vote or log end. All the voters that this member knows may have left, and
     /// then only newer members can report the current voters.
     callers: BTreeSet<u64>,
@@ -49,7 +49,7 @@ pub(super) struct Doubt {
 impl Doubt {
     pub(super) fn new(lost_commit: u64) -> Self {
         let (ends, callers) = (BTreeMap::new(), BTreeSet::new());
-        Self { ends, lost_commit, wanted: None, asked: None, group: (0, Vec::new()), callers }
+        Self { ends, lost_commit, wanted: None, asked: None, cell: (0, Vec::new()), callers }
     }
 }
 
@@ -123,7 +123,7 @@ impl ReplicaCore {
     fn doubt_voters(&self) -> Vec<u64> {
         let store = self.node.store();
         match &self.doubt {
-            Some(Doubt { group: (index, voters), .. }) if *index > store.applied => voters.clone(),
+            Some(Doubt { cell: (index, voters), .. }) if *index > store.applied => voters.clone(),
             _ => store.conf_state.voters.clone(),
         }
     }
@@ -232,8 +232,8 @@ impl ReplicaCore {
             if let Some(doubt) = self.doubt.as_mut().filter(|_| to_this_run) {
                 doubt.ends.insert(answer.from, LogEnd { term: answer.log_term, index: answer.index });
                 let SnapshotMetadata { index, conf_state, .. } = answer.get_snapshot().get_metadata().clone();
-                if index > doubt.group.0 {
-                    doubt.group = (index, conf_state.unwrap_or_default().voters);
+                if index > doubt.cell.0 {
+                    doubt.cell = (index, conf_state.unwrap_or_default().voters);
                 }
             }
             return;

@@ -5,7 +5,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 
 use super::ReplicaCore;
-use crate::machine::Group;
+use crate::machine::Cell;
 
 /// A state that this member has switched to.
 #[derive(Clone, Debug, PartialEq)]
@@ -13,7 +13,7 @@ pub(crate) struct Install {
     /// The applied index, and the term of the entry there.
     pub(crate) index: u64,
     pub(crate) term: u64,
-    pub(crate) group: Group,
+    pub(crate) cell: Cell,
 }
 
 impl ReplicaCore {
@@ -32,9 +32,9 @@ impl ReplicaCore {
         if is_behind && !has_leader {
             return;
         }
-        let Some(Install { group, .. }) = self.install.take() else { return };
+        let Some(Install { cell, .. }) = self.install.take() else { return };
         if is_behind {
-            let metadata = SnapshotMetadata { conf_state: Some(group.conf_state.clone()), index, term };
+            let metadata = SnapshotMetadata { conf_state: Some(cell.conf_state.clone()), index, term };
             let snapshot = Snapshot { metadata: Some(metadata), ..Default::default() };
             let mut message = Message { to: raft.id, from: raft.leader_id, term: raft.term, ..Default::default() };
             message.set_msg_type(MessageType::MsgSnapshot);
@@ -47,7 +47,7 @@ impl ReplicaCore {
         // The leader may have asked for a later position in the meantime, yet still have the entries from here on. If
         // not, it asks again.
         self.catch_up = None;
-        self.reconfigure(index, group);
+        self.reconfigure(index, cell);
         self.advance_raft();
     }
 

@@ -7,7 +7,7 @@ use tailwater_model::MemberId;
 
 use super::{Pending, ReplicaCore};
 use crate::ProposeError;
-use crate::machine::Group;
+use crate::machine::Cell;
 use crate::reach::{self, quorum};
 
 /// The percentage of the leader's log that a learner must have before it can be promoted, as in etcd.
@@ -123,33 +123,33 @@ impl ReplicaCore {
 
     /// Updates raft for the applied membership change at `index`. Must be called in log order, and before
     /// [`on_applied`](Self::on_applied) for that index or a later one.
-    pub(crate) fn reconfigure(&mut self, index: u64, group: Group) {
-        if index < self.group_index {
+    pub(crate) fn reconfigure(&mut self, index: u64, cell: Cell) {
+        if index < self.cell_index {
             // This is an installed copy that the log had already passed.
             return;
         }
-        self.group_index = index;
-        self.removed = group.removed.contains(&self.config.member_id);
+        self.cell_index = index;
+        self.removed = cell.removed.contains(&self.config.member_id);
         let raft = &self.node.raft;
-        if raft.state == StateRole::Leader && !group.conf_state.voters.contains(&raft.id) {
-            self.step_down(&group.conf_state);
+        if raft.state == StateRole::Leader && !cell.conf_state.voters.contains(&raft.id) {
+            self.step_down(&cell.conf_state);
         }
         let before = self.node.raft.prs().conf().to_conf_state();
-        for change in steps(&before, &group.conf_state) {
+        for change in steps(&before, &cell.conf_state) {
             let changed = self.node.apply_conf_change(&change);
-            changed.expect("each step changes one voter of a group that is not joint");
+            changed.expect("each step changes one voter of a cell that is not joint");
         }
         let mut after = self.node.raft.prs().conf().to_conf_state();
         after.voters.sort_unstable();
         after.learners.sort_unstable();
-        assert_eq!(after, group.conf_state, "raft and the machine agree on the group");
+        assert_eq!(after, cell.conf_state, "raft and the machine agree on the cell");
         let store = self.node.mut_store();
         store.applied = store.applied.max(index);
-        store.conf_state = group.conf_state;
-        let is_member = |id: &u64| group.members.iter().any(|member| member.id.0 == *id);
+        store.conf_state = cell.conf_state;
+        let is_member = |id: &u64| cell.members.iter().any(|member| member.id.0 == *id);
         self.heard.retain(|id, _| is_member(id));
         self.snapshots.retain(|id, _| is_member(id));
-        self.members = group.members;
+        self.members = cell.members;
     }
 
     /// Steps down when the leader leaves the cell, handing over to the voter that is most likely to win immediately.

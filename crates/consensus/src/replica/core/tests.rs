@@ -32,18 +32,18 @@ struct Node {
     syncs: usize,
 }
 
-struct Group {
+struct Cell {
     nodes: Vec<Node>,
 }
 
-impl Group {
+impl Cell {
     /// Three members; the first leads.
     fn new() -> Self {
-        let mut group = Self { nodes: (1..=3).map(node).collect() };
-        group.nodes[0].core.node.campaign().unwrap();
-        group.settle();
-        assert!(group.nodes[0].core.serves());
-        group
+        let mut cell = Self { nodes: (1..=3).map(node).collect() };
+        cell.nodes[0].core.node.campaign().unwrap();
+        cell.settle();
+        assert!(cell.nodes[0].core.serves());
+        cell
     }
 
     /// Processes outputs and delivers messages until no messages are left.
@@ -107,8 +107,8 @@ fn node_at(id: u64, dir: tempfile::TempDir, doubtful: bool) -> Node {
         lost_commit,
     };
     let members: Vec<_> = (1..=3).map(|id| Member { id: MemberId(id), ..Default::default() }).collect();
-    let group = crate::machine::Group { conf_state: conf_state_of(&members), members, removed: Vec::new() };
-    let core = ReplicaCore::new(config, log.view(), recovered.hard_state, group).unwrap();
+    let cell = crate::machine::Cell { conf_state: conf_state_of(&members), members, removed: Vec::new() };
+    let core = ReplicaCore::new(config, log.view(), recovered.hard_state, cell).unwrap();
     let (committed, applied) = (VecDeque::new(), Vec::new());
     Node { core, log, dir, committed, applied, applies: true, connected: true, noted: 0, changes: 0, syncs: 0 }
 }
@@ -183,16 +183,16 @@ fn data(command: &'static [u8]) -> Vec<u8> {
 
 #[test]
 fn a_membership_change_takes_effect_once_its_commit_is_durable() {
-    let mut group = Group::new();
-    group.node(1).propose(b"before");
-    group.settle();
+    let mut cell = Cell::new();
+    cell.node(1).propose(b"before");
+    cell.settle();
     let mut change = raft::eraftpb::ConfChange { node_id: 4, ..Default::default() };
     change.set_change_type(raft::eraftpb::ConfChangeType::AddLearnerNode);
-    group.node(1).core.node.propose_conf_change(b"change".to_vec(), change).unwrap();
-    group.node(1).propose(b"behind");
-    group.settle();
-    group.ticks(2);
-    for node in &group.nodes {
+    cell.node(1).core.node.propose_conf_change(b"change".to_vec(), change).unwrap();
+    cell.node(1).propose(b"behind");
+    cell.settle();
+    cell.ticks(2);
+    for node in &cell.nodes {
         assert_eq!(node.changes, 1);
         assert_eq!(node.applied.first(), Some(&data(b"before")));
         assert_eq!(node.applied.last(), Some(&data(b"behind")));
@@ -201,16 +201,16 @@ fn a_membership_change_takes_effect_once_its_commit_is_durable() {
 
 #[test]
 fn the_only_voter_that_is_left_leads_and_commits_what_is_synced() {
-    let mut group = Group::new();
-    group.node(1).propose(b"a");
-    let appends = group.node(1).work();
-    let node = group.node(2);
+    let mut cell = Cell::new();
+    cell.node(1).propose(b"a");
+    let appends = cell.node(1).work();
+    let node = cell.node(2);
     appends.into_iter().filter(|append| append.to == 2).for_each(|append| node.core.step(append));
     let syncing = node.core.take_ready().unwrap().append.unwrap();
     let members = vec![Member { id: MemberId(2), ..Default::default() }];
     let removed = vec![MemberId(1), MemberId(3)];
     let conf_state = conf_state_of(&members);
-    node.core.reconfigure(node.core.applied().0, crate::machine::Group { conf_state, members, removed });
+    node.core.reconfigure(node.core.applied().0, crate::machine::Cell { conf_state, members, removed });
     let mut campaign = Message { from: 1, to: 2, term: 1, ..Default::default() };
     campaign.set_msg_type(raft::eraftpb::MessageType::MsgTimeoutNow);
     node.core.step(campaign);
@@ -230,14 +230,14 @@ fn the_only_voter_that_is_left_leads_and_commits_what_is_synced() {
 
 #[test]
 fn a_leader_with_a_learner_must_confirm_reads() {
-    let mut group = Group::new();
-    let core = &mut group.node(1).core;
+    let mut cell = Cell::new();
+    let core = &mut cell.node(1).core;
     let mut reconfigure = |learners: &[u64]| {
         let learner = |id: &u64| Member { id: MemberId(*id), is_learner: true, ..Default::default() };
         let mut members = vec![Member { id: MemberId(1), ..Default::default() }];
         members.extend(learners.iter().map(learner));
         let conf_state = conf_state_of(&members);
-        core.reconfigure(core.applied().0, crate::machine::Group { conf_state, members, removed: Vec::new() });
+        core.reconfigure(core.applied().0, crate::machine::Cell { conf_state, members, removed: Vec::new() });
         core.serves_alone()
     };
     assert!(!reconfigure(&[2]), "the learner may show what is committed first");
@@ -247,11 +247,11 @@ fn a_leader_with_a_learner_must_confirm_reads() {
 /// A campaign's vote requests were lost, so the old leader doesn't know the new term.
 #[test]
 fn a_vote_rejection_from_an_earlier_term_still_advances_the_commit_index() {
-    let mut group = Group::new();
-    let own_term = group.nodes[0].core.standing().term.0;
-    group.node(1).propose(b"a");
-    let appends = group.node(1).work();
-    let node = group.node(2);
+    let mut cell = Cell::new();
+    let own_term = cell.nodes[0].core.standing().term.0;
+    cell.node(1).propose(b"a");
+    let appends = cell.node(1).work();
+    let node = cell.node(2);
     appends.into_iter().filter(|append| append.to == 2).for_each(|append| node.core.step(append));
     node.work();
     let index = node.core.node.raft.raft_log.last_index();
@@ -275,29 +275,29 @@ fn a_vote_rejection_from_an_earlier_term_still_advances_the_commit_index() {
 /// Leaders of an earlier release send this.
 #[test]
 fn an_append_without_the_term_of_the_entry_before_is_ignored() {
-    let mut group = Group::new();
-    group.node(1).propose(b"a");
-    group.settle();
+    let mut cell = Cell::new();
+    cell.node(1).propose(b"a");
+    cell.settle();
     let entry = Entry { index: 51, term: 1, ..Default::default() };
     let mut append =
         Message { from: 1, to: 2, term: 1, index: 50, entries: vec![entry], commit: 51, ..Default::default() };
     append.set_msg_type(raft::eraftpb::MessageType::MsgAppend);
-    group.node(2).core.step(append);
-    group.node(1).propose(b"b");
-    group.settle();
-    group.ticks(1);
-    assert_eq!(group.nodes[1].applied, [data(b"a"), data(b"b")]);
+    cell.node(2).core.step(append);
+    cell.node(1).propose(b"b");
+    cell.settle();
+    cell.ticks(1);
+    assert_eq!(cell.nodes[1].applied, [data(b"a"), data(b"b")]);
 }
 
 #[test]
 fn entries_above_the_applied_index_are_not_trimmed() {
-    let mut group = Group::new();
-    group.node(2).applies = false;
-    group.node(1).propose(b"a");
-    group.settle();
-    group.ticks(1);
-    let term = group.nodes[0].core.standing().term.0;
-    let node = group.node(2);
+    let mut cell = Cell::new();
+    cell.node(2).applies = false;
+    cell.node(1).propose(b"a");
+    cell.settle();
+    cell.ticks(1);
+    let term = cell.nodes[0].core.standing().term.0;
+    let node = cell.node(2);
     // The leader's first entry was applied before.
     assert_eq!((node.committed.len(), node.core.trim(u64::MAX)), (1, Some(LogPoint { index: 1, term })));
     node.apply();
@@ -306,13 +306,13 @@ fn entries_above_the_applied_index_are_not_trimmed() {
 
 #[test]
 fn all_members_apply_proposals_in_order() {
-    let mut group = Group::new();
+    let mut cell = Cell::new();
     for command in [b"a", b"b", b"c"] {
-        group.node(1).propose(command);
-        group.settle();
+        cell.node(1).propose(command);
+        cell.settle();
     }
-    group.ticks(1);
-    for node in &group.nodes {
+    cell.ticks(1);
+    for node in &cell.nodes {
         assert_eq!(node.applied, [data(b"a"), data(b"b"), data(b"c")]);
     }
 }
@@ -320,18 +320,18 @@ fn all_members_apply_proposals_in_order() {
 #[test]
 fn with_queued_commands_the_next_append_carries_the_commit_index() {
     for (waiting, empty_appends) in [(None, 2), (Some(b"b"), 0)] {
-        let mut group = Group::new();
-        group.node(1).propose(b"a");
+        let mut cell = Cell::new();
+        cell.node(1).propose(b"a");
         let mut answers = Vec::new();
-        for append in group.node(1).work() {
-            let follower = group.node(append.to);
+        for append in cell.node(1).work() {
+            let follower = cell.node(append.to);
             follower.core.step(append);
             answers.extend(follower.work());
         }
         if let Some(command) = waiting {
-            group.node(1).propose(command);
+            cell.node(1).propose(command);
         }
-        let leader = group.node(1);
+        let leader = cell.node(1);
         leader.core.spare_commit_messages();
         answers.into_iter().for_each(|answer| leader.core.step(answer));
         assert_eq!(leader.core.committed(), 2, "the leader's first entry and the command");
@@ -344,20 +344,20 @@ fn with_queued_commands_the_next_append_carries_the_commit_index() {
 
 #[test]
 fn a_confirmed_read_is_answered_once_applied_even_when_leadership_is_lost_meanwhile() {
-    let mut group = Group::new();
-    group.node(1).applies = false;
-    group.node(1).propose(b"a");
-    group.settle();
-    let mut confirmed = group.node(1).barrier();
-    group.settle();
+    let mut cell = Cell::new();
+    cell.node(1).applies = false;
+    cell.node(1).propose(b"a");
+    cell.settle();
+    let mut confirmed = cell.node(1).barrier();
+    cell.settle();
     assert!(confirmed.try_recv().is_err(), "not applied yet");
     // Cut off: the next read can't be confirmed.
-    group.node(1).connected = false;
-    let mut open = group.node(1).barrier();
-    group.settle();
-    group.ticks(40);
-    assert!(!group.nodes[0].core.standing().is_leader, "a leader without a quorum steps down");
-    let node = group.node(1);
+    cell.node(1).connected = false;
+    let mut open = cell.node(1).barrier();
+    cell.settle();
+    cell.ticks(40);
+    assert!(!cell.nodes[0].core.standing().is_leader, "a leader without a quorum steps down");
+    let node = cell.node(1);
     node.core.abandon();
     assert!(matches!(open.try_recv(), Ok(Err(ProposeError::LeaderChanged | ProposeError::NoLeader))));
     node.apply();
@@ -367,108 +367,108 @@ fn a_confirmed_read_is_answered_once_applied_even_when_leadership_is_lost_meanwh
 
 #[test]
 fn commands_queued_on_a_deposed_leader_are_never_proposed() {
-    let mut group = Group::new();
-    group.node(1).connected = false;
-    group.ticks(40);
-    let leader = group.leader().expect("the others elect one");
-    group.node(1).propose(b"stale");
-    group.nodes[leader].propose(b"new");
-    group.settle();
-    group.node(1).core.abandon();
-    group.node(1).connected = true;
-    group.ticks(40);
-    for node in &group.nodes {
+    let mut cell = Cell::new();
+    cell.node(1).connected = false;
+    cell.ticks(40);
+    let leader = cell.leader().expect("the others elect one");
+    cell.node(1).propose(b"stale");
+    cell.nodes[leader].propose(b"new");
+    cell.settle();
+    cell.node(1).core.abandon();
+    cell.node(1).connected = true;
+    cell.ticks(40);
+    for node in &cell.nodes {
         assert_eq!(node.applied, [data(b"new")]);
     }
 }
 
 #[test]
 fn a_withdrawn_command_is_not_proposed_and_later_ones_are() {
-    let mut group = Group::new();
-    group.nodes.iter_mut().for_each(|node| node.core.hold_back(true));
+    let mut cell = Cell::new();
+    cell.nodes.iter_mut().for_each(|node| node.core.hold_back(true));
     for (proposal_id, command) in [(1, b"a"), (2, b"b"), (0, b"o"), (3, b"c")] {
-        group.node(1).core.propose(Pending { proposal_id, command: Bytes::from_static(command), change: None });
+        cell.node(1).core.propose(Pending { proposal_id, command: Bytes::from_static(command), change: None });
     }
-    group.settle();
-    group.node(1).core.withdraw(2);
-    group.nodes.iter_mut().for_each(|node| node.core.hold_back(false));
-    group.settle();
+    cell.settle();
+    cell.node(1).core.withdraw(2);
+    cell.nodes.iter_mut().for_each(|node| node.core.hold_back(false));
+    cell.settle();
     let pending = |command: &'static [u8]| Pending { proposal_id: 1, command: command.into(), change: None };
-    assert_eq!(group.nodes[0].applied, [entry_data(&[pending(b"o"), pending(b"c")])]);
+    assert_eq!(cell.nodes[0].applied, [entry_data(&[pending(b"o"), pending(b"c")])]);
 }
 
 #[test]
 fn a_follower_that_is_behind_takes_nothing_more_and_the_leader_stays() {
-    let mut group = Group::new();
-    let term = group.nodes[0].core.standing().term;
-    group.node(3).core.hold_back(true);
+    let mut cell = Cell::new();
+    let term = cell.nodes[0].core.standing().term;
+    cell.node(3).core.hold_back(true);
     for command in [b"a", b"b", b"c"] {
-        group.node(1).propose(command);
-        group.settle();
+        cell.node(1).propose(command);
+        cell.settle();
     }
-    group.ticks(50);
-    assert_eq!(group.nodes[2].core.standing(), Standing { leader: MemberId(1), term, is_leader: false });
-    assert_eq!((group.nodes[1].applied.len(), group.nodes[2].applied.len()), (3, 0));
-    group.node(3).core.hold_back(false);
-    group.ticks(10);
-    assert_eq!(group.nodes[2].applied, group.nodes[0].applied);
+    cell.ticks(50);
+    assert_eq!(cell.nodes[2].core.standing(), Standing { leader: MemberId(1), term, is_leader: false });
+    assert_eq!((cell.nodes[1].applied.len(), cell.nodes[2].applied.len()), (3, 0));
+    cell.node(3).core.hold_back(false);
+    cell.ticks(10);
+    assert_eq!(cell.nodes[2].applied, cell.nodes[0].applied);
 }
 
 #[test]
 fn a_leader_that_is_held_back_keeps_its_term_and_confirms_reads() {
-    let mut group = Group::new();
-    let term = group.nodes[0].core.standing().term;
-    group.node(1).core.hold_back(true);
-    group.node(1).propose(b"a");
-    let mut read = group.node(1).barrier();
-    group.ticks(50);
-    assert_eq!(group.nodes[0].core.standing(), Standing { leader: MemberId(1), term, is_leader: true });
+    let mut cell = Cell::new();
+    let term = cell.nodes[0].core.standing().term;
+    cell.node(1).core.hold_back(true);
+    cell.node(1).propose(b"a");
+    let mut read = cell.node(1).barrier();
+    cell.ticks(50);
+    assert_eq!(cell.nodes[0].core.standing(), Standing { leader: MemberId(1), term, is_leader: true });
     assert!(matches!(read.try_recv(), Ok(Ok(_))));
-    assert!(group.nodes[0].applied.is_empty());
-    group.node(1).core.hold_back(false);
-    group.settle();
-    assert_eq!(group.nodes[0].applied, [data(b"a")]);
+    assert!(cell.nodes[0].applied.is_empty());
+    cell.node(1).core.hold_back(false);
+    cell.settle();
+    assert_eq!(cell.nodes[0].applied, [data(b"a")]);
 }
 
 #[test]
 fn a_member_in_doubt_gets_back_what_it_had_acknowledged_and_lost() {
-    let mut group = Group::new();
-    let term = group.nodes[0].core.standing().term;
+    let mut cell = Cell::new();
+    let term = cell.nodes[0].core.standing().term;
     for command in [b"a", b"b", b"c"] {
-        group.node(1).propose(command);
-        group.settle();
+        cell.node(1).propose(command);
+        cell.settle();
     }
-    group.ticks(2);
+    cell.ticks(2);
     // Member 3 loses its whole log, while the leader still counts its acknowledgements.
-    group.nodes[2] = node_with(3, true);
-    group.node(2).connected = false;
-    group.node(1).propose(b"d");
-    group.settle();
-    assert!(group.nodes[2].core.doubt.is_some());
-    group.node(3).core.node.campaign().unwrap();
-    group.ticks(30);
-    assert_eq!(group.nodes[2].applied, group.nodes[0].applied);
-    assert_eq!(group.nodes[2].applied.len(), 4);
-    assert!(group.nodes[2].core.doubt.is_none());
-    assert_eq!(group.nodes[0].core.standing(), Standing { leader: MemberId(1), term, is_leader: true });
+    cell.nodes[2] = node_with(3, true);
+    cell.node(2).connected = false;
+    cell.node(1).propose(b"d");
+    cell.settle();
+    assert!(cell.nodes[2].core.doubt.is_some());
+    cell.node(3).core.node.campaign().unwrap();
+    cell.ticks(30);
+    assert_eq!(cell.nodes[2].applied, cell.nodes[0].applied);
+    assert_eq!(cell.nodes[2].applied.len(), 4);
+    assert!(cell.nodes[2].core.doubt.is_none());
+    assert_eq!(cell.nodes[0].core.standing(), Standing { leader: MemberId(1), term, is_leader: true });
 }
 
 #[test]
 fn a_member_in_doubt_does_not_vote() {
-    let mut group = Group::new();
-    group.node(1).propose(b"a");
-    group.settle();
-    group.ticks(2);
-    group.nodes[2] = node_with(3, true);
-    group.node(1).connected = false;
-    group.ticks(100);
-    assert_eq!(group.leader(), None);
+    let mut cell = Cell::new();
+    cell.node(1).propose(b"a");
+    cell.settle();
+    cell.ticks(2);
+    cell.nodes[2] = node_with(3, true);
+    cell.node(1).connected = false;
+    cell.ticks(100);
+    assert_eq!(cell.leader(), None);
     // The leader returns and brings member 3 up to date. After that, its vote counts.
-    group.node(1).connected = true;
-    group.ticks(100);
-    assert!(group.leader().is_some() && group.nodes[2].core.doubt.is_none());
-    let leader = group.leader().unwrap();
-    group.nodes[if leader == 2 { 0 } else { leader }].connected = false;
-    group.ticks(100);
-    assert!(group.leader().is_some());
+    cell.node(1).connected = true;
+    cell.ticks(100);
+    assert!(cell.leader().is_some() && cell.nodes[2].core.doubt.is_none());
+    let leader = cell.leader().unwrap();
+    cell.nodes[if leader == 2 { 0 } else { leader }].connected = false;
+    cell.ticks(100);
+    assert!(cell.leader().is_some());
 }

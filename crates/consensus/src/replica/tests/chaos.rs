@@ -162,14 +162,14 @@ impl World {
     /// A member is added, promoted or removed, as long as enough are left.
     fn change(&mut self) {
         let Some(leader) = self.cluster.leading() else { return };
-        let group = self.cluster.node(leader).consensus.shared.group.lock().clone();
-        let voters = group.conf_state.voters.len();
+        let cell = self.cluster.node(leader).consensus.shared.cell.lock().clone();
+        let voters = cell.conf_state.voters.len();
         match voters {
             1 if self.alone == self.grown => self.alone += 1,
             2.. if self.alone > self.grown => self.grown += 1,
             _ => {}
         }
-        let ids: Vec<u64> = group.members.iter().map(|member| member.id.0).collect();
+        let ids: Vec<u64> = cell.members.iter().map(|member| member.id.0).collect();
         let any = ids[self.rng.random_range(0..ids.len())];
         let command = match self.rng.random_range(0..3) {
             0 if ids.len() < 5 && self.members.len() < 12 => {
@@ -181,7 +181,7 @@ impl World {
                 Command::MemberAdd(write::MemberAdd { member: Some(member_message(&added)), ..Default::default() })
             }
             1 if voters > 1 => Command::MemberRemove(write::MemberRemove { id: any }),
-            _ => match group.conf_state.learners.first() {
+            _ => match cell.conf_state.learners.first() {
                 Some(id) => Command::MemberPromote(write::MemberPromote { id: *id }),
                 None => return,
             },
@@ -241,9 +241,9 @@ impl World {
         }
         let leader = self.cluster.leader();
         self.cluster.put(leader, "last");
-        let group = self.cluster.node(leader).consensus.shared.group.lock().clone();
+        let cell = self.cluster.node(leader).consensus.shared.cell.lock().clone();
         // Drop nodes that were never added, or never learned of their removal.
-        self.cluster.nodes.retain(|id, _| group.members.iter().any(|member| member.id.0 == *id));
+        self.cluster.nodes.retain(|id, _| cell.members.iter().any(|member| member.id.0 == *id));
         self.cluster.assert_same();
         for (id, node) in &self.cluster.nodes {
             assert_eq!(node.reason, None, "member {id}");

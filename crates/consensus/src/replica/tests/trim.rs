@@ -20,7 +20,7 @@ fn from_files(config: &mut ConsensusConfig) {
 }
 
 /// Members whose upkeep has not run yet.
-fn group(members: u64) -> (Cluster, u64) {
+fn cell(members: u64) -> (Cluster, u64) {
     let mut cluster = Cluster::empty();
     cluster.raft_log_bytes = LOG_BYTES;
     for id in 1..=members {
@@ -59,7 +59,7 @@ fn catches_up(mut cluster: Cluster, leader: u64, behind: u64, reads: usize) -> b
 #[test]
 fn a_member_joins_while_the_leader_trims_its_log() {
     let joins = |reads| {
-        let (mut cluster, leader) = group(1);
+        let (mut cluster, leader) = cell(1);
         let added = Member { is_learner: true, ..member(2) };
         let add = write::MemberAdd { member: Some(member_message(&added)), ..Default::default() };
         cluster.ask(leader, Command::MemberAdd(add)).unwrap();
@@ -73,7 +73,7 @@ fn a_member_joins_while_the_leader_trims_its_log() {
 #[test]
 fn a_follower_returns_while_the_leader_trims_its_log() {
     let returns = |reads| {
-        let (mut cluster, leader) = group(3);
+        let (mut cluster, leader) = cell(3);
         let behind = leader % 3 + 1;
         cluster.cut_off(behind, true);
         // Fill the window of in-flight appends, so that the leader stops sending.
@@ -88,7 +88,7 @@ fn a_follower_returns_while_the_leader_trims_its_log() {
 /// When raft campaigns, it reads all entries above its applied index, and that index lags behind the apply thread.
 #[test]
 fn a_follower_campaigns_right_after_its_log_became_too_long() {
-    let (mut cluster, leader) = group(3);
+    let (mut cluster, leader) = cell(3);
     write_much(&mut cluster, leader);
     cluster.ticks(2);
     let follower = leader % 3 + 1;

@@ -12,7 +12,7 @@ fn the_smaller_side_is_turned_away() {
     let leader = cluster.leader();
     cluster.ticks(2);
     let consensus = &cluster.node(leader).consensus;
-    assert!(consensus.turned_away().is_empty(), "a healthy group turns nobody away");
+    assert!(consensus.turned_away().is_empty(), "a healthy cell turns nobody away");
     let (own, own_rank) = (consensus.past(), consensus.past().rank);
     let restored = |rank| Past { restored: "backup".into(), committed: Position(99), term: own.term, rank };
     let (larger, smaller) = (Rank { voters: 5, ..own_rank }, Rank { voters: 1, ..own_rank });

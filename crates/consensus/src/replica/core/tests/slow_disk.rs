@@ -4,7 +4,7 @@ use super::*;
 
 /// Three members and their pending writes, each with its completion tick and the messages to send afterwards.
 struct Slow {
-    group: Group,
+    cell: Cell,
     /// Ticks that each member's syncs take.
     delays: [u64; 3],
     /// The append at which the first member's disk hangs.
@@ -15,25 +15,25 @@ struct Slow {
 
 impl Slow {
     fn new() -> Self {
-        Self { group: Group::new(), delays: [0; 3], hangs_at: |_| false, writing: Default::default(), now: 0 }
+        Self { cell: Cell::new(), delays: [0; 3], hangs_at: |_| false, writing: Default::default(), now: 0 }
     }
 
     /// Advances one tick, and processes all resulting work.
     fn tick(&mut self) {
         self.now += 1;
-        self.group.nodes.iter_mut().for_each(|node| node.core.tick());
+        self.cell.nodes.iter_mut().for_each(|node| node.core.tick());
         for _ in 0..200 {
             let messages: Vec<_> = (0..3).flat_map(|at| self.work(at)).collect();
             if messages.is_empty() {
                 return;
             }
-            messages.into_iter().for_each(|message| self.group.node(message.to).core.step(message));
+            messages.into_iter().for_each(|message| self.cell.node(message.to).core.step(message));
         }
         panic!("never quiet");
     }
 
     fn work(&mut self, at: usize) -> Vec<Message> {
-        let (node, writing) = (&mut self.group.nodes[at], &mut self.writing[at]);
+        let (node, writing) = (&mut self.cell.nodes[at], &mut self.writing[at]);
         let mut messages = Vec::new();
         while let Some((_, number, held)) = writing.pop_front_if(|(until, _, _)| *until <= self.now) {
             messages.extend(held);
@@ -66,12 +66,12 @@ impl Slow {
 
     /// Proposes a command, and waits up to `ticks` for the leader to apply it.
     fn write(&mut self, ticks: usize) -> bool {
-        let Some(leader) = self.group.leader() else { return false };
-        let before = self.group.nodes[leader].applied.len();
-        self.group.nodes[leader].propose(b"x");
+        let Some(leader) = self.cell.leader() else { return false };
+        let before = self.cell.nodes[leader].applied.len();
+        self.cell.nodes[leader].propose(b"x");
         for _ in 0..ticks {
             self.tick();
-            if self.group.nodes[leader].applied.len() > before {
+            if self.cell.nodes[leader].applied.len() > before {
                 return true;
             }
         }
@@ -86,7 +86,7 @@ fn a_leader_stays_and_writes_when_all_disks_are_slow() {
         slow.delays = delays;
         for _ in 0..20 {
             assert!(slow.write(80), "{delays:?}");
-            assert_eq!(slow.group.leader(), Some(0), "{delays:?}");
+            assert_eq!(slow.cell.leader(), Some(0), "{delays:?}");
         }
     }
 }
@@ -96,10 +96,10 @@ fn a_leader_is_elected_when_all_disks_are_slow() {
     for seed in 0..10 {
         let mut slow = Slow::new();
         slow.delays = [12, 14, 13];
-        slow.group.nodes.iter_mut().for_each(|node| node.core.config.seed += 10 * seed);
-        slow.group.nodes[0].core.stand_aside(true);
+        slow.cell.nodes.iter_mut().for_each(|node| node.core.config.seed += 10 * seed);
+        slow.cell.nodes[0].core.stand_aside(true);
         slow.ticks(150);
-        assert!(slow.group.leader().is_some() && slow.write(80), "seed {seed}");
+        assert!(slow.cell.leader().is_some() && slow.write(80), "seed {seed}");
     }
 }
 
@@ -110,11 +110,11 @@ fn a_leader_with_a_slow_disk_hands_over_to_a_healthy_member() {
         slow.delays[0] = delay;
         slow.write(1);
         slow.ticks(14);
-        assert!(slow.group.leader().is_some_and(|leader| leader != 0), "syncs of {delay} ticks");
+        assert!(slow.cell.leader().is_some_and(|leader| leader != 0), "syncs of {delay} ticks");
         for _ in 0..20 {
             assert!(slow.write(2), "syncs of {delay} ticks");
         }
-        assert_ne!(slow.group.leader(), Some(0), "it doesn't take the leadership back");
+        assert_ne!(slow.cell.leader(), Some(0), "it doesn't take the leadership back");
     }
 }
 
@@ -126,11 +126,11 @@ fn a_leader_whose_disk_hangs_on_a_membership_change_hands_over() {
     slow.hangs_at = |append| append.sync && append.entries.is_empty();
     let mut change = raft::eraftpb::ConfChange { node_id: 4, ..Default::default() };
     change.set_change_type(raft::eraftpb::ConfChangeType::AddLearnerNode);
-    slow.group.nodes[0].core.node.propose_conf_change(b"change".to_vec(), change).unwrap();
+    slow.cell.nodes[0].core.node.propose_conf_change(b"change".to_vec(), change).unwrap();
     slow.tick();
     assert!(!slow.write(5), "the leader can't apply it");
     slow.ticks(12);
-    assert!(slow.group.leader().is_some_and(|leader| leader != 0));
+    assert!(slow.cell.leader().is_some_and(|leader| leader != 0));
     assert!(slow.write(2));
 }
 
@@ -145,7 +145,7 @@ fn a_leader_whose_disk_hangs_after_a_write_hands_over() {
     slow.ticks(3);
     slow.write(1);
     slow.ticks(13);
-    assert!(slow.group.leader().is_some_and(|leader| leader != 0));
+    assert!(slow.cell.leader().is_some_and(|leader| leader != 0));
     assert!(slow.write(2));
 }
 
@@ -153,10 +153,10 @@ fn a_leader_whose_disk_hangs_after_a_write_hands_over() {
 #[test]
 fn a_leader_that_applies_nothing_hands_over_to_a_follower_that_does() {
     let mut slow = Slow::new();
-    slow.group.nodes[0].applies = false;
+    slow.cell.nodes[0].applies = false;
     assert!(!slow.write(2));
     slow.ticks(14);
-    assert!(slow.group.leader().is_some_and(|leader| leader != 0));
+    assert!(slow.cell.leader().is_some_and(|leader| leader != 0));
     assert!(slow.write(2));
 }
 
@@ -164,9 +164,9 @@ fn a_leader_that_applies_nothing_hands_over_to_a_follower_that_does() {
 #[test]
 fn a_leader_stays_while_nobody_applies_anything() {
     let mut slow = Slow::new();
-    slow.group.nodes.iter_mut().for_each(|node| node.applies = false);
+    slow.cell.nodes.iter_mut().for_each(|node| node.applies = false);
     assert!(!slow.write(50));
-    assert_eq!(slow.group.leader(), Some(0));
+    assert_eq!(slow.cell.leader(), Some(0));
 }
 
 /// The log thread's queue is bounded, and the replica thread waits when it is full.
@@ -176,6 +176,6 @@ fn responses_do_not_pile_up_while_a_disk_hangs() {
     slow.delays[1] = 10_000;
     assert!(slow.write(5));
     slow.ticks(400);
-    assert_eq!(slow.group.leader(), Some(0));
+    assert_eq!(slow.cell.leader(), Some(0));
     assert!(slow.writing[1].len() < 150, "{} appends wait", slow.writing[1].len());
 }

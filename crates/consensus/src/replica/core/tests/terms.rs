@@ -5,7 +5,7 @@ use super::*;
 /// A moment in 2026, in seconds since 1970.
 const NOW: u64 = 1_790_000_000;
 
-impl Group {
+impl Cell {
     /// Lets time pass until a member leads. Returns its term.
     fn elect(&mut self) -> u64 {
         for _ in 0..100 {
@@ -29,40 +29,40 @@ impl Group {
 
 #[test]
 fn a_rolled_back_cell_never_reuses_a_term() {
-    let mut group = Group::new();
-    group.node(1).propose(b"a");
-    group.settle();
-    let saved: Vec<_> = group.nodes.iter().map(Node::saved_disk).collect();
-    group.node(1).connected = false;
-    let used = group.elect();
-    group.put_back(saved);
+    let mut cell = Cell::new();
+    cell.node(1).propose(b"a");
+    cell.settle();
+    let saved: Vec<_> = cell.nodes.iter().map(Node::saved_disk).collect();
+    cell.node(1).connected = false;
+    let used = cell.elect();
+    cell.put_back(saved);
     // The members' clocks don't advance.
-    let again = group.elect();
+    let again = cell.elect();
     assert_ne!(used, again);
     for at in 0..3 {
-        let log = &group.nodes[at].core.node.raft.raft_log;
+        let log = &cell.nodes[at].core.node.raft.raft_log;
         assert_eq!(log.last_term(), again, "whoever stands for election tells its own term");
     }
 }
 
 #[test]
 fn a_term_says_when_its_leader_was_elected() {
-    let mut group = Group::new();
-    group.nodes.iter_mut().for_each(|node| node.core.set_now(NOW));
-    group.node(1).connected = false;
-    let term = group.elect();
+    let mut cell = Cell::new();
+    cell.nodes.iter_mut().for_each(|node| node.core.set_now(NOW));
+    cell.node(1).connected = false;
+    let term = cell.elect();
     assert!(Term(term).elected_at().is_some_and(|at| (NOW..NOW + 2).contains(&at)), "{term}");
 }
 
 #[test]
 fn a_leadership_transfer_uses_a_unique_term() {
-    let mut group = Group::new();
-    let before = group.nodes[0].core.standing().term.0;
-    group.nodes.iter_mut().for_each(|node| node.core.set_now(NOW));
-    group.node(1).core.move_leader(MemberId(2));
-    group.ticks(2);
-    assert_eq!(group.leader(), Some(1));
-    let term = group.nodes[1].core.standing().term.0;
+    let mut cell = Cell::new();
+    let before = cell.nodes[0].core.standing().term.0;
+    cell.nodes.iter_mut().for_each(|node| node.core.set_now(NOW));
+    cell.node(1).core.move_leader(MemberId(2));
+    cell.ticks(2);
+    assert_eq!(cell.leader(), Some(1));
+    let term = cell.nodes[1].core.standing().term.0;
     assert!(term > before && term >> 20 >= NOW, "{term}");
 }
 
@@ -70,7 +70,7 @@ fn a_leadership_transfer_uses_a_unique_term() {
 #[test]
 fn the_only_voter_takes_a_new_term_too() {
     let members = vec![Member { id: MemberId(1), ..Default::default() }];
-    let alone = crate::machine::Group { conf_state: conf_state_of(&members), members, removed: Vec::new() };
+    let alone = crate::machine::Cell { conf_state: conf_state_of(&members), members, removed: Vec::new() };
     let terms = [7, 8].map(|seed| {
         let mut node = node(1);
         node.core.config.seed = seed;

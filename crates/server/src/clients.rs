@@ -1,0 +1,5 @@
+//! The client ports: accepts connections and passes their requests to the gateway.
+
+pub(crate) mod connection;
+pub(crate) mod front;
+pub(crate) mod listener;

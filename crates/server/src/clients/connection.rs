@@ -1,0 +1,366 @@
+//! Serves one client connection, from its first byte until it closes.
+
+mod unread;
+
+use std::convert::Infallible;
+use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::header::{CONNECTION, EXPECT};
+use http::{HeaderValue, Request};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::SockRef;
+use tailwater_gateway::{OverTls, PeerIdentity};
+use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
+use tailwater_tls::{Accepted, Arrival, Door};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::sync::watch;
+
+use self::unread::Unread;
+use crate::clients::front::Front;
+use crate::clients::listener::Surface;
+
+/// HTTP/2 flow control windows: the unread bytes that a client may send per stream and per connection.
+const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// Maximum size of a request's headers. It leaves room for a token of several kilobytes.
+const HEADERS_BYTES_MAX: u32 = 64 * 1024;
+/// Timeout for the first bytes of a connection, which identify the protocol. grpc-go has the same limit.
+const HELLO_MAX: Duration = Duration::from_secs(120);
+/// Protocol detection stops reading a request's first line after this many bytes.
+const FIRST_LINE_MAX: usize = 4096;
+/// Maximum number of unsent bytes that the kernel queues. If a client stops reading, only this much waits in the kernel
+/// instead of a whole send buffer.
+const UNSENT_BYTES: u32 = 32 * 1024;
+
+/// Settings for client connections.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConnectionLimits {
+    /// Age at which a connection is shut down gracefully, with 10% jitter either way. Zero means never.
+    pub(crate) age_max: Duration,
+    /// How long calls may continue after the connection has reached `age_max`.
+    pub(crate) age_grace: Duration,
+    /// Maximum number of concurrent calls per connection. `u32::MAX` means no limit.
+    pub(crate) streams_max: u32,
+    pub(crate) keepalive: Keepalive,
+    /// Whether the common name in a client's certificate identifies the user.
+    pub(crate) has_named_users: bool,
+}
+
+/// How often the server pings clients, and how often clients may ping the server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Keepalive {
+    /// Minimum interval between a client's pings. Zero means no limit.
+    pub(crate) pings_apart: Duration,
+    /// The server pings a client that has been idle for this long. Zero means never.
+    pub(crate) interval: Duration,
+    /// How long the client has to answer a ping.
+    pub(crate) timeout: Duration,
+}
+
+/// Signals to connections that the server is draining.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Draining {
+    #[default]
+    No,
+    /// Connections shut down at random times within this period, not all at once.
+    Within(Duration),
+}
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(
+    front: Front,
+    surface: Surface,
+    limits: ConnectionLimits,
+    mut draining: watch::Receiver<Draining>,
+    (door, stream, peer): (Door, impl Arrival, SocketAddr),
+) {
+    let share = front.share_for_socket();
+    if let Some(share) = &share
+        && let Err(error) = bound_socket(&stream, share.bytes())
+    {
+        tracing::debug!(%error, "the buffers of a connection keep their size");
+    }
+    let entered = tokio::select! {
+        entered = stream.enter(&door, peer) => entered,
+        _ = drained(&mut draining) => return,
+    };
+    let (stream, certificate) = match entered {
+        Ok(Accepted { stream, peer }) => (stream, peer),
+        Err(rejected) => return rejected.log_client(),
+    };
+    let is_secure = stream.is_secure();
+    let named = certificate.filter(|certificate| limits.has_named_users && !certificate.common_name.is_empty());
+    let identity = PeerIdentity { common_name: named.map(|certificate| certificate.common_name.into()) };
+    let chance = RandomState::new().hash_one(peer);
+    let hello = tokio::select! {
+        hello = tokio::time::timeout(HELLO_MAX, hello(stream)) => hello,
+        _ = drained(&mut draining) => return,
+    };
+    let (stream, protocol) = match hello {
+        Ok(Ok(hello)) => hello,
+        Ok(Err(error)) => return tracing::debug!(%error, "connection ended before it began"),
+        Err(_) => return tracing::debug!("closed a connection that said nothing"),
+    };
+    if matches!(protocol, Protocol::Http2) && (front.is_shut() || matches!(surface, Surface::Full)) {
+        return tracing::debug!("turned a connection away: this node can't answer yet, or has no room");
+    }
+    let end = End { limits, draining, chance, end_streams: || front.end_streams_of(peer) };
+    let answering = Answering { front: Arc::new(front.clone()), surface, peer, is_secure, identity };
+    match protocol {
+        Protocol::Other => tracing::debug!("closed a connection that speaks no HTTP"),
+        Protocol::Http2 => end.serve(pin!(Connection::new(stream, limits.http2(), answering))).await,
+        Protocol::Http1(read) => {
+            let answering = Arc::new(answering);
+            let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+                let may_wait = request.headers().contains_key(EXPECT);
+                let answer = answering.answer(request.map(|body| Body::new(Unread::new(body, may_wait))));
+                async move {
+                    let mut response = answer.await;
+                    if may_wait && !response.status().is_success() {
+                        // The client may or may not send its body now, so the start of the next request would be
+                        // ambiguous.
+                        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                    }
+                    Ok::<_, Infallible>(response)
+                }
+            });
+            let (reading, writing) = tokio::io::split(stream);
+            let stream = tokio::io::join(std::io::Cursor::new(read).chain(reading), writing);
+            let mut builder = http1::Builder::new();
+            // Clients keep idle connections in pools, for as long as they like.
+            builder.timer(TokioTimer::new()).header_read_timeout(None);
+            end.serve(pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades())).await;
+        }
+    }
+}
+
+/// Answers the requests of one connection.
+struct Answering {
+    front: Arc<Front>,
+    surface: Surface,
+    peer: SocketAddr,
+    is_secure: bool,
+    identity: PeerIdentity,
+}
+
+impl Answering {
+    fn answer(&self, mut request: Request<Body>) -> Call<Body> {
+        request.extensions_mut().insert(self.peer);
+        if self.is_secure {
+            request.extensions_mut().insert(OverTls);
+        }
+        request.extensions_mut().insert(self.identity.clone());
+        let (front, surface) = (self.front.clone(), self.surface);
+        // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
+        Box::pin(async move {
+            match surface {
+                Surface::Client => front.serve(request).await,
+                Surface::Grpc => front.serve_one(request, true).await,
+                Surface::Http => front.serve_one(request, false).await,
+                Surface::Metrics => front.serve_metrics(request).await,
+                Surface::Full => front.serve_full(request).await,
+            }
+        })
+    }
+}
+
+impl Service<Body> for Answering {
+    fn call(&self, request: Request<Incoming>) -> Call<Body> {
+        self.answer(request.map(Body::new))
+    }
+}
+
+/// The protocol that a client uses.
+enum Protocol {
+    Http2,
+    /// HTTP/1.1, with the bytes already read.
+    Http1(Vec<u8>),
+    /// An unsupported protocol. Like etcd, the server sends no response.
+    Other,
+}
+
+/// Reads enough bytes to detect the protocol. HTTP/2 starts with its preface, HTTP/1 with a request line that contains
+/// the version.
+async fn hello<S: AsyncRead + Unpin>(mut stream: S) -> std::io::Result<(S, Protocol)> {
+    let mut read = [0; PREFACE.len()];
+    let mut len = 0;
+    while len < read.len() {
+        let more = stream.read(&mut read[len..]).await?;
+        len += more;
+        if more == 0 || read[..len] != PREFACE[..len] {
+            let protocol = first_line(&mut stream, read[..len].to_vec()).await?;
+            return Ok((stream, protocol));
+        }
+    }
+    Ok((stream, Protocol::Http2))
+}
+
+async fn first_line<S: AsyncRead + Unpin>(stream: &mut S, mut read: Vec<u8>) -> std::io::Result<Protocol> {
+    loop {
+        if let Some(end) = read.iter().position(|byte| *byte == b'\n') {
+            let version = read[..end].trim_ascii_end().rsplit(|byte| *byte == b' ').next();
+            let is_known = version.is_some_and(|version| version.starts_with(b"HTTP/1."));
+            return Ok(if is_known { Protocol::Http1(read) } else { Protocol::Other });
+        }
+        // Leave a truncated or overlong line to the HTTP/1 parser.
+        if read.len() >= FIRST_LINE_MAX || stream.read_buf(&mut read).await? == 0 {
+            return Ok(Protocol::Http1(read));
+        }
+    }
+}
+
+/// A connection that supports graceful shutdown.
+trait Serving: Future<Output = Result<(), Self::Error>> {
+    type Error: std::fmt::Debug;
+
+    /// Finishes the calls in progress and accepts no new ones.
+    fn graceful_shutdown(self: Pin<&mut Self>);
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Serving for Connection<IO, Answering, Body> {
+    type Error = ConnectionError;
+
+    fn graceful_shutdown(self: Pin<&mut Self>) {
+        Connection::graceful_shutdown(self.get_mut());
+    }
+}
+
+/// HTTP/1 connections can be upgraded to websockets.
+impl<IO, S> Serving for http1::UpgradeableConnection<IO, S>
+where
+    IO: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
+    S: hyper::service::HttpService<hyper::body::Incoming, ResBody = Body>,
+    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    type Error = hyper::Error;
+
+    fn graceful_shutdown(self: Pin<&mut Self>) {
+        http1::UpgradeableConnection::graceful_shutdown(self);
+    }
+}
+
+/// Decides when a connection shuts down.
+struct End<F> {
+    limits: ConnectionLimits,
+    draining: watch::Receiver<Draining>,
+    /// A random number per connection, used for jitter.
+    chance: u64,
+    /// Ends the connection's watches.
+    end_streams: F,
+}
+
+impl<F: FnOnce()> End<F> {
+    /// Serves until the client disconnects, the server drains, or the connection reaches its maximum age.
+    async fn serve<C: Serving>(mut self, mut connection: Pin<&mut C>) {
+        let grace = tokio::select! {
+            ended = connection.as_mut() => return report(ended),
+            within = drained(&mut self.draining) => {
+                // Add jitter so that clients don't all reconnect at the same moment.
+                tokio::select! {
+                    ended = connection.as_mut() => return report(ended),
+                    () = tokio::time::sleep(part_of(within, self.chance)) => {}
+                }
+                // Remaining clients are disconnected when the server's own grace period ends.
+                Duration::MAX
+            }
+            () = grown_old(self.limits.age_max, self.chance) => self.limits.age_grace,
+        };
+        // On HTTP/2, send GOAWAY first, so that the client opens its next stream elsewhere. End the watches only after
+        // that, or the client would resume them on this connection.
+        connection.as_mut().graceful_shutdown();
+        (self.end_streams)();
+        tokio::select! {
+            ended = connection.as_mut() => report(ended),
+            () = tokio::time::sleep(grace) => tracing::debug!("closed a connection whose calls outlived its age"),
+        }
+    }
+}
+
+fn report<E: std::fmt::Debug>(ended: Result<(), E>) {
+    if let Err(error) = ended {
+        tracing::debug!(?error, "connection failed");
+    }
+}
+
+fn bound_socket(stream: &impl AsFd, bytes: usize) -> std::io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_send_buffer_size(bytes)?;
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES)
+}
+
+/// Waits until the server drains or is dropped. Returns the period over which connections should shut down.
+async fn drained(draining: &mut watch::Receiver<Draining>) -> Duration {
+    match draining.wait_for(|draining| matches!(draining, Draining::Within(_))).await.as_deref() {
+        Ok(Draining::Within(within)) => *within,
+        Ok(Draining::No) | Err(_) => Duration::ZERO,
+    }
+}
+
+async fn grown_old(age_max: Duration, chance: u64) {
+    if age_max.is_zero() {
+        std::future::pending::<()>().await;
+    }
+    // Use 90% to 110% of the age, so that connections opened together don't close together.
+    tokio::time::sleep(age_max * 9 / 10 + part_of(age_max / 5, chance)).await;
+}
+
+/// Returns a fraction of `whole`, chosen by the connection's random number.
+fn part_of(whole: Duration, chance: u64) -> Duration {
+    whole * u32::try_from(chance % 1000).expect("below 1000") / 1000
+}
+
+impl ConnectionLimits {
+    fn http2(&self) -> tailwater_http2::Config {
+        tailwater_http2::Config {
+            stream_window_bytes: STREAM_WINDOW_BYTES,
+            connection_window_bytes: CONNECTION_WINDOW_BYTES,
+            streams_max: self.streams_max,
+            headers_bytes_max: HEADERS_BYTES_MAX,
+            pings_apart: self.keepalive.pings_apart,
+            keepalive_interval: self.keepalive.interval,
+            keepalive_timeout: self.keepalive.timeout,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn protocol_is_detected_from_the_first_bytes() {
+        for (sent, is_http2) in [
+            (&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nmore"[..], Some(true)),
+            (b"PRINT / HTTP/1.1\r\n\r\n", Some(false)),
+            (b"GET / HTTP/1.0\nmore", Some(false)),
+            (b"PRI", Some(false)),
+            (b"", Some(false)),
+            (b"HELO there\r\n", None),
+            (b"PRI * HTTP/2.0\r\n\r\nno preface", None),
+        ] {
+            let (_, protocol) = hello(sent).await.expect("what was sent can be read");
+            match protocol {
+                Protocol::Http2 => assert_eq!(is_http2, Some(true)),
+                Protocol::Http1(read) => {
+                    assert!(is_http2 == Some(false) && sent.starts_with(&read) && read.len() >= sent.len().min(4));
+                }
+                Protocol::Other => assert_eq!(is_http2, None),
+            }
+        }
+    }
+
+    #[test]
+    fn jitter_stays_within_the_period() {
+        let whole = Duration::from_secs(10);
+        assert_eq!(part_of(whole, 0), Duration::ZERO);
+        assert_eq!(part_of(whole, 1999), Duration::from_millis(9990));
+        assert!(part_of(whole, u64::MAX) < whole);
+    }
+}

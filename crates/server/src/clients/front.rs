@@ -1,0 +1,300 @@
+//! Routes requests from the listeners to the gateway. While there is no gateway, responds with the reason.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::{Mutex, RwLock};
+use tailwater_fanout::SocketShare;
+use tailwater_gateway::{AccessControl, Code, Forwarder, Gateway, tell_whether_ready};
+use tailwater_transport::{Description, LinkConfig};
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::metrics::{exposition, histogram, process};
+use crate::status::{self, Status};
+use crate::survey::{Asking, Door, Doors, Lately, ask_all};
+use crate::ui::{self, Surveying, Ui};
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
+
+/// Limits for the survey that `/ui` runs every second: the timeout per node, the total timeout, and the number of
+/// nodes.
+const PATIENCE: Duration = Duration::from_millis(700);
+const PATIENCE_IN_ALL: Duration = Duration::from_millis(900);
+const NODES_MAX: usize = 256;
+
+/// Handles HTTP requests from clients, operators and probes. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Front {
+    gateway: Arc<RwLock<Option<Gateway>>>,
+    /// Forwards calls if this node has no store.
+    forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
+    /// Responds while there is no gateway, which is always the case on a member that serves no clients.
+    plain: Arc<dyn Plain>,
+    /// Whether new HTTP/2 connections are rejected.
+    is_shut: Arc<AtomicBool>,
+    description: Arc<OnceLock<Describe>>,
+    /// `--reported-version`.
+    version: String,
+    ui: Ui,
+    metrics: PrometheusHandle,
+}
+
+/// Returns the current description of this process.
+type Describe = Box<dyn Fn() -> Description + Send + Sync>;
+
+/// Health and metrics of a process that has no gateway.
+pub(crate) trait Plain: Send + Sync {
+    /// Returns the status code and message with which calls are rejected.
+    fn unserved(&self) -> (Code, String);
+
+    /// Returns the reason why this process is not ready, if any.
+    fn unready(&self) -> Option<String>;
+
+    /// The problem, even if calls are still served.
+    fn unhealthy(&self) -> Option<String> {
+        self.unready()
+    }
+
+    /// Updates the gauges that are sampled on each scrape.
+    fn refresh_gauges(&self) {}
+}
+
+impl Front {
+    /// Creates a front without a gateway. The surveys for `/ui` run on `control`.
+    pub(crate) fn new(plain: Arc<dyn Plain>, metrics: PrometheusHandle, config: &Config, control: &Handle) -> Self {
+        let gateway: Arc<RwLock<Option<Gateway>>> = Arc::default();
+        let description = Arc::default();
+        let opened = gateway.clone();
+        let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
+        let ui = Ui::new(config.name.clone(), surveyor(config, &description), is_open, control.clone());
+        let version = config.reported_version.clone();
+        Self { gateway, forwarder: Arc::default(), plain, is_shut: Arc::default(), description, version, ui, metrics }
+    }
+
+    /// Starts serving `/status`.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub(crate) fn describe_with(&self, describe: impl Fn() -> Description + Send + Sync + 'static) {
+        assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");
+    }
+
+    /// Sets whether new HTTP/2 connections are rejected. A client considers a connection healthy after the HTTP/2
+    /// handshake and sends it a share of its calls. Only a failed connection makes the client use another endpoint.
+    pub(crate) fn shut(&self, is_shut: bool) {
+        self.is_shut.store(is_shut, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_shut(&self) -> bool {
+        self.is_shut.load(Ordering::Relaxed)
+    }
+
+    /// Starts routing requests to `gateway`.
+    pub(crate) fn open(&self, gateway: Gateway) {
+        *self.gateway.write() = Some(gateway);
+    }
+
+    /// Starts forwarding calls. JSON calls are also forwarded if `json` provides access rules for them.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub(crate) fn forward(&self, forwarder: Forwarder, json: Option<AccessControl>) {
+        assert!(self.forwarder.set((forwarder, json)).is_ok(), "a process forwards in one way");
+    }
+
+    /// Returns a function that renders the body of `/metrics`.
+    pub(crate) fn render_metrics(&self) -> impl Fn() -> String + Send + Sync + 'static {
+        let metrics = self.metrics.clone();
+        move || exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
+    }
+
+    /// Reserves memory for the send buffer of a new connection, if this node has a budget for it.
+    pub(crate) fn share_for_socket(&self) -> Option<SocketShare> {
+        self.gateway.read().as_ref().map(Gateway::share_for_socket)
+    }
+
+    /// Ends the watches and `/ui` event streams of a client connection.
+    pub(crate) fn end_streams_of(&self, peer: SocketAddr) {
+        self.ui.end_streams_of(peer);
+        if let Some(gateway) = &*self.gateway.read() {
+            gateway.end_streams_of(peer);
+        }
+    }
+
+    /// Answers a client's request.
+    pub(crate) async fn serve(&self, request: Request<Body>) -> Response<Body> {
+        let gateway = self.gateway.read().clone();
+        if let Some(seen) = self.overview(&request, gateway.as_ref().is_some_and(|gateway| gateway.admits(&request))) {
+            return seen;
+        }
+        if let Some(gateway) = gateway {
+            return gateway.serve(request).await;
+        }
+        match self.forwarder.get() {
+            Some((forwarder, _)) if is_call(&request) => forwarder.call(request).await,
+            Some(_) if (request.method(), request.uri().path()) == (&Method::GET, "/version") => {
+                let version = serde_json::json!({ "etcdserver": self.version, "etcdcluster": self.version });
+                response(StatusCode::OK, "application/json", version.to_string())
+            }
+            Some((forwarder, Some(access))) => match Box::pin(forwarder.call_json(request, access)).await {
+                Ok(response) => response,
+                Err(request) => self.serve_plain(&request),
+            },
+            _ => self.serve_plain(&request),
+        }
+    }
+
+    /// Answers a client's request on a listener that serves either only gRPC or everything except gRPC.
+    pub(crate) async fn serve_one(&self, request: Request<Body>, grpc: bool) -> Response<Body> {
+        if is_call(&request) == grpc {
+            return self.serve(request).await;
+        }
+        response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into())
+    }
+
+    /// Answers a request on a listener that serves only metrics and health.
+    pub(crate) async fn serve_metrics(&self, request: Request<Body>) -> Response<Body> {
+        // Access to metrics doesn't imply access to keys.
+        if let Some(seen) = self.overview(&request, false) {
+            return seen;
+        }
+        let gateway = self.gateway.read().clone();
+        match gateway {
+            Some(gateway) => gateway.serve_metrics(request).await,
+            None => self.serve_plain(&request),
+        }
+    }
+
+    /// Answers a request on a client port that has reached its connection limit, then closes the connection.
+    pub(crate) async fn serve_full(&self, request: Request<Body>) -> Response<Body> {
+        let mut answer = self.serve_metrics(request).await;
+        if answer.status() == StatusCode::NOT_FOUND {
+            let refusal = serde_json::json!({ "code": Code::Unavailable as i32, "message": NO_ROOM });
+            answer = response(StatusCode::SERVICE_UNAVAILABLE, "application/json", refusal.to_string());
+        }
+        answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        answer
+    }
+
+    fn serve_plain(&self, request: &Request<Body>) -> Response<Body> {
+        if is_call(request) {
+            return self.refuse_call();
+        }
+        match request.uri().path() {
+            "/metrics" => {
+                self.plain.refresh_gauges();
+                tell_whether_ready(self.plain.unready().is_none());
+                response(StatusCode::OK, TEXT, (self.render_metrics())())
+            }
+            "/livez" => response(StatusCode::OK, TEXT, "ok\n".into()),
+            "/readyz" => match self.plain.unready() {
+                None => response(StatusCode::OK, TEXT, "ok\n".into()),
+                Some(reason) => {
+                    response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("[-]serving failed: {reason}\n"))
+                }
+            },
+            "/health" => {
+                let reason = self.plain.unhealthy();
+                let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+                let health = if reason.is_none() { "true" } else { "false" };
+                let body = serde_json::json!({ "health": health, "reason": reason.unwrap_or_default() });
+                response(status, TEXT, body.to_string())
+            }
+            _ => response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into()),
+        }
+    }
+
+    /// Serves `/status` and `/ui`, which exist on every HTTP port. They include keys and client addresses only if the
+    /// caller is `admitted` and all admitted callers may read every key.
+    fn overview(&self, request: &Request<Body>, admitted: bool) -> Option<Response<Body>> {
+        match (request.method(), request.uri().path()) {
+            // Clients other than browsers get the same response as from etcd.
+            (&Method::GET, "/") if is_browser(request) => Some(to_ui()),
+            (&Method::GET, "/status") => Some(self.status(admitted)),
+            (&Method::GET, _) => self.ui.serve(request, admitted),
+            _ => None,
+        }
+    }
+
+    fn status(&self, admitted: bool) -> Response<Body> {
+        let Some(describe) = self.description.get() else {
+            return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "this node has no status to report yet\n".into());
+        };
+        let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
+        let status = Status::from(describe());
+        let status = if admitted && is_open { status } else { status.without_keys() };
+        response(StatusCode::OK, "application/json", status::json(&status) + "\n")
+    }
+
+    /// Rejects a gRPC call with a trailers-only response.
+    fn refuse_call(&self) -> Response<Body> {
+        let (code, text) = self.plain.unserved();
+        let mut response = Response::new(Body::empty());
+        let headers: HeaderMap = tailwater_api::grpc::trailers(code as i32, &text);
+        *response.headers_mut() = headers;
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+    }
+}
+
+fn is_call(request: &Request<Body>) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Whether the request asks for HTML.
+fn is_browser(request: &Request<Body>) -> bool {
+    let mut accepted = request.headers().get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    accepted.any(|value| value.to_ascii_lowercase().contains("text/html"))
+}
+
+/// Redirects a browser to `/ui`.
+fn to_ui() -> Response<Body> {
+    let mut response = response(StatusCode::FOUND, TEXT, String::new());
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(ui::PAGE));
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+    response
+}
+
+/// Returns a function that surveys the cluster. It starts from the nodes that this process knows, or from the upstreams
+/// if no members are known yet.
+fn surveyor(config: &Config, description: &Arc<OnceLock<Describe>>) -> impl Fn() -> Surveying + Send + Sync + 'static {
+    let asking = Asking {
+        clients: LinkConfig::for_client_urls(config.tls.client_dialer.clone()),
+        peers: config.link(),
+        prefers_peers: true,
+        patience: PATIENCE,
+        patience_in_all: PATIENCE_IN_ALL,
+        nodes_max: NODES_MAX,
+    };
+    let upstream: Vec<Doors> = config.upstream.iter().map(|url| vec![Door::Peer(url.clone())]).collect();
+    let description = description.clone();
+    let lately = Arc::new(Mutex::new(Lately::default()));
+    move || {
+        let own = description.get().map(|describe| Status::from(describe()));
+        let knows_members = own.as_ref().is_some_and(|own| !own.members.is_empty());
+        let doors = if knows_members { Vec::new() } else { upstream.clone() };
+        let (asking, lately) = (asking.clone(), lately.clone());
+        Box::pin(async move {
+            let known = lately.lock().nodes();
+            let survey = ask_all(doors, own, known, &asking).await;
+            lately.lock().note(&survey, Instant::now());
+            survey
+        })
+    }
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<Body> {
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}

@@ -1,0 +1,192 @@
+//! Listening sockets and their connections: HTTP/1.1 and HTTP/2, with TLS and without, on one port.
+
+mod socket;
+
+use std::collections::VecDeque;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use tailwater_tls::{Arrival, Door};
+use tailwater_transport::{Acceptor, Caller, Listener, Listening};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
+use tokio_util::task::TaskTracker;
+
+use crate::clients::connection::{ConnectionLimits, Draining, serve};
+use crate::clients::front::Front;
+use crate::config::{Listen, Place};
+
+/// Connections that may wait to be accepted.
+const BACKLOG: i32 = 1024;
+/// Kernel buffers of one connection, each way, until a connection is given its share.
+const SOCKET_BUFFER_BYTES: usize = 128 * 1024;
+/// The idle time before the first TCP keepalive probe, and between probes. etcd uses the same.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+/// Connections that a full client port keeps for probes, and how long each may take.
+const BRIEF_MAX: usize = 8;
+const BRIEF_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Binds a port or a socket in the file system.
+///
+/// # Errors
+/// The address is in use or not local, or this user may not listen there.
+pub(crate) fn bind(listen: &Listen) -> anyhow::Result<Listener> {
+    let (bound, place) = match &listen.place {
+        Place::Port(address) => (bind_port(*address).map(Listener::Port), address.to_string()),
+        Place::Socket(path) => (socket::bind(path).map(Listener::Socket), path.display().to_string()),
+    };
+    bound.map_err(|error| {
+        let flag = listen.flag;
+        let remedy = match error.kind() {
+            ErrorKind::AddrInUse => format!("stop the program that listens there, or change --{flag}"),
+            ErrorKind::AddrNotAvailable => format!("give --{flag} an address of this machine"),
+            ErrorKind::PermissionDenied if matches!(listen.place, Place::Port(_)) => {
+                format!("give --{flag} a port above 1023")
+            }
+            _ => format!("change --{flag}"),
+        };
+        anyhow!("cannot listen on {place}: {error}; {remedy}")
+    })
+}
+
+/// `0.0.0.0` and `[::]` both mean all addresses of the machine, IPv4 and IPv6.
+fn bind_port(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
+    let open = |address: SocketAddr| -> std::io::Result<std::net::TcpListener> {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        // A restart must not wait for old connections to time out.
+        socket.set_reuse_address(true)?;
+        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
+        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+        // Accepted connections inherit it: a client whose machine vanished is noticed long before HTTP/2 asks.
+        socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE))?;
+        socket.set_nonblocking(true)?;
+        if address.is_ipv6() && address.ip().is_unspecified() {
+            socket.set_only_v6(false)?;
+        }
+        socket.bind(&address.into())?;
+        socket.listen(BACKLOG)?;
+        Ok(socket.into())
+    };
+    let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
+    match address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
+        // A machine may have no IPv6.
+        true => open(everywhere).or_else(|_| open(address)),
+        false => open(address),
+    }
+}
+
+/// The services of a listener.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Surface {
+    /// The etcd API, metrics and health.
+    Client,
+    /// gRPC alone.
+    Grpc,
+    /// All but gRPC.
+    Http,
+    /// Metrics and health alone.
+    Metrics,
+    /// Only metrics and health, on a client port that has reached its connection limit.
+    Full,
+}
+
+impl Surface {
+    fn caller(self) -> Caller {
+        if matches!(self, Self::Metrics) { Caller::Probe } else { Caller::Client }
+    }
+
+    /// Whether this listener serves health probes as well as clients.
+    fn is_for_both(self) -> bool {
+        matches!(self, Self::Client | Self::Http)
+    }
+}
+
+/// State that the connections of a listener share.
+#[derive(Clone)]
+pub(crate) struct Connections {
+    front: Front,
+    surface: Surface,
+    limits: ConnectionLimits,
+    /// Set once, when the server drains.
+    draining: watch::Receiver<Draining>,
+    tracker: TaskTracker,
+}
+
+impl Connections {
+    pub(crate) fn new(
+        front: Front,
+        limits: ConnectionLimits,
+        draining: watch::Receiver<Draining>,
+        tracker: TaskTracker,
+    ) -> Self {
+        Self { front, surface: Surface::Client, limits, draining, tracker }
+    }
+
+    /// Returns a copy that serves `surface`.
+    pub(crate) fn on(&self, surface: Surface) -> Self {
+        Self { surface, ..self.clone() }
+    }
+
+    /// Accepts until the server drains.
+    ///
+    /// # Errors
+    /// The listener can't be used with this runtime.
+    pub(crate) async fn accept(self, listener: Listener, door: Door) -> std::io::Result<()> {
+        let caller = self.surface.caller();
+        match listener {
+            Listener::Port(listener) => self.accept_from(Acceptor::new(listener, caller)?, door).await,
+            Listener::Socket(listener) => self.accept_from(Acceptor::local(listener, caller)?, door).await,
+        }
+        Ok(())
+    }
+
+    async fn accept_from(mut self, mut acceptor: Acceptor<impl Listening>, door: Door) {
+        let mut brief = Brief::default();
+        loop {
+            let (stream, peer) = tokio::select! {
+                accepted = acceptor.accept() => accepted,
+                _ = self.draining.wait_for(|draining| matches!(draining, Draining::Within(_))) => return,
+            };
+            if acceptor.has_room(&stream) {
+                self.tracker.spawn(self.serve(self.surface, (door.clone(), stream, peer)));
+            } else if self.surface.is_for_both() && Caller::Probe.has_room(&stream) {
+                let serving = self.serve(Surface::Full, (door.clone(), stream, peer));
+                brief.add(self.tracker.spawn(tokio::time::timeout(BRIEF_TIME_MAX, serving))).await;
+            }
+        }
+    }
+
+    fn serve<S: Arrival>(
+        &self,
+        surface: Surface,
+        entering: (Door, S, SocketAddr),
+    ) -> impl Future<Output = ()> + use<S> {
+        serve(self.front.clone(), surface, self.limits, self.draining.clone(), entering)
+    }
+}
+
+/// Connections to a full client port.
+///
+/// A new one takes the place of the oldest. Probes ask as soon as they are connected, so the oldest are idle clients.
+#[derive(Default)]
+struct Brief(VecDeque<JoinHandle<Result<(), Elapsed>>>);
+
+impl Brief {
+    /// Returns once the place is free: a burst of clients would otherwise use up the file descriptors of probes before
+    /// the connections that it replaces are closed.
+    async fn add(&mut self, task: JoinHandle<Result<(), Elapsed>>) {
+        self.0.retain(|task| !task.is_finished());
+        if self.0.len() == BRIEF_MAX
+            && let Some(oldest) = self.0.pop_front()
+        {
+            oldest.abort();
+            // It ends as cancelled.
+            drop(oldest.await);
+        }
+        self.0.push_back(task);
+    }
+}

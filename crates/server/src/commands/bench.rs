@@ -1,0 +1,39 @@
+//! `tailwater bench`: generates load on a running server. Without the `bench` feature, the command only explains how to
+//! build it.
+
+use std::process::ExitCode;
+
+#[cfg(feature = "bench")]
+pub(crate) use tailwater_bench::LoadArguments as BenchFlags;
+
+/// Accepts any arguments and ignores them.
+#[cfg(not(feature = "bench"))]
+#[derive(Clone, Debug, clap::Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct BenchFlags {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+    arguments: Vec<String>,
+}
+
+#[cfg(feature = "bench")]
+async fn load(flags: BenchFlags) -> anyhow::Result<()> {
+    tailwater_bench::run_load(flags).await
+}
+
+#[cfg(not(feature = "bench"))]
+async fn load(_: BenchFlags) -> anyhow::Result<()> {
+    anyhow::bail!("this binary was built without the `bench` feature; `make build` includes it")
+}
+
+pub(crate) fn run(flags: BenchFlags) -> ExitCode {
+    crate::startup::open_files::raise_limit();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let outcome = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(load(flags)));
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tailwater_ctl::complain(&format!("tailwater bench: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}

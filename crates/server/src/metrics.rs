@@ -1,0 +1,6 @@
+//! Renders `/metrics`.
+
+pub(crate) mod exposition;
+pub(crate) mod help;
+pub(crate) mod histogram;
+pub(crate) mod process;

@@ -1,0 +1,9 @@
+//! The three kinds of process (member, fanout and gateway): how each one starts, runs and drains.
+
+pub(crate) mod aside;
+pub(crate) mod describe;
+pub(crate) mod fanout_node;
+pub(crate) mod gateway_node;
+pub(crate) mod host;
+pub(crate) mod member;
+pub(crate) mod member_front;

@@ -1,0 +1,367 @@
+//! A fanout process. It finds its cluster through its upstream, follows the tail, and serves clients from memory. It
+//! has no replica and keeps nothing on disk.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use tailwater_fanout::Fanout;
+use tailwater_gateway::{Code, Forwarder, Gateway, Voucher};
+use tailwater_model::{HistoryId, MemberId, Revision};
+use tailwater_transport::{
+    Description, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, describe, tail_metrics,
+};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::clients::front::{Front, Plain};
+use crate::config::Config;
+use crate::data_dir::Identity;
+use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
+use crate::peers::discovery;
+use crate::peers::peer_server::PeerServer;
+use crate::peers::relay_side::{self, Describer};
+use crate::peers::upstream::{Found, TELL_INTERVAL, Upstream};
+use crate::peers::write_route::{RouteKeeper, TierPlane};
+use crate::peers::{hashes, logins, snapshots};
+use crate::telemetry;
+use crate::turned_away::Known;
+use crate::turned_away::given_up::GivenUp;
+
+const WAITING: &str = "tailwater: waiting for an upstream";
+const TRANSFERRING: &str = "tailwater: the state is being transferred";
+const NOT_LIVE: &str = "tailwater: no live tail from any upstream";
+
+/// Interval for checking the tail.
+const WATCH_PERIOD: Duration = Duration::from_millis(50);
+/// A tail that was silent for this many election timeouts is not live.
+const SILENT_TIMEOUTS_MAX: u32 = 3;
+
+/// The components of a fanout process.
+pub(crate) struct FanoutNode {
+    config: Config,
+    /// Random ID that identifies only this run of the process.
+    id: MemberId,
+    host: Host,
+    front: Front,
+    peer_listeners: parking_lot::Mutex<Vec<Bound>>,
+    /// Runs the streams to the leader and the services for other nodes.
+    peers: Runtime,
+    started: OnceLock<Started>,
+    turned_away: Known,
+}
+
+/// The components that start once the cluster has been found.
+struct Started {
+    remote: Arc<RemoteSource>,
+    fanout: Fanout,
+    gateway: Gateway,
+    /// Forwards requests for keys that this node doesn't hold. `None` if it holds all keys.
+    forwarder: Option<Forwarder>,
+    relay: PeerServer,
+    /// Whether this node is ready to serve clients.
+    is_ready: Arc<AtomicBool>,
+}
+
+/// Responds to clients and probes until the cluster has been found.
+struct Waiting;
+
+impl Plain for Waiting {
+    fn unserved(&self) -> (Code, String) {
+        (Code::Unavailable, WAITING.to_owned())
+    }
+
+    fn unready(&self) -> Option<String> {
+        Some(WAITING.to_owned())
+    }
+}
+
+impl FanoutNode {
+    /// Binds the ports; nothing is served yet.
+    ///
+    /// # Errors
+    /// A port is taken.
+    pub(crate) fn build(config: &Config) -> anyhow::Result<Self> {
+        let host = Host::bind(config)?;
+        let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
+        let peers = Builder::new_multi_thread().worker_threads(1).thread_name("peers").enable_all().build()?;
+        let front = Front::new(Arc::new(Waiting), telemetry::start_metrics()?, config, host.control.handle());
+        front.shut(true);
+        let id = MemberId(rand::random_range(1..=u64::MAX));
+        tracing::info!(
+            name = config.name,
+            roles = config.roles.names().join(","),
+            node_id = format!("{:x}", id.0),
+            upstream = config.upstream.join(","),
+            version = env!("CARGO_PKG_VERSION"),
+            reported_version = config.reported_version,
+            "starting a tailwater server"
+        );
+        let peer_listeners = parking_lot::Mutex::new(peer_listeners);
+        let (config, started) = (config.clone(), OnceLock::new());
+        Ok(Self { config, id, host, front, peer_listeners, peers, started, turned_away: Known::default() })
+    }
+
+    /// Serves until a signal arrives or the cluster is replaced by another one.
+    ///
+    /// # Errors
+    /// This node could not start or continue serving.
+    pub(crate) fn run(&self) -> anyhow::Result<Ending> {
+        self.host.control.block_on(async {
+            tokio::select! {
+                outcome = self.serve() => outcome,
+                told = told_to_end() => told,
+            }
+        })
+    }
+
+    async fn serve(&self) -> anyhow::Result<Ending> {
+        // Probes are answered while this node waits.
+        self.host.listen(&self.front)?;
+        let upstream = Upstream::new(&self.config);
+        let found = upstream.find().await?;
+        let (started, routes) = self.start(&found)?;
+        self.front.open(started.gateway.clone());
+        let is_followed = || started.is_ready.load(Ordering::Relaxed);
+        tokio::select! {
+            () = routes.run() => bail!("write routing stopped unexpectedly"),
+            () = self.forward_rest(started, &upstream, &found) => bail!("replica discovery stopped unexpectedly"),
+            () = self.tell_progress(started, &found) => bail!("progress logging stopped unexpectedly"),
+            ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
+            moved = upstream.moved(&found, is_followed) => {
+                moved?;
+                Ok(Ending::Again)
+            }
+        }
+    }
+
+    /// Keeps discovering the replicas that hold the keys that this node doesn't.
+    async fn forward_rest(&self, started: &Started, upstream: &Upstream, found: &Found) {
+        match &started.forwarder {
+            Some(forwarder) => {
+                let clients = self.host.clients.handle();
+                discovery::keep(forwarder, (upstream, found.cluster_id), clients, |_| {}, |_| {}).await;
+            }
+            None => std::future::pending().await,
+        }
+    }
+
+    fn start(&self, found: &Found) -> anyhow::Result<(&Started, RouteKeeper)> {
+        let identity = Identity { member_id: self.id.0, cluster_id: found.cluster_id };
+        let remote = Arc::new(RemoteSource::new(self.remote_config(found))?);
+        let directory = Arc::new(Directory::new(found.cluster_id));
+        directory.set_members(&found.members);
+        // ID 0 identifies this node as a non-member, which may connect from any address.
+        let greeter = Greeter::new(MemberId(0), directory.clone());
+        let router_config =
+            RouterConfig { link: self.config.link(), ..RouterConfig::new(self.config.request_timeout()) };
+        let router = Router::new(None, greeter, router_config, self.peers.handle().clone());
+        let inside = self.host.clients.enter();
+        let fanout = Fanout::start(self.config.fanout(identity), remote.clone());
+        drop(inside);
+        let (router, remote) = (router.clone(), remote.clone());
+        let write_plane =
+            Arc::new(TierPlane { router: router.clone(), fanout: fanout.clone(), remote: remote.clone() });
+        let render = Box::new(self.front.render_metrics());
+        let gateway = Gateway::new(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
+        gateway.set_unready(Some(TRANSFERRING));
+        let (members, link) = (directory.clone(), self.config.link());
+        gateway.forward_hashes(Box::new(move |at| {
+            let asked = hashes::ask(members.clone(), link.clone(), at.unwrap_or(Revision(0)));
+            Box::pin(async { asked.await.map_err(hashes::fault) })
+        }));
+        let (members, link) = (directory.clone(), self.config.link());
+        gateway.forward_snapshots(Box::new(move || Box::pin(snapshots::ask(members.clone(), link.clone()))));
+        let (seen, members, link) = (fanout.clone(), directory.clone(), self.config.link());
+        gateway.forward_logins(Box::new(move |shown| {
+            Box::pin(logins::ask(seen.snapshot(), members.clone(), link.clone(), shown))
+        }));
+        let is_ready = Arc::new(AtomicBool::new(false));
+        let relay = self.serve_peers(found, &fanout, &remote, &router, &directory, &is_ready)?;
+        let routes = RouteKeeper {
+            router,
+            directory,
+            fanout: fanout.clone(),
+            remote: remote.clone(),
+            upstream: self.config.upstream.clone(),
+            link: self.config.link(),
+            members: found.members.clone(),
+        };
+        let forwarder = (!self.config.ranges.is_empty())
+            .then(|| Forwarder::new(self.config.message_bytes_max(), Some(self.config.tls.client_dialer.clone())));
+        if let Some(forwarder) = &forwarder {
+            gateway.forward_with(forwarder.clone());
+        }
+        let started = Started { remote, fanout, gateway, forwarder, relay, is_ready };
+        assert!(self.started.set(started).is_ok(), "a node is started once");
+        Ok((self.started.get().expect("just set"), routes))
+    }
+
+    fn serve_peers(
+        &self,
+        found: &Found,
+        fanout: &Fanout,
+        remote: &Arc<RemoteSource>,
+        router: &Router,
+        directory: &Arc<Directory>,
+        is_ready: &Arc<AtomicBool>,
+    ) -> anyhow::Result<PeerServer> {
+        let is_ready = is_ready.clone();
+        let describer = Describer {
+            announced: self.config.announced(self.id, directory.cluster_id()),
+            first_peer_urls: found.first_peer_urls.clone(),
+            fanout: fanout.clone(),
+            remote: remote.clone(),
+            is_ready: Arc::new(move || is_ready.load(Ordering::Relaxed)),
+            turned_away: self.turned_away.clone(),
+        };
+        let seen = describer.clone();
+        let version = format!("{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}", self.config.reported_version);
+        let listeners = std::mem::take(&mut *self.peer_listeners.lock());
+        let at = (listeners, self.peers.handle(), self.config.link());
+        let relay = relay_side::serve(describer, router.clone(), directory.clone(), version, at)?;
+        let (state, write_plane) = (logins::of_relay(fanout.clone()), Arc::new(router.clone()));
+        let voucher = Voucher::new(&self.config.auth, state, write_plane, self.config.request_timeout());
+        relay.tail.vouch_with(logins::answer(voucher));
+        let readers = relay.tail.topology().clone();
+        self.front.describe_with(move || Description { readers: readers.readers(), ..seen.describe() });
+        Ok(relay)
+    }
+
+    fn remote_config(&self, found: &Found) -> RemoteSourceConfig {
+        let election_timeout = self.config.election_timeout();
+        RemoteSourceConfig {
+            cluster_id: found.cluster_id,
+            ranges: self.config.ranges.clone(),
+            announced: self.config.announced(self.id, found.cluster_id),
+            without_secrets: !self.config.needs_secrets(),
+            // These expire before this node counts as disconnected, which leaves time to switch to another source.
+            silence_max: election_timeout,
+            core_age_max: election_timeout * 2,
+            link: self.config.link(),
+            ..RemoteSourceConfig::new(found.urls.clone(), self.id)
+        }
+    }
+
+    /// Logs the progress of the state transfer whenever this node is not caught up.
+    async fn tell_progress(&self, started: &Started, found: &Found) {
+        loop {
+            tokio::time::sleep(TELL_INTERVAL).await;
+            if started.fanout.is_ready() {
+                continue;
+            }
+            let (rows, bytes) = started.remote.transferred();
+            let keys = self.upstream_keys(found).await;
+            let percent = keys.filter(|keys| *keys > 0).map(|keys| (rows * 100 / keys).min(100));
+            tracing::info!(rows, bytes, percent, "transferring the state from an upstream");
+        }
+    }
+
+    /// Returns the number of keys at the preferred upstream, if it responds.
+    async fn upstream_keys(&self, found: &Found) -> Option<u64> {
+        let url = found.urls.first()?;
+        let answer = describe(url, found.cluster_id, Duration::from_secs(1), &self.config.link()).await;
+        answer.ok().map(|described| described.node.load.keys)
+    }
+
+    /// Marks the gateway ready or unready, depending on whether the tail is live.
+    async fn watch_tail(&self, started: &Started) -> anyhow::Result<()> {
+        let silence_max = self.config.election_timeout() * SILENT_TIMEOUTS_MAX;
+        let (mut unready, mut history) = (Some(TRANSFERRING), None::<HistoryId>);
+        let mut quiet_since = Instant::now();
+        let mut given_up = GivenUp::new(self.turned_away.clone(), self.id, self.config.name.clone());
+        loop {
+            tokio::time::sleep(WATCH_PERIOD).await;
+            let snapshot = started.fanout.snapshot();
+            let word = started.remote.core_word();
+            if let Some(word) = &word {
+                // Set the gauge here rather than on receipt, because the age keeps growing while nothing arrives.
+                metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(word.age.as_secs_f64());
+            }
+            let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
+            given_up.look(&snapshot, MemberId(source));
+            let is_quiet = word.is_none_or(|word| {
+                let silence = started.remote.silence().unwrap_or(silence_max);
+                is_cut_off(silence, word.age, snapshot.leader.is_none(), silence_max)
+            });
+            if !is_quiet {
+                quiet_since = Instant::now();
+            }
+            let now = match (started.fanout.is_ready(), is_quiet) {
+                (false, _) => Some(TRANSFERRING),
+                // The transfer is complete, but the tail has not started yet.
+                (true, true) if unready == Some(TRANSFERRING) => unready,
+                (true, true) => Some(NOT_LIVE),
+                (true, false) => None,
+            };
+            if history.is_some_and(|history| history != snapshot.cursor.history) {
+                started.gateway.forget_answered();
+            }
+            if now.is_none() {
+                history = Some(snapshot.cursor.history);
+            }
+            if now == unready {
+                continue;
+            }
+            started.gateway.set_unready(now);
+            started.is_ready.store(now.is_none(), Ordering::Relaxed);
+            match now {
+                None => {
+                    if unready == Some(TRANSFERRING) {
+                        self.config.tls.warn_of_open_peer_urls(snapshot.auth.users.len());
+                    }
+                    self.front.shut(false);
+                    self.host.tell_ready(Some(snapshot.cursor.revision.0));
+                }
+                Some(reason) => {
+                    let quiet_ms = u64::try_from(quiet_since.elapsed().as_millis()).unwrap_or(u64::MAX);
+                    tracing::warn!(reason, quiet_ms, "not ready: clients are sent elsewhere");
+                    started.fanout.end_streams();
+                }
+            }
+            unready = now;
+        }
+    }
+
+    /// Stops accepting connections and drains the existing ones.
+    pub(crate) fn drain(self) {
+        let Self { host, started, peers, .. } = self;
+        let started = started.into_inner();
+        if let Some(started) = &started {
+            started.gateway.drain();
+        }
+        host.drain(|| {
+            if let Some(started) = &started {
+                started.fanout.stop();
+                started.forwarder.iter().for_each(Forwarder::drain);
+            }
+        });
+        if let Some(started) = &started {
+            peers.block_on(started.relay.stop());
+        }
+        peers.shutdown_timeout(Duration::from_millis(100));
+        tracing::info!("server stopped");
+    }
+}
+
+/// Whether a fanout has been out of date for too long. `silence` is the time since the last message from its source,
+/// and `core_age` is the age of the latest news from the leader. The age is ignored while there is no leader: the tail
+/// itself reports that state, and it is no reason to send clients elsewhere.
+fn is_cut_off(silence: Duration, core_age: Duration, is_leaderless: bool, silence_max: Duration) -> bool {
+    silence >= silence_max || (core_age >= silence_max && !is_leaderless)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brief_outage_keeps_the_fanout_ready() {
+        let after = |silence, core_age, is_leaderless| {
+            let seconds = Duration::from_secs;
+            is_cut_off(seconds(silence), seconds(core_age), is_leaderless, seconds(3))
+        };
+        assert!(!after(2, 2, false) && !after(2, 9, true));
+        assert!(after(3, 0, false) && after(3, 0, true) && after(0, 3, false));
+    }
+}

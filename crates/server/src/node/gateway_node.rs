@@ -1,0 +1,127 @@
+//! A process without a store: one stable address in front of replicas that come and go.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tailwater_gateway::{Code, Forwarder};
+use tailwater_model::MemberId;
+use tailwater_transport::{Description, NodeDescription};
+
+use crate::clients::front::{Front, Plain};
+use crate::config::Config;
+use crate::node::describe::node_load;
+use crate::node::host::{Ending, Host, told_to_end};
+use crate::peers::discovery;
+use crate::peers::upstream::Upstream;
+use crate::telemetry;
+
+const UNREADY: &str = "tailwater: no replica is known that answers reads";
+
+/// The components of a gateway process.
+pub(crate) struct GatewayNode {
+    host: Host,
+    front: Front,
+    forwarder: Forwarder,
+    upstream: Upstream,
+    /// This node's description. The cluster ID is filled in once it is known.
+    announced: NodeDescription,
+}
+
+/// Answers probes.
+struct Readiness(Forwarder);
+
+impl Plain for Readiness {
+    fn unserved(&self) -> (Code, String) {
+        (Code::Unavailable, UNREADY.to_owned())
+    }
+
+    fn unready(&self) -> Option<String> {
+        (!self.0.is_ready()).then(|| UNREADY.to_owned())
+    }
+}
+
+impl GatewayNode {
+    /// Binds the ports; nothing is served yet.
+    ///
+    /// # Errors
+    /// A port is taken.
+    pub(crate) fn build(config: &Config) -> anyhow::Result<Self> {
+        let host = Host::bind(config)?;
+        let forwarder = Forwarder::new(config.message_bytes_max(), Some(config.tls.client_dialer.clone()));
+        let readiness = Arc::new(Readiness(forwarder.clone()));
+        let front = Front::new(readiness, telemetry::start_metrics()?, config, host.control.handle());
+        front.forward(forwarder.clone(), config.json_access());
+        tracing::info!(
+            name = config.name,
+            roles = config.roles.names().join(","),
+            upstream = config.upstream.join(","),
+            version = env!("CARGO_PKG_VERSION"),
+            "starting a tailwater server"
+        );
+        // The random ID identifies only this run of the process.
+        let announced = config.announced(MemberId(rand::random_range(1..=u64::MAX)), 0);
+        Ok(Self { host, front, forwarder, upstream: Upstream::new(config), announced })
+    }
+
+    /// Serves until a signal arrives or the cluster is replaced by another one.
+    ///
+    /// # Errors
+    /// A listener is unusable, signal handlers can't be installed, or the upstreams belong to two clusters.
+    pub(crate) fn run(&self) -> anyhow::Result<Ending> {
+        self.host.control.block_on(async {
+            tokio::select! {
+                outcome = self.serve() => outcome,
+                told = told_to_end() => told,
+            }
+        })
+    }
+
+    async fn serve(&self) -> anyhow::Result<Ending> {
+        // Probes are answered while no replica is known.
+        self.host.listen(&self.front)?;
+        let found = self.upstream.find().await?;
+        let tell = |is_ready| match is_ready {
+            true => self.host.tell_ready(None),
+            false => tracing::warn!("no replica is known that answers reads; calls are refused"),
+        };
+        let cluster = Arc::new(Mutex::new(None));
+        let hear = |described: Description| {
+            if cluster.lock().replace(described).is_none() {
+                self.describe_with(cluster.clone());
+            }
+        };
+        let at = (&self.upstream, found.cluster_id);
+        tokio::select! {
+            () = discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell) => Ok(Ending::Own),
+            // A gateway follows no tail that would reveal that the cluster is gone, so it always polls.
+            moved = self.upstream.moved(&found, || false) => {
+                moved?;
+                Ok(Ending::Again)
+            }
+        }
+    }
+
+    /// Starts serving `/status`, which combines this node's state with the cluster as other nodes describe it.
+    fn describe_with(&self, cluster: Arc<Mutex<Option<Description>>>) {
+        let (announced, forwarder) = (self.announced.clone(), self.forwarder.clone());
+        self.front.describe_with(move || {
+            let cluster = cluster.lock().clone().unwrap_or_default();
+            let node = NodeDescription {
+                cluster_id: cluster.node.cluster_id,
+                path: vec![announced.id.0],
+                ready: forwarder.is_ready(),
+                load: node_load(None),
+                ..announced.clone()
+            };
+            // A node without a store has no readers.
+            Description { node, readers: Vec::new(), ..cluster }
+        });
+    }
+
+    /// Stops accepting connections and drains the existing ones.
+    pub(crate) fn drain(self) {
+        let Self { host, forwarder, .. } = self;
+        host.drain(|| forwarder.drain());
+        tracing::info!("server stopped");
+    }
+}

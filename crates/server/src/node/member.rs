@@ -1,0 +1,356 @@
+//! Builds, runs and drains a member process, with or without a read plane and gateway.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use tailwater_api::tail;
+use tailwater_api::write::{SetClusterVersion, command::Command};
+use tailwater_consensus::{Consensus, ProposeError, StartError, WritePlane};
+use tailwater_eventlog::LocalSource;
+use tailwater_fanout::{Fanout, FanoutConfig};
+use tailwater_gateway::{Gateway, Voucher, run_auto_compaction};
+use tailwater_model::{Fact, Member, MemberId, Source as _};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::clients::front::Front;
+use crate::config::Config;
+use crate::data_dir::{DataDir, Identity, Locked};
+use crate::node::aside;
+use crate::node::host::{Ending, Host, bind_all, told_to_end};
+use crate::node::member_front::MemberFront;
+use crate::peers::address;
+use crate::peers::corruption::CorruptionCheck;
+use crate::peers::logins;
+use crate::peers::peer_side::PeerSide;
+use crate::peers::upstream::TELL_INTERVAL;
+use crate::startup::first_start;
+use crate::telemetry;
+
+/// Delay between attempts to publish this member while there is no leader.
+const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
+
+/// Smaller values stay in memory, because replacing them with a reference to the log would save too little.
+const UNREAD_VALUE_BYTES_MIN: usize = 128;
+
+/// Explains why the write plane can't start, and suggests a fix if one is known.
+fn unstartable(error: &StartError) -> anyhow::Error {
+    let text = format!("cannot start the write plane: {error}");
+    // Storage errors are only available as text.
+    let remedy = if text.contains("No space left on device") { "; free some space or change --data-dir" } else { "" };
+    anyhow!("{text}{remedy}")
+}
+
+/// Logs that this member was removed and is stopping permanently. Like etcd, the process exits with code 0, because a
+/// supervisor that restarts on failure would otherwise restart it forever.
+fn tell_removed() {
+    tracing::warn!("this member was removed from the cluster and ends; its data directory is of no more use");
+}
+
+/// Formats the other members as name=URL pairs.
+fn others(data_dir: &DataDir) -> String {
+    let others = data_dir.members.iter().filter(|member| member.id.0 != data_dir.identity.member_id);
+    let named = others.map(|member| format!("{}={}", member.name, member.peer_urls.join(",")));
+    named.collect::<Vec<_>>().join(",")
+}
+
+/// Logs a warning every few seconds while this member has no leader, until the returned handle is dropped.
+fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &str) -> AbortOnDropHandle<()> {
+    let (consensus, unreached, others) = (consensus.clone(), peer.unreached(), others.to_owned());
+    AbortOnDropHandle::new(host.control.spawn(async move {
+        loop {
+            tokio::time::sleep(TELL_INTERVAL).await;
+            if consensus.status().leader.0 != 0 || consensus.rival().is_some() {
+                continue;
+            }
+            match unreached() {
+                Some(remedy) => tracing::warn!("waiting for a leader: {remedy}"),
+                None => tracing::warn!(others, "waiting for a leader: most members must run and reach each other"),
+            }
+        }
+    }))
+}
+
+/// The components of a member process.
+pub(crate) struct MemberNode {
+    config: Config,
+    identity: Identity,
+    /// Tasks that track which nodes are turned away and whether this member must stand aside.
+    _watching: [AbortOnDropHandle<()>; 2],
+    /// Whether this member stands aside and therefore rejects clients.
+    stands_aside: watch::Receiver<bool>,
+    /// Keeps the data directory locked.
+    _data_dir: DataDir,
+    /// Names and peer URLs of the other initial members.
+    others: String,
+    consensus: Consensus,
+    source: LocalSource,
+    /// Routes this member's proposals to the current leader.
+    write_plane: Arc<dyn WritePlane>,
+    /// The read plane and gateway. `None` if this process serves no clients.
+    read: Option<(Fanout, Gateway)>,
+    front: Front,
+    peer: PeerSide,
+    host: Host,
+}
+
+impl MemberNode {
+    /// Opens the storage, starts the planes and serves the other members, but not yet clients. Blocks until this member
+    /// has a history, either from its data directory or from the newly founded cell. Returns `None` if this member has
+    /// been removed from the cluster.
+    ///
+    /// # Errors
+    /// A port is taken, the storage can't be used, or this member may not start in an empty directory.
+    pub(crate) fn build(config: &Config, data_dir: Locked) -> anyhow::Result<Option<Self>> {
+        let host = Host::bind(config)?;
+        let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
+        let (data_dir, waiting_port) = first_start::begin(data_dir, config, &peer_listeners, host.control.handle())?;
+        let identity = data_dir.identity;
+        let metrics = telemetry::start_metrics()?;
+        tracing::info!(
+            name = config.name,
+            roles = config.roles.names().join(","),
+            member_id = format!("{:x}", identity.member_id),
+            cluster_id = format!("{:x}", identity.cluster_id),
+            data_dir = %config.data_dir.display(),
+            existing = data_dir.is_existing,
+            version = env!("CARGO_PKG_VERSION"),
+            reported_version = config.reported_version,
+            "starting a tailwater server"
+        );
+        let peer = PeerSide::new(config, &data_dir)?;
+        let (consensus, source) = {
+            let _inside = host.control.enter();
+            match Consensus::start(config.consensus(&data_dir), peer.transport()) {
+                Err(StartError::Removed) => {
+                    tell_removed();
+                    return Ok(None);
+                }
+                started => started.map_err(|error| unstartable(&error))?,
+            }
+        };
+        if let Some(port) = waiting_port {
+            port.close();
+        }
+        peer.serve(&consensus, peer_listeners)?;
+        let watching_others = AbortOnDropHandle::new(host.control.spawn(peer.watch_turned_away(&consensus)));
+        let others = others(&data_dir);
+        let telling = tell_waiting(&host, &consensus, &peer, &others);
+        let source = match source.wait() {
+            Err(StartError::Removed) => {
+                tell_removed();
+                return Ok(None);
+            }
+            source => source.map_err(|error| unstartable(&error))?,
+        };
+        drop(telling);
+        peer.serve_tail(source.clone());
+        let write_plane: Arc<dyn WritePlane> = Arc::new(peer.router(&consensus, config));
+        let plain = Arc::new(MemberFront::new(config, &consensus, &source));
+        let front = Front::new(plain, metrics, config, host.control.handle());
+        front.describe_with(peer.description(&consensus));
+        let read = config.roles.serves_clients().then(|| {
+            let _inside = host.clients.enter();
+            // Values that no client reads are kept only in the local event log. See docs/design/0010.
+            let fanout = FanoutConfig {
+                unread_value_bytes_min: Some(UNREAD_VALUE_BYTES_MIN),
+                is_beside_writes: true,
+                ..config.fanout(identity)
+            };
+            let fanout = Fanout::start(fanout, Arc::new(source.clone()));
+            peer.tell_load_of(fanout.clone());
+            let storage = Some(consensus.event_log());
+            let render = Box::new(front.render_metrics());
+            let gateway = Gateway::new(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
+            (fanout, gateway)
+        });
+        let tail = peer.tail().context("the tail is served by now")?;
+        let state = logins::of_member(source.clone());
+        let voucher = Voucher::new(&config.auth, state, write_plane.clone(), config.request_timeout());
+        tail.vouch_with(logins::answer(voucher));
+        let (told, stands_aside) = watch::channel(false);
+        let watching = host.control.spawn(aside::watch(consensus.clone(), tail, read.clone(), told));
+        Ok(Some(Self {
+            _watching: [watching_others, AbortOnDropHandle::new(watching)],
+            stands_aside,
+            config: config.clone(),
+            identity,
+            _data_dir: data_dir,
+            others,
+            consensus,
+            source,
+            write_plane,
+            read,
+            front,
+            peer,
+            host,
+        }))
+    }
+
+    /// Serves until a signal arrives, this member is removed from the cluster, or the write plane stops.
+    ///
+    /// # Errors
+    /// The write plane failed, or this member could not start serving.
+    pub(crate) fn run(&self) -> anyhow::Result<Ending> {
+        self.host.control.block_on(async {
+            let serving = async {
+                let telling = tell_waiting(&self.host, &self.consensus, &self.peer, &self.others);
+                let is_open = self.join_or_say_why_not().await?;
+                drop(telling);
+                let check = self.corruption_check();
+                if self.config.initial_corrupt_check {
+                    check.at_start().await?;
+                }
+                if !is_open {
+                    self.open()?;
+                }
+                self.host.tell_ready(None);
+                let own = MemberId(self.identity.member_id);
+                let newest = || self.source.tail.end().revision;
+                let mode = self.config.auto_compaction;
+                let compaction = run_auto_compaction(mode, self.write_plane.clone(), own, newest);
+                tokio::join!(compaction, check.run(self.config.corrupt_check_interval));
+                Ok(Ending::Own)
+            };
+            tokio::select! {
+                outcome = serving => outcome,
+                reason = self.consensus.stopped() => match reason {
+                    Some(_) if self.consensus.has_left() => {
+                        tell_removed();
+                        Ok(Ending::Own)
+                    }
+                    Some(reason) => bail!("the write plane stopped: {reason}"),
+                    None => Ok(Ending::Own),
+                },
+                told = told_to_end() => told,
+            }
+        })
+    }
+
+    /// Joins the cluster. A member that stands aside can't join yet, so it starts listening early to report the reason
+    /// to clients and probes. Returns whether it is already listening.
+    async fn join_or_say_why_not(&self) -> anyhow::Result<bool> {
+        let mut joining = pin!(self.join());
+        let mut stands_aside = self.stands_aside.clone();
+        tokio::select! {
+            joined = &mut joining => return joined.map(|()| false),
+            Ok(_) = stands_aside.wait_for(|stands_aside| *stands_aside) => {}
+        }
+        self.open()?;
+        joining.await.map(|()| true)
+    }
+
+    /// Starts listening for clients.
+    fn open(&self) -> anyhow::Result<()> {
+        if let Some((_, gateway)) = &self.read {
+            self.front.open(gateway.clone());
+        }
+        self.host.listen(&self.front)
+    }
+
+    /// Waits for the state and a leader, and publishes this member.
+    async fn join(&self) -> anyhow::Result<()> {
+        if let Some((fanout, _)) = &self.read {
+            fanout.ready().await;
+        }
+        let member = tail::Member {
+            id: self.identity.member_id,
+            name: self.config.name.clone(),
+            peer_urls: self.config.peer_urls.clone(),
+            client_urls: self.config.client_urls.clone(),
+            is_learner: false,
+        };
+        let publish = tailwater_api::write::PublishMember { member: Some(member) };
+        self.propose(Command::PublishMember(publish)).await.context("cannot publish this member")?;
+        tracing::info!(name = self.config.name, "published local member to cluster through raft");
+        let (own, members) = (MemberId(self.identity.member_id), self.peer.directory().members());
+        let urls = self.config.peer_urls.clone();
+        // This may block on DNS lookups.
+        let outdated = move || address::outdated(own, &members, &urls);
+        if let Some(remedy) = tokio::task::spawn_blocking(outdated).await? {
+            tracing::warn!("{remedy}");
+        }
+        if self.consensus.catch_up_wanted().borrow().is_none() {
+            // The member has caught up without a state copy, so a partial copy from an earlier run is obsolete.
+            if let Err(error) = self.consensus.event_log().discard_staging() {
+                tracing::warn!(%error, "an interrupted copy was not removed; the next start tries again");
+            }
+        }
+        let version = self.config.gateway(self.identity).storage_version();
+        let (_, facts) = self.source.transfer_begin()?;
+        let users =
+            facts.iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some(auth.users.len()) } else { None });
+        self.config.tls.warn_of_open_peer_urls(users.unwrap_or(0));
+        let decided = Fact::ClusterVersion(version.clone());
+        if !facts.contains(&decided) {
+            let set = SetClusterVersion { version };
+            self.propose(Command::SetClusterVersion(set)).await.context("cannot set the cluster version")?;
+        }
+        Ok(())
+    }
+
+    /// Proposes a command, and retries while there is no leader or a long log replay is in progress.
+    async fn propose(&self, command: Command) -> Result<(), ProposeError> {
+        loop {
+            match self.write_plane.propose(command.clone()).await {
+                Ok(applied) => {
+                    // Wait for the read plane, so that even the first client sees the change.
+                    let Some((fanout, _)) = &self.read else { return Ok(()) };
+                    return fanout.reach(applied.position).await.map_err(|_| ProposeError::Stopped);
+                }
+                // These errors also occur while the raft log is replayed, which can take a long time after a crash.
+                Err(
+                    ProposeError::NoLeader
+                    | ProposeError::LeaderChanged
+                    | ProposeError::TooManyRequests
+                    | ProposeError::Timeout,
+                ) => tokio::time::sleep(PUBLISH_PAUSE).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn corruption_check(&self) -> CorruptionCheck {
+        CorruptionCheck {
+            consensus: self.consensus.clone(),
+            directory: self.peer.directory(),
+            link: self.config.link(),
+            write_plane: self.write_plane.clone(),
+        }
+    }
+
+    /// Transfers leadership, drains client connections, then syncs and closes the files.
+    pub(crate) fn drain(self) {
+        if let Some((_, gateway)) = &self.read {
+            gateway.drain();
+        }
+        self.host.control.block_on(self.hand_over());
+        let Self { consensus, read, peer, host, .. } = self;
+        host.drain(|| {
+            if let Some((fanout, _)) = &read {
+                fanout.stop();
+            }
+        });
+        peer.stop();
+        consensus.stop();
+        tracing::info!("server stopped");
+    }
+
+    /// Transfers leadership before shutdown, so that writes don't have to wait for an election.
+    async fn hand_over(&self) {
+        let own = MemberId(self.identity.member_id);
+        if self.consensus.status().leader != own {
+            return;
+        }
+        let members = self.peer.directory().members();
+        let active = self.peer.active();
+        let is_successor = |member: &&Member| !member.is_learner && member.id != own && active.contains(&member.id);
+        let Some(successor) = members.iter().find(is_successor) else { return };
+        match self.consensus.move_leader(successor.id).await {
+            Ok(()) => tracing::info!(successor = format!("{:x}", successor.id.0), "handed over leadership"),
+            Err(error) => tracing::warn!(%error, "leadership was not handed over"),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Discovers the replicas that calls can be forwarded to, for a gateway without a store or a fanout that holds only
+//! some keys. Discovery walks from node to node: each node describes itself and the nodes that follow it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tailwater_gateway::{Forwarder, ReplicaInfo};
+use tailwater_model::Term;
+use tailwater_transport::{Description, LinkConfig, NodeDescription, describe};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
+
+use crate::peers::upstream::Upstream;
+use crate::turned_away::stands_aside;
+
+/// How long one node may take to answer.
+const TIMEOUT: Duration = Duration::from_millis(900);
+/// Maximum number of nodes queried in one round.
+const NODES_MAX: usize = 256;
+
+/// Interval between discovery rounds.
+const ROUND: Duration = Duration::from_secs(1);
+
+/// Keeps the replica list of `forwarder` up to date, starting from `upstream`. The forwarder's connections run on
+/// `clients`. After each round in which any node responds, `on_answer` receives the description from the node with the
+/// newest term.
+pub(crate) async fn keep(
+    forwarder: &Forwarder,
+    (upstream, cluster_id): (&Upstream, u64),
+    clients: &Handle,
+    on_answer: impl Fn(Description),
+    on_change: impl Fn(bool),
+) {
+    let Upstream { urls, link, .. } = upstream.clone();
+    let mut discovery = Discovery { upstream: urls, link, cluster_id, members: BTreeSet::new() };
+    let mut rounds = tokio::time::interval(ROUND);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut was_ready = false;
+    loop {
+        rounds.tick().await;
+        // If no node responds, keep the old list. The replicas may still be serving, and a failed call is a better
+        // signal.
+        if let Some(mut seen) = discovery.round().await {
+            seen.newest.take().into_iter().for_each(|(_, described)| on_answer(described));
+            let _inside = clients.enter();
+            forwarder.update(seen.replicas());
+        }
+        let is_ready = forwarder.is_ready();
+        if is_ready != was_ready {
+            was_ready = is_ready;
+            on_change(is_ready);
+        }
+    }
+}
+
+/// State that is kept between rounds.
+#[derive(Debug)]
+struct Discovery {
+    /// The URLs from `--upstream`, queried in every round.
+    upstream: Vec<String>,
+    link: LinkConfig,
+    /// Peer URLs of the members, so that the cluster can still be found when all upstreams are gone.
+    members: BTreeSet<String>,
+    /// Nodes of other clusters refuse to answer.
+    cluster_id: u64,
+}
+
+/// The answers of one round.
+#[derive(Debug, Default)]
+struct Seen {
+    /// Nodes that described themselves, by ID.
+    described: BTreeMap<u64, NodeDescription>,
+    /// Nodes as described by the node that they follow, by ID.
+    followers: BTreeMap<u64, NodeDescription>,
+    members: BTreeSet<String>,
+    /// The best description of the cluster, and its rank.
+    newest: Option<(Rank, Description)>,
+}
+
+/// Ranks a node's description: whether the node takes part in the cluster, its term, and whether it knows the leader.
+type Rank = (bool, Term, bool);
+
+impl Discovery {
+    /// Queries all nodes that can be found. Returns `None` if none of them responds.
+    async fn round(&mut self) -> Option<Seen> {
+        let mut seen = Seen::default();
+        let mut asked = BTreeSet::new();
+        let mut next: Vec<String> = self.upstream.iter().chain(&self.members).cloned().collect();
+        while !next.is_empty() {
+            let mut answers = JoinSet::new();
+            for url in next.drain(..) {
+                if asked.len() < NODES_MAX && asked.insert(url.clone()) {
+                    let (cluster_id, link) = (self.cluster_id, self.link.clone());
+                    answers.spawn(async move {
+                        let answer = describe(&url, cluster_id, TIMEOUT, &link).await;
+                        answer.inspect_err(|error| tracing::debug!(url, %error, "a node did not say what it is"))
+                    });
+                }
+            }
+            while let Some(answered) = answers.join_next().await {
+                if let Ok(Ok(described)) = answered {
+                    next.extend(seen.add(described));
+                }
+            }
+        }
+        if seen.described.is_empty() {
+            return None;
+        }
+        if !seen.members.is_empty() {
+            self.members = std::mem::take(&mut seen.members);
+        }
+        Some(seen)
+    }
+}
+
+impl Seen {
+    /// Records a response and returns the peer URLs in it.
+    fn add(&mut self, described: Description) -> Vec<String> {
+        let mut own = described.turned_away.iter().filter(|away| away.id == described.node.id);
+        let is_aside = own.any(|away| stands_aside(&away.kind, away.other_goes_on));
+        let rank = (!is_aside, described.term, described.leader.is_some());
+        if self.newest.as_ref().is_none_or(|(known, _)| rank > *known) {
+            self.newest = Some((rank, described.clone()));
+        }
+        let Description { node, readers, members, .. } = described;
+        let mut urls = Vec::new();
+        for member in members {
+            urls.extend(member.peer_urls.iter().cloned());
+            self.members.extend(member.peer_urls);
+        }
+        for reader in readers {
+            urls.extend(reader.peer_urls.iter().cloned());
+            self.followers.insert(reader.id.0, reader);
+        }
+        // A member that stands aside rejects every call.
+        self.described.insert(node.id.0, NodeDescription { ready: node.ready && !is_aside, ..node });
+        urls
+    }
+
+    /// Returns the nodes that serve clients from a local store. A node without a peer URL can't be queried, so its
+    /// source's description is used. It counts as ready, because a node that follows a tail has loaded its state.
+    fn replicas(self) -> Vec<ReplicaInfo> {
+        let mut followers = self.followers;
+        followers.retain(|id, follower| !self.described.contains_key(id) && follower.peer_urls.is_empty());
+        let told = followers.into_values().map(|node| NodeDescription { ready: true, ..node });
+        let mut nodes: Vec<_> = self.described.into_values().chain(told).collect();
+        nodes.sort_by_key(|node| node.id);
+        nodes.into_iter().filter_map(replica).collect()
+    }
+}
+
+fn replica(node: NodeDescription) -> Option<ReplicaInfo> {
+    let has = |role: &str| node.roles.iter().any(|own| own == role);
+    if !has("fanout") || !has("gateway") {
+        return None;
+    }
+    Some(ReplicaInfo {
+        id: node.id.0,
+        url: node.client_urls.first()?.clone(),
+        is_member: has("consensus"),
+        is_ready: node.ready,
+        streams: node.load.streams,
+        ranges: node.ranges,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_model::{Member, MemberId};
+    use tailwater_transport::TurnedAway;
+
+    use super::*;
+
+    fn node(id: u64, roles: &[&str], peer_urls: &[&str], ready: bool) -> NodeDescription {
+        NodeDescription {
+            id: MemberId(id),
+            roles: roles.iter().map(|&role| role.to_owned()).collect(),
+            client_urls: vec![format!("http://c:{id}")],
+            peer_urls: peer_urls.iter().map(|&url| url.to_owned()).collect(),
+            ready,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_member_that_stands_aside_gets_no_calls() {
+        let mut seen = Seen::default();
+        let (id, kind) = (MemberId(1), crate::turned_away::OTHER_DATA.to_owned());
+        let away = TurnedAway { id, kind, other_goes_on: true, ..Default::default() };
+        for own in [1, 2] {
+            let node = node(own, &["consensus", "fanout", "gateway"], &[], true);
+            seen.add(Description { node, turned_away: vec![away.clone()], ..Default::default() });
+        }
+        let found: Vec<_> = seen.replicas().into_iter().map(|found| (found.id, found.is_ready)).collect();
+        assert_eq!(found, [(1, false), (2, true)]);
+    }
+
+    #[test]
+    fn the_cluster_is_described_by_the_node_that_knows_the_newest_term() {
+        let mut seen = Seen::default();
+        for (id, term, leader) in [(1, 4, None), (2, 5, Some(MemberId(2))), (3, 5, None)] {
+            let node = node(id, &["consensus"], &[], true);
+            seen.add(Description { node, term: Term(term), leader, ..Default::default() });
+        }
+        assert_eq!(seen.newest.expect("somebody answered").1.node.id, MemberId(2));
+    }
+
+    #[test]
+    fn replicas_are_found_directly_or_through_their_source() {
+        let all = ["consensus", "fanout", "gateway"];
+        let fanout = ["fanout", "gateway"];
+        let mut seen = Seen::default();
+        let member = Member { peer_urls: vec!["http://p:9".into()], ..Default::default() };
+        let urls = seen.add(Description {
+            node: node(1, &all, &["http://p:1"], true),
+            readers: vec![
+                node(2, &fanout, &["http://p:2"], false),
+                node(3, &fanout, &[], false),
+                node(4, &["gateway"], &[], false),
+                node(5, &fanout, &["http://p:5"], false),
+            ],
+            members: vec![member],
+            ..Default::default()
+        });
+        assert_eq!(urls, ["http://p:9", "http://p:2", "http://p:5"]);
+        seen.add(Description { node: node(2, &fanout, &["http://p:2"], false), ..Default::default() });
+        seen.add(Description { node: node(9, &["consensus"], &["http://p:9"], true), ..Default::default() });
+        let found: Vec<_> =
+            seen.replicas().into_iter().map(|found| (found.id, found.is_member, found.is_ready)).collect();
+        // Node 5 has a peer URL but did not respond, so it is down or unreachable.
+        assert_eq!(found, [(1, true, true), (2, false, false), (3, false, true)]);
+    }
+}

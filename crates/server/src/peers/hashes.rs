@@ -1,0 +1,37 @@
+//! Fetches the hash of a member's store, for nodes that have no storage.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_eventlog::StoreHash;
+use tailwater_gateway::{Code, Fault};
+use tailwater_model::Revision;
+use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash_kv};
+
+use crate::peers::in_turn;
+
+/// How long a member may take to read its whole store.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the store hash from the first node that provides one.
+///
+/// # Errors
+/// No node provides a hash, or the revision is compacted. The latter is not retried, because all nodes compact the same
+/// revisions.
+pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig, at: Revision) -> Result<StoreHash, HashFailed> {
+    let (directory, link) = (directory.as_ref(), &link);
+    let question = |url: String| async move { fetch_hash_kv(&url, directory.cluster_id(), at, TIMEOUT, link).await };
+    in_turn::ask(directory, question, |failed| matches!(failed, HashFailed::Compacted(_))).await
+}
+
+/// Converts a failure into the error that clients get.
+pub(crate) fn fault(failed: HashFailed) -> Fault {
+    match failed {
+        HashFailed::Compacted(_) => Fault::Compacted,
+        HashFailed::NotReached(_) => Fault::FutureRevision,
+        HashFailed::Connect(_) | HashFailed::Silent => {
+            Fault::Other(Code::Unavailable, format!("tailwater: no member gave its hash: {failed}"))
+        }
+        HashFailed::Failed(status) => Fault::Other(Code::Unknown, status.message().to_owned()),
+    }
+}

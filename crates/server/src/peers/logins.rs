@@ -1,0 +1,100 @@
+//! Logins at nodes that hold only placeholders (marks) for the auth secrets. A member or relay that has the secrets
+//! checks the credentials for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::SliceRandom as _;
+use tailwater_consensus::{Shown, Vouched};
+use tailwater_eventlog::LocalSource;
+use tailwater_fanout::{Fanout, ReadSnapshot};
+use tailwater_gateway::{AuthTeller, Code, Fault, Voucher};
+use tailwater_model::{Fact, Member, Source as _};
+use tailwater_transport::{Directory, HashFailed, LinkConfig, VouchAnswerer, fetch_vouched};
+
+use crate::peers::snapshots::{fault, status};
+
+/// Timeout per node. It allows for password checks queuing up on that node.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The auth state of a member, with or without a read plane.
+pub(crate) fn of_member(source: LocalSource) -> AuthTeller {
+    Box::new(move || {
+        let (at, facts) = source.transfer_begin().ok()?;
+        facts.into_iter().find_map(|fact| if let Fact::Auth(auth) = fact { Some((at.position, auth)) } else { None })
+    })
+}
+
+/// The auth state of a relay.
+pub(crate) fn of_relay(fanout: Fanout) -> AuthTeller {
+    Box::new(move || {
+        let snapshot = fanout.snapshot();
+        fanout.is_ready().then(|| (snapshot.cursor.position, (*snapshot.auth).clone()))
+    })
+}
+
+/// Returns the handler that checks credentials for other nodes.
+pub(crate) fn answer(voucher: Voucher) -> VouchAnswerer {
+    let voucher = Arc::new(voucher);
+    Box::new(move |at, shown| {
+        let voucher = voucher.clone();
+        Box::pin(async move { voucher.vouch(at, shown).await.map_err(|fault| status(&fault)) })
+    })
+}
+
+/// Sorts the nodes by preference. The upstream relay comes first, because it may be the only reachable node. Members
+/// follow in random order to spread the load. The leader is the busiest, so it comes last.
+fn preferred(known: Vec<Member>, seen: &ReadSnapshot) -> Vec<Member> {
+    let rank = |node: &Member| match seen.members.iter().any(|member| member.id == node.id) {
+        false => 0,
+        true if seen.leader == Some(node.id) => 2,
+        true => 1,
+    };
+    let mut nodes = known;
+    nodes.shuffle(&mut rand::rng());
+    nodes.sort_by_key(rank);
+    nodes
+}
+
+/// Tries one node after another until one of them can check the client's credentials.
+///
+/// # Errors
+/// All nodes failed. Returns the last failure as an error for the client.
+pub(crate) async fn ask(
+    seen: Arc<ReadSnapshot>,
+    directory: Arc<Directory>,
+    link: LinkConfig,
+    shown: Shown,
+) -> Result<Option<Vouched>, Fault> {
+    let mut failed = HashFailed::Silent;
+    for node in preferred(directory.members(), &seen) {
+        for url in &node.peer_urls {
+            let question = (seen.cursor.position, shown.clone());
+            match fetch_vouched(url, directory.cluster_id(), question, TIMEOUT, &link).await {
+                Ok(vouched) => return Ok(vouched),
+                Err(error) => failed = error,
+            }
+        }
+    }
+    Err(match failed {
+        HashFailed::Failed(status) if status.code() != tonic::Code::Unimplemented => fault(&status),
+        failed => Fault::Other(Code::Unavailable, format!("tailwater: no member checks logins now: {failed}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_model::MemberId;
+
+    use super::*;
+
+    #[test]
+    fn a_relay_is_asked_first_and_the_leader_last() {
+        let member = |id| Member { id: MemberId(id), ..Default::default() };
+        let members = vec![member(1), member(2), member(3)];
+        let seen = ReadSnapshot { members: members.clone(), leader: Some(MemberId(1)), ..Default::default() };
+        let known = [members, vec![member(9)]].concat();
+        let ids: Vec<u64> = preferred(known, &seen).iter().map(|node| node.id.0).collect();
+        assert_eq!((ids[0], ids[3], ids.len()), (9, 1, 4));
+    }
+}

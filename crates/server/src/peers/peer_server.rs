@@ -1,0 +1,49 @@
+//! The server on the peer URLs of a member or a relay.
+
+use std::time::Duration;
+
+use tailwater_transport::{PeerPort, PortServer, TailService, WriteService};
+use tokio::runtime::Handle;
+
+use crate::node::host::{Bound, serve_nodes};
+
+/// How long other nodes have to disconnect when this node stops.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// Serves the tail and the write plane to other nodes.
+pub(crate) struct PeerServer {
+    port: PortServer,
+    write: WriteService,
+    pub(crate) tail: TailService,
+}
+
+impl PeerServer {
+    /// Adds both services to `port`, and accepts connections on `runtime`.
+    ///
+    /// # Errors
+    /// A listener can't be used.
+    pub(crate) fn start(
+        port: PeerPort,
+        write: WriteService,
+        tail: TailService,
+        listeners: &[Bound],
+        runtime: &Handle,
+    ) -> anyhow::Result<Self> {
+        let port = port.add_service(write.clone().into_server()).add_service(tail.clone().into_grpc()).into_server();
+        for Bound { listener, .. } in listeners {
+            tracing::info!(address = listener.address()?, "serving peer traffic");
+        }
+        serve_nodes(&port, listeners, runtime)?;
+        Ok(Self { port, write, tail })
+    }
+
+    /// Ends all streams, so that other nodes reconnect elsewhere.
+    pub(crate) async fn stop(&self) {
+        self.write.stop();
+        self.tail.stop();
+        self.port.stop(GRACE).await;
+        if tokio::time::timeout(GRACE, self.tail.ended()).await.is_err() {
+            tracing::warn!("readers of the tail did not let go in time");
+        }
+    }
+}

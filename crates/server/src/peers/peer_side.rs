@@ -1,0 +1,320 @@
+//! A member's traffic with other nodes: raft messages, the write plane, the tail, and copies of the state.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use tailwater_consensus::{CatchUp, Consensus, ConsensusStatus, PeerTransport};
+use tailwater_eventlog::LocalSource;
+use tailwater_fanout::{Fanout, MemberSource};
+use tailwater_gateway::Snapshots;
+use tailwater_model::{MemberId, Source};
+use tailwater_transport::{
+    CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, PeerPort, Peers, PeersConfig, PortInfo,
+    Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
+    WriteServiceConfig, copy_member_state,
+};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::config::Config;
+use crate::data_dir::DataDir;
+use crate::node::describe::node_load;
+use crate::node::host::Bound;
+use crate::peers::address;
+use crate::peers::no_source::NoSource;
+use crate::peers::peer_server::PeerServer;
+use crate::peers::snapshots;
+use crate::turned_away::askers::Askers;
+use crate::turned_away::{self, Known};
+
+/// The pause between two attempts to copy the state of another member.
+const COPY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Serves the peer URLs on a separate runtime, so that client requests never delay a heartbeat.
+pub(crate) struct PeerSide {
+    peers: Peers,
+    runtime: Runtime,
+    version: String,
+    link: LinkConfig,
+    /// The part of the description that is known from the start.
+    announced: NodeDescription,
+    /// The peer URLs of the members when the data directory was created.
+    first_peer_urls: Vec<String>,
+    /// How this member first started. The current state is filled in for each response.
+    standing: Standing,
+    served: parking_lot::Mutex<Option<PeerServer>>,
+    /// Set once this member has a history.
+    source: Arc<OnceLock<LocalSource>>,
+    /// Set once this member's fanout has started, if it has one.
+    fanout: Arc<OnceLock<Fanout>>,
+    /// Members that don't take part because of their data.
+    turned_away: Known,
+    /// Members with empty directories that asked this one.
+    askers: Arc<Askers>,
+}
+
+impl PeerSide {
+    /// Starts the runtime, but serves nothing yet.
+    ///
+    /// # Errors
+    /// No thread can be started.
+    pub(crate) fn new(config: &Config, data_dir: &DataDir) -> anyhow::Result<Self> {
+        let identity = data_dir.identity;
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("peers").enable_all().build()?;
+        let directory = Arc::new(Directory::new(identity.cluster_id));
+        directory.hear(MemberId(identity.member_id), &config.peer_urls);
+        let peers_config = PeersConfig { link: config.link(), ..PeersConfig::new(MemberId(identity.member_id)) };
+        let peers = Peers::new(peers_config, directory, runtime.handle().clone());
+        let version = config.reported_version.clone();
+        let announced = config.announced(MemberId(identity.member_id), identity.cluster_id);
+        let standing = Standing {
+            name: config.name.clone(),
+            disk: data_dir.told.disk,
+            cluster_id: identity.cluster_id,
+            state: State::Member { is_caught_up: false },
+            founders: data_dir.told.founders.clone(),
+        };
+        Ok(Self {
+            peers,
+            runtime,
+            version,
+            link: config.link(),
+            announced,
+            first_peer_urls: data_dir.members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
+            standing,
+            served: parking_lot::Mutex::default(),
+            source: Arc::default(),
+            fanout: Arc::default(),
+            turned_away: Known::default(),
+            askers: Arc::default(),
+        })
+    }
+
+    /// Periodically checks which members are turned away. Never returns.
+    pub(crate) fn watch_turned_away(&self, consensus: &Consensus) -> impl Future<Output = ()> + Send + 'static {
+        let (peers, directory) = (self.peers.clone(), self.directory());
+        let known = (self.turned_away.clone(), self.askers.clone());
+        turned_away::watch(known, consensus.clone(), directory, move || peers.active())
+    }
+
+    /// Returns the transport for the replica.
+    pub(crate) fn transport(&self) -> Arc<dyn PeerTransport> {
+        Arc::new(self.peers.clone())
+    }
+
+    /// Starts accepting connections and passing raft messages to `consensus`.
+    ///
+    /// # Errors
+    /// A listener can't be used.
+    pub(crate) fn serve(&self, consensus: &Consensus, listeners: Vec<Bound>) -> anyhow::Result<()> {
+        self.peers.attach(Arc::new(consensus.clone()));
+        let write =
+            WriteService::new(Arc::new(consensus.clone()), self.peers.greeter().clone(), WriteServiceConfig::default());
+        let tail = self.tail_service(consensus);
+        let version = format!("{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}", self.version);
+        let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
+        let port = PeerPort::new(info)
+            .add_service(self.peers.service().into_server())
+            .add_service(self.peers.comparison().into_server())
+            .add_service(self.standing_service(consensus).into_server());
+        *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle())?);
+        let directory = self.peers.directory().clone();
+        self.runtime.spawn(catch_up(consensus.clone(), directory, self.link.clone()));
+        Ok(())
+    }
+
+    /// Sets the source of the tail.
+    pub(crate) fn serve_tail(&self, source: LocalSource) {
+        assert!(self.source.set(source).is_ok(), "the history is found once");
+    }
+
+    /// Sets the fanout whose load this member reports.
+    pub(crate) fn tell_load_of(&self, fanout: Fanout) {
+        assert!(self.fanout.set(fanout).is_ok(), "there is one read plane");
+    }
+
+    /// Returns the tail service, once it has started.
+    pub(crate) fn tail(&self) -> Option<TailService> {
+        self.served.lock().as_ref().map(|server| server.tail.clone())
+    }
+
+    fn tail_service(&self, consensus: &Consensus) -> TailService {
+        let (source, fanout) = (self.source.clone(), self.fanout.clone());
+        let sources = move || -> Arc<dyn Source> {
+            match source.get() {
+                Some(source) => Arc::new(MemberSource::new(source.clone(), fanout.get().cloned())),
+                None => Arc::new(NoSource),
+            }
+        };
+        let teller = core_word(consensus.clone());
+        let log = Some(consensus.event_log());
+        let config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
+        let service = TailService::new(config, Box::new(sources), log, Box::new(teller));
+        let describer = self.describer(consensus);
+        service.describe_with(Box::new(move || describer.describe()));
+        service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
+        service
+    }
+
+    /// Returns the service that answers members with empty directories.
+    fn standing_service(&self, consensus: &Consensus) -> StandingService {
+        let (standing, consensus, source) = (self.standing.clone(), consensus.clone(), self.source.clone());
+        let (committed_at_start, askers) = (OnceLock::new(), self.askers.clone());
+        let service = StandingService::new(move || {
+            let status = consensus.status();
+            // The replica names none before its first step.
+            if status.committed > 0 {
+                committed_at_start.get_or_init(|| status.committed);
+            }
+            let has_applied = committed_at_start.get().is_some_and(|committed| status.applied.0 >= *committed);
+            let is_caught_up = source.get().is_some() && has_applied;
+            Standing { state: State::Member { is_caught_up }, ..standing.clone() }
+        });
+        service.on_question(move |asker| askers.hear(asker))
+    }
+
+    fn describer(&self, consensus: &Consensus) -> Describer {
+        Describer {
+            announced: self.announced.clone(),
+            first_peer_urls: self.first_peer_urls.clone(),
+            consensus: consensus.clone(),
+            directory: self.peers.directory().clone(),
+            source: self.source.clone(),
+            fanout: self.fanout.clone(),
+            turned_away: self.turned_away.clone(),
+        }
+    }
+
+    /// Returns a function that describes this member and its readers.
+    pub(crate) fn description(&self, consensus: &Consensus) -> impl Fn() -> Description + Send + Sync + 'static {
+        let describer = self.describer(consensus);
+        let readers = self.served.lock().as_ref().map(|server| server.tail.topology().clone()).unwrap_or_default();
+        move || Description { readers: readers.readers(), ..describer.describe() }
+    }
+
+    /// Creates the router that sends this process's proposals and barriers to the leader.
+    pub(crate) fn router(&self, consensus: &Consensus, config: &Config) -> Router {
+        Router::new(
+            Some(Arc::new(consensus.clone())),
+            self.peers.greeter().clone(),
+            RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) },
+            self.runtime.handle().clone(),
+        )
+    }
+
+    /// Returns the list of members.
+    pub(crate) fn directory(&self) -> Arc<Directory> {
+        self.peers.directory().clone()
+    }
+
+    /// Returns the members that are currently connected.
+    pub(crate) fn active(&self) -> Vec<MemberId> {
+        self.peers.active()
+    }
+
+    /// Returns a function that gives advice if this member reaches the others but none of them reaches it.
+    pub(crate) fn unreached(&self) -> impl Fn() -> Option<String> + Send + 'static {
+        let (peers, own) = (self.peers.clone(), self.peers.greeter().member_id());
+        move || {
+            let directory = peers.directory();
+            let is_unreached = !peers.active().is_empty() && !peers.is_reached();
+            is_unreached.then(|| address::unreached(own, &directory.members(), &directory.peer_urls(own)))
+        }
+    }
+
+    /// Ends links and streams.
+    pub(crate) fn stop(&self) {
+        self.peers.stop();
+        let Some(server) = self.served.lock().take() else { return };
+        self.runtime.block_on(server.stop());
+    }
+}
+
+/// Describes this member.
+struct Describer {
+    announced: NodeDescription,
+    first_peer_urls: Vec<String>,
+    consensus: Consensus,
+    directory: Arc<Directory>,
+    source: Arc<OnceLock<LocalSource>>,
+    fanout: Arc<OnceLock<Fanout>>,
+    turned_away: Known,
+}
+
+impl Describer {
+    /// Describes the node, without listing its readers.
+    fn describe(&self) -> Description {
+        let (status, source) = (self.consensus.status(), self.source.get());
+        let node = NodeDescription {
+            reached: source.map(|source| source.tail.end()).unwrap_or_default(),
+            path: vec![self.announced.id.0],
+            ready: source.is_some(),
+            format_level: status.format_level,
+            load: node_load(self.fanout.get()),
+            ..self.announced.clone()
+        };
+        let leader = (status.leader != MemberId(0)).then_some(status.leader);
+        Description {
+            node,
+            readers: Vec::new(),
+            members: self.directory.members(),
+            leader,
+            term: status.term,
+            turned_away: self.turned_away.nodes(),
+            first_peer_urls: self.first_peer_urls.clone(),
+        }
+    }
+}
+
+/// Reports this member's contact with the cell. The age is zero while it knows a leader, and grows after that.
+fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
+    let own = consensus.member_id();
+    let lost = parking_lot::Mutex::new(None::<Instant>);
+    move || {
+        let ConsensusStatus { leader, disk_bytes, disk_bytes_in_use, .. } = consensus.status();
+        let store_bytes = (disk_bytes, disk_bytes_in_use);
+        let mut lost = lost.lock();
+        if leader == MemberId(0) {
+            let age = lost.get_or_insert_with(Instant::now).elapsed();
+            return CoreWord { path: vec![own.0], age, store_bytes };
+        }
+        *lost = None;
+        let path = if leader == own { vec![own.0] } else { vec![leader.0, own.0] };
+        CoreWord { path, age: Duration::ZERO, store_bytes }
+    }
+}
+
+/// Copies the state of another member whenever the replica asks for it.
+async fn catch_up(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig) {
+    let mut wanted = consensus.catch_up_wanted();
+    loop {
+        let Ok(wish) = wanted.wait_for(Option::is_some).await.map(|wish| *wish) else { return };
+        let wish = wish.expect("just waited for");
+        // In a task of its own: tokio panics when it can't start a thread, and the next attempt must still come.
+        let copied = tokio::spawn(copy(consensus.clone(), directory.clone(), link.clone(), wish)).await;
+        match copied.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => {
+                tracing::info!(position = wish.position.0, "caught up with the state of another member");
+                // The replica takes a moment to withdraw the wish, and must not get a second copy for it.
+                let _ = tokio::time::timeout(COPY_PAUSE, wanted.wait_for(Option::is_none)).await;
+            }
+            Err(error) => {
+                tracing::warn!(reason = format!("{error:#}"), "the state of another member was not taken over");
+                tokio::time::sleep(COPY_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn copy(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig, wish: CatchUp) -> anyhow::Result<()> {
+    let own = consensus.member_id();
+    let mut sources: Vec<_> = directory.members().into_iter().filter(|member| member.id != own).collect();
+    // The leader has enough to do: it is asked last.
+    sources.sort_by_key(|member| member.id == wish.from);
+    let urls: Vec<String> = sources.into_iter().flat_map(|member| member.peer_urls).collect();
+    let log = consensus.event_log();
+    let staging = tokio::task::spawn_blocking(move || log.staging()).await??;
+    tracing::info!(position = wish.position.0, "copying the state of another member: the log does not reach back");
+    let config = CopyConfig { cluster_id: directory.cluster_id(), link, ..CopyConfig::new(own) };
+    let staged = copy_member_state(&urls, staging, wish.position, &config).await?;
+    Ok(consensus.install(staged).await?)
+}

@@ -1,0 +1,91 @@
+//! The services that a fanout offers to nodes that follow it: its tail, and the way to the leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_fanout::Fanout;
+use tailwater_model::MemberId;
+use tailwater_transport::{
+    CoreWord, Description, Directory, Greeter, LinkConfig, NodeDescription, PeerPort, PortInfo, RemoteSource, Router,
+    TailService, TailServiceConfig, WriteService, WriteServiceConfig,
+};
+use tokio::runtime::Handle;
+
+use crate::node::describe::node_load;
+use crate::node::host::Bound;
+use crate::peers::peer_server::PeerServer;
+use crate::peers::{hashes, snapshots};
+use crate::turned_away::Known;
+
+/// Describes a fanout.
+#[derive(Clone)]
+pub(crate) struct Describer {
+    pub(crate) announced: NodeDescription,
+    /// The peer URLs of the first members, as its upstreams named them.
+    pub(crate) first_peer_urls: Vec<String>,
+    pub(crate) fanout: Fanout,
+    pub(crate) remote: Arc<RemoteSource>,
+    /// Whether this fanout currently serves clients.
+    pub(crate) is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Lists this fanout for a while after it has discarded its state.
+    pub(crate) turned_away: Known,
+}
+
+impl Describer {
+    /// Describes the node, without listing its readers.
+    pub(crate) fn describe(&self) -> Description {
+        let snapshot = self.fanout.snapshot();
+        let CoreWord { path, age, .. } = self.word();
+        let node = NodeDescription {
+            reached: snapshot.cursor,
+            path,
+            core_age: age,
+            ready: (self.is_ready)(),
+            load: node_load(Some(&self.fanout)),
+            format_level: self.remote.format_level(),
+            ..self.announced.clone()
+        };
+        Description {
+            node,
+            readers: Vec::new(),
+            members: snapshot.members.clone(),
+            leader: snapshot.leader,
+            term: snapshot.term,
+            turned_away: self.turned_away.nodes(),
+            first_peer_urls: self.first_peer_urls.clone(),
+        }
+    }
+
+    /// Reports this fanout's contact with the cell. Before the first contact, the age is the maximum.
+    fn word(&self) -> CoreWord {
+        let age = Duration::from_secs(u64::from(u32::MAX));
+        let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
+        self.remote.core_word().unwrap_or_else(unheard)
+    }
+}
+
+/// Serves the listeners on `runtime`. Without listeners, no node can follow this fanout.
+///
+/// # Errors
+/// A listener can't be used.
+pub(crate) fn serve(
+    describer: Describer,
+    router: Router,
+    directory: Arc<Directory>,
+    version: String,
+    (listeners, runtime, link): (Vec<Bound>, &Handle, LinkConfig),
+) -> anyhow::Result<PeerServer> {
+    let id = describer.announced.id;
+    let config = TailServiceConfig { cluster_id: describer.announced.cluster_id, ..Default::default() };
+    let (fanout, words) = (describer.fanout.clone(), describer.clone());
+    let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
+    tail.describe_with(Box::new(move || describer.describe()));
+    let members = directory.clone();
+    tail.serve_snapshots(snapshots::elsewhere(directory.clone(), link.clone()));
+    tail.forward_hashes(Box::new(move |at| Box::pin(hashes::ask(members.clone(), link.clone(), at))));
+    // Greet with this node's ID, so that a caller that expects another node notices.
+    let greeter = Greeter::new(MemberId(id.0), directory.clone());
+    let write = WriteService::forwarding(router, greeter, WriteServiceConfig::default());
+    let port = PeerPort::new(PortInfo { directory, version: Arc::new(move || version.clone()) });
+    PeerServer::start(port, write, tail, &listeners, runtime)
+}

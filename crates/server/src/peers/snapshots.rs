@@ -1,0 +1,84 @@
+//! Serves snapshots of a member's store to other nodes, and fetches them for nodes that have no store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_gateway::{Code, Fault, SnapshotPieces, Snapshots};
+use tailwater_transport::{Directory, HashFailed, LinkConfig, SnapshotMessages, SnapshotOpener, fetch_snapshot};
+use tokio::sync::mpsc;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::peers::in_turn;
+
+/// How long a node may take to start the stream before the next node is tried.
+const BEGIN_MAX: Duration = Duration::from_secs(30);
+/// Maximum number of messages buffered while forwarding.
+const PIECES_MAX: usize = 4;
+
+/// Serves snapshots of this member's store.
+pub(crate) fn own(snapshots: Snapshots) -> SnapshotOpener {
+    Box::new(move || {
+        let opened = snapshots.open().map(messages).map_err(|fault| status(&fault));
+        Box::pin(std::future::ready(opened))
+    })
+}
+
+/// Serves snapshots by fetching them from another node in the directory.
+pub(crate) fn elsewhere(directory: Arc<Directory>, link: LinkConfig) -> SnapshotOpener {
+    Box::new(move || {
+        let asked = ask(directory.clone(), link.clone());
+        Box::pin(async { asked.await.map(messages).map_err(|fault| status(&fault)) })
+    })
+}
+
+/// Returns a snapshot stream from the first node that provides one.
+///
+/// # Errors
+/// All nodes failed. Returns the last failure as an error for the client.
+pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig) -> Result<SnapshotPieces, Fault> {
+    let (directory, link) = (directory.as_ref(), &link);
+    let question = |url: String| async move {
+        let asked = fetch_snapshot(&url, directory.cluster_id(), link);
+        tokio::time::timeout(BEGIN_MAX, asked).await.unwrap_or(Err(HashFailed::Silent))
+    };
+    match in_turn::ask(directory, question, |_| false).await {
+        Ok(messages) => Ok(pieces(messages)),
+        Err(HashFailed::Failed(status)) => Err(fault(&status)),
+        Err(failed) => {
+            Err(Fault::Other(Code::Unavailable, format!("tailwater: no member gave its snapshot: {failed}")))
+        }
+    }
+}
+
+/// Spawns a task that forwards the messages until either side closes.
+fn pieces(mut messages: tonic::Streaming<tailwater_api::etcdserverpb::SnapshotResponse>) -> SnapshotPieces {
+    let (sender, receiver) = mpsc::channel(PIECES_MAX);
+    tokio::spawn(async move {
+        while let Some(message) = messages.next().await {
+            if sender.send(message.map_err(|status| fault(&status))).await.is_err() {
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+fn messages(pieces: SnapshotPieces) -> SnapshotMessages {
+    Box::pin(ReceiverStream::new(pieces).map(|piece| piece.map_err(|fault| status(&fault))))
+}
+
+pub(crate) fn status(fault: &Fault) -> Status {
+    let (code, text) = fault.status();
+    Status::new(tonic::Code::from_i32(code as i32), text)
+}
+
+pub(crate) fn fault(status: &Status) -> Fault {
+    let code = match status.code() {
+        tonic::Code::Unavailable => Code::Unavailable,
+        tonic::Code::ResourceExhausted => Code::ResourceExhausted,
+        _ => Code::Unknown,
+    };
+    Fault::Other(code, status.message().to_owned())
+}

@@ -1,0 +1,9 @@
+//! The steps before a node serves: checking system limits, and founding or joining a cluster.
+
+pub(crate) mod bootstrap;
+pub(crate) mod first_start;
+pub(crate) mod founding;
+pub(crate) mod ids;
+pub(crate) mod open_files;
+pub(crate) mod threads;
+pub(crate) mod welcome;

@@ -1,0 +1,265 @@
+//! The first start of a member with an empty data directory. The member either founds a cell with its peers or joins an
+//! existing one. It never reuses the ID of a member that has started before.
+//!
+//! The members query each other on their peer URLs. [`first_start`] makes the decisions, and this module does the IO.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+use futures_util::future::{join_all, select_ok};
+use parking_lot::Mutex;
+use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
+use tailwater_model::Member;
+use tailwater_transport::{
+    Asker, Backoff, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State, ask_standing_as,
+    describe,
+};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::config::{Config, lead_to_same};
+use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
+use crate::node::host::{Bound, serve_nodes};
+
+/// How long one node may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Initial and maximum delay between two queries to the same node.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
+/// Timeout for joining a cell. The member then exits, and the service manager restarts it.
+const JOIN_PATIENCE: Duration = Duration::from_secs(10);
+/// Interval between log lines while the member waits. The first line comes sooner.
+const TELL_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_TELL: Duration = Duration::from_secs(3);
+/// Timeout for notifying the peers that this member was refused.
+const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long peers have to disconnect when the waiting port closes.
+const GRACE: Duration = Duration::from_millis(200);
+
+/// The error message that other nodes get until this member is running.
+const NO_GROUP: &str = "this member waits for the others to found their cluster";
+
+/// Serves the peer port until the member is running and takes over.
+pub(crate) struct WaitingPort {
+    server: PortServer,
+    handle: Handle,
+}
+
+impl WaitingPort {
+    /// Stops serving, so that the member can use the listeners. Blocks.
+    pub(crate) fn close(self) {
+        self.handle.block_on(self.server.stop(GRACE));
+    }
+}
+
+/// Blocks until the member may start, and returns its data directory. Returns immediately if the directory is already
+/// initialized. Otherwise waits until the cell has been founded or joined.
+///
+/// # Errors
+/// This member is not allowed to start. The message suggests a fix.
+pub(crate) fn begin(
+    locked: Locked,
+    config: &Config,
+    ports: &[Bound],
+    handle: &Handle,
+) -> anyhow::Result<(DataDir, Option<WaitingPort>)> {
+    let empty = match locked {
+        Locked::Begun(data_dir) => return Ok((data_dir, None)),
+        Locked::Empty(empty) => empty,
+    };
+    if config.force_new_cluster {
+        bail!("--force-new-cluster needs the data directory of a member, and {} is empty", empty.path.display());
+    }
+    let founding = config.founding.clone().context("the data directory was emptied while this member started")?;
+    if !founding.joins && founding.members.len() == 1 {
+        // There are no other members to consult.
+        return Ok((empty.begin(founding.beginning())?, None));
+    }
+    // Use the name that the peers know. With DNS discovery, it differs from --name.
+    let listed = founding.members.iter().find(|member| member.id.0 == founding.identity.member_id);
+    let own = Own {
+        name: listed.map_or(&config.name, |member| &member.name).clone(),
+        peer_urls: config.peer_urls.clone(),
+        client_urls: config.client_urls.clone(),
+        data_dir: config.data_dir.display().to_string(),
+    };
+    let joins = founding.joins;
+    let asker = Asker { name: own.name.clone(), peer_urls: own.peer_urls.clone(), start: Start::Begun };
+    let (core, asker) = (FirstStart::new(founding, own, empty.told.clone()), Arc::new(Mutex::new(asker)));
+    let mut start = Starting { core, empty, joins, asker };
+    let port = if joins { None } else { Some(start.serve(ports, handle)?) };
+    let (standing, port) = port.unzip();
+    let beginning = handle.block_on(start.decide(&config.link(), standing.as_ref()))?;
+    Ok((start.empty.begin(beginning)?, port))
+}
+
+struct Starting {
+    core: FirstStart,
+    empty: EmptyDir,
+    joins: bool,
+    /// How this member identifies itself in its queries to other nodes.
+    asker: Arc<Mutex<Asker>>,
+}
+
+/// The state that the waiting port reports.
+type Shown = Arc<Mutex<Standing>>;
+
+impl Starting {
+    /// Starts answering queries from peers.
+    fn serve(&mut self, ports: &[Bound], handle: &Handle) -> anyhow::Result<(Shown, WaitingPort)> {
+        if self.empty.told.disk == 0 {
+            let disk = rand::random_range(1..=u64::MAX);
+            self.tell(Told { disk, founders: Vec::new() })?;
+        }
+        let shown = Arc::new(Mutex::new(self.core.standing()));
+        let service = {
+            let shown = shown.clone();
+            StandingService::new(move || shown.lock().clone())
+        };
+        let server = PeerPort::without_group(NO_GROUP).add_service(service.into_server()).into_server();
+        serve_nodes(&server, ports, handle)?;
+        Ok((shown, WaitingPort { server, handle: handle.clone() }))
+    }
+
+    /// Makes `told` durable before any peer can see it.
+    fn tell(&mut self, told: Told) -> anyhow::Result<()> {
+        self.empty.tell(told.clone())?;
+        self.core.on_written(told);
+        Ok(())
+    }
+
+    /// Queries the peers until it is clear how this member should start.
+    async fn decide(&mut self, link: &LinkConfig, shown: Option<&Shown>) -> anyhow::Result<Beginning> {
+        let (words, mut heard) = mpsc::channel(16);
+        let (mut asked, mut asking) = (BTreeSet::new(), JoinSet::new());
+        let begun = Instant::now();
+        let mut next_tell = FIRST_TELL;
+        loop {
+            for urls in self.core.nodes() {
+                if asked.insert(urls.clone()) {
+                    asking.spawn(ask(urls.clone(), self.asker.clone(), link.clone(), words.clone()));
+                }
+            }
+            let waits = match self.core.next(begun.elapsed()) {
+                Step::Begin(beginning) => return Ok(beginning),
+                Step::Refuse(reason) => {
+                    self.tell_refused(link).await;
+                    bail!(reason)
+                }
+                Step::Hold(founders) => {
+                    self.tell(Told { founders, ..self.empty.told.clone() })?;
+                    if let Some(shown) = shown {
+                        *shown.lock() = self.core.standing();
+                    }
+                    continue;
+                }
+                Step::Wait(waits) => waits,
+            };
+            if self.joins && begun.elapsed() >= JOIN_PATIENCE {
+                bail!(nobody_to_join(&waits));
+            }
+            if begun.elapsed() >= next_tell {
+                next_tell = begun.elapsed() + TELL_INTERVAL;
+                tell(&waits);
+                self.asker.lock().start = Start::Waits;
+            }
+            // Wake up regularly, because elapsed time alone can change the decision.
+            if let Ok(Some((urls, word))) = tokio::time::timeout(PAUSES.1, heard.recv()).await {
+                self.core.hear(&urls, word, begun.elapsed());
+            }
+        }
+    }
+
+    /// Notifies the peers that this member can't start, so that they can report it to operators. The reason is in this
+    /// member's log.
+    async fn tell_refused(&self, link: &LinkConfig) {
+        let asker = Asker { start: Start::Refused, ..self.asker.lock().clone() };
+        let urls = self.core.nodes().flatten();
+        let told = urls.map(|url| ask_standing_as(&asker, url, REFUSED_TIMEOUT, link));
+        // Ignore failures: the next start notifies the peers again.
+        join_all(told).await;
+    }
+}
+
+fn nobody_to_join(waits: &Waits) -> String {
+    first_start::nobody_to_join(match waits {
+        Waits::Silent { reasons, .. } => reasons,
+        Waits::Operator(reason) => reason,
+        Waits::Others => "too few of them answer to tell whether this member has started before",
+    })
+}
+
+fn tell(waits: &Waits) {
+    match waits {
+        Waits::Silent { members, reasons } => tracing::warn!(
+            members,
+            reasons,
+            "waiting for other members: a cluster is founded when all of them have answered; start them, or correct \
+             --initial-cluster"
+        ),
+        Waits::Operator(reason) => tracing::warn!(reason, "the cluster can't be founded"),
+        Waits::Others => tracing::info!("waiting for other members to go on"),
+    }
+}
+
+/// Polls one node on all of its URLs until the receiver of `words` is dropped.
+async fn ask(urls: Vec<String>, asker: Arc<Mutex<Asker>>, link: LinkConfig, words: mpsc::Sender<(Vec<String>, Word)>) {
+    let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
+    loop {
+        let asker = asker.lock().clone();
+        let asked = urls.iter().map(|url| Box::pin(ask_once(&asker, url, &link)));
+        let word = match select_ok(asked).await {
+            Ok((word, _)) => {
+                backoff.reset();
+                word
+            }
+            Err(reason) => Word::Silent(reason),
+        };
+        if words.send((urls.clone(), word)).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(backoff.pause()).await;
+    }
+}
+
+async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, String> {
+    let standing = ask_standing_as(asker, url, TIMEOUT, link).await.map_err(|error| error.to_string())?;
+    let (founders, is_caught_up) = match standing {
+        Some(standing) => match standing.state {
+            State::Member { is_caught_up } => (standing.founders, Some(is_caught_up)),
+            State::Empty | State::Holds => return Ok(Word::Waiting(standing)),
+        },
+        None => (Vec::new(), None),
+    };
+    let description = describe(url, 0, TIMEOUT, link).await.map_err(|error| error.to_string())?;
+    let (node, members) = (description.node, description.members);
+    let own = asker.peer_urls.clone();
+    let members = tokio::task::spawn_blocking(|| as_named(members, own)).await.map_err(|error| error.to_string())?;
+    let group = GroupView {
+        id: node.id,
+        name: node.name,
+        cluster_id: node.cluster_id,
+        has_history: node.ready,
+        applied: node.reached.position,
+        members,
+        leader: description.leader,
+        term: description.term,
+    };
+    Ok(Word::Running(Box::new(Running { founders, is_caught_up, group })))
+}
+
+/// Sets this member's URLs in the list to `own` if they differ but resolve to the same addresses, such as a host name
+/// and its IP address. May block on DNS lookups.
+fn as_named(mut members: Vec<Member>, own: Vec<String>) -> Vec<Member> {
+    for member in &mut members {
+        member.peer_urls.sort();
+    }
+    if members.iter().all(|member| member.peer_urls != own)
+        && let Some(this) = members.iter_mut().find(|member| lead_to_same(&member.peer_urls, &own))
+    {
+        this.peer_urls = own;
+    }
+    members
+}

@@ -1,0 +1,54 @@
+//! Checks at startup that the server can create enough threads. The storage engine and the runtimes would abort the
+//! process if they couldn't create one.
+
+use std::thread::{Builder, available_parallelism, scope};
+
+use anyhow::ensure;
+use parking_lot::RwLock;
+
+use crate::config::roles::Roles;
+
+/// Enough for a thread that only waits.
+const STACK_BYTES: usize = 64 << 10;
+
+/// Tries to start as many threads as a server with these roles needs.
+///
+/// # Errors
+/// The thread limit is too low.
+pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
+    // These are in addition to one client thread per CPU.
+    let own = match roles {
+        Roles::All => 15,
+        Roles::Consensus => 9,
+        Roles::Fanout => 8,
+        Roles::Gateway => 1,
+    };
+    let needed = own + available_parallelism().map_or(1, usize::from);
+    let started = start(needed);
+    ensure!(
+        started == needed,
+        "this process may start only {started} threads, and a server needs {needed}; raise the limit (systemd: TasksMax, \
+         containers: --pids-limit, shells: ulimit -u)"
+    );
+    Ok(())
+}
+
+/// Starts up to `count` concurrent threads, waits for them to exit, and returns how many started.
+fn start(count: usize) -> usize {
+    let gate = RwLock::new(());
+    scope(|scope| {
+        let closed = gate.write();
+        let start_one = || Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || drop(gate.read()));
+        let started = (0..count).map_while(|_| start_one().ok()).count();
+        drop(closed);
+        started
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn threads_that_can_be_started_are_counted() {
+        assert_eq!(super::start(5), 5);
+    }
+}
