@@ -24,6 +24,7 @@ use crate::data_dir::{DataDir, Founding, Identity};
 use crate::flags::Flags;
 use crate::startup::founding;
 use crate::telemetry::LogConfig;
+use crate::telemetry::traces::TraceConfig;
 
 /// Default URL for clients.
 pub(crate) const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
@@ -65,6 +66,8 @@ pub(crate) struct Config {
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
+    /// `None` if tracing is off.
+    pub(crate) traces: Option<TraceConfig>,
     pub(crate) reported_version: String,
     pub(crate) initial_corrupt_check: bool,
     /// Zero disables the periodic check.
@@ -139,10 +142,14 @@ impl Config {
         };
         // The other members know this one by its URLs in --initial-cluster.
         let peer_urls = founding.as_ref().map_or(peer_urls, |founding| founding.own_urls().to_vec());
-        let client_listens = urls::listens("listen-client-urls", &listen_clients)?;
-        let http_listens = urls::listens("listen-client-http-urls", &flags.listen_client_http_urls)?;
-        let metrics_listens = urls::listens("listen-metrics-urls", &flags.listen_metrics_urls)?;
-        let peer_listens = urls::listens(PEER_FLAG, &listen_peers)?;
+        let listens = |flag: &'static str, urls: &str| -> Result<Vec<Listen>, String> {
+            let listens = urls::listens(flag, urls)?.into_iter();
+            Ok(listens.map(|listen| Listen { reuses_port: flags.socket_reuse_port, ..listen }).collect())
+        };
+        let client_listens = listens("listen-client-urls", &listen_clients)?;
+        let http_listens = listens("listen-client-http-urls", &flags.listen_client_http_urls)?;
+        let metrics_listens = listens("listen-metrics-urls", &flags.listen_metrics_urls)?;
+        let peer_listens = listens(PEER_FLAG, &listen_peers)?;
         let listens = (client_listens.as_slice(), peer_listens.as_slice(), metrics_listens.as_slice());
         let tls = TlsSides::from_flags(&flags.tls, &data_dir, &upstream, listens)?;
         Ok(Self {
@@ -161,6 +168,7 @@ impl Config {
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,
+            traces: TraceConfig::from_flags(&flags.traces)?,
             reported_version: reported_version(&flags.reported_version)?,
             initial_corrupt_check: flags.initial_corrupt_check,
             corrupt_check_interval: duration::parse(&flags.corrupt_check_time)

@@ -7,6 +7,7 @@ mod mistake;
 mod serve;
 mod snapshot;
 mod tls;
+mod traces;
 mod units;
 
 use std::process::ExitCode;
@@ -19,6 +20,7 @@ pub(crate) use self::mistake::nearest;
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
 pub(crate) use self::snapshot::{RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags};
 pub(crate) use self::tls::TlsFlags;
+pub(crate) use self::traces::TraceFlags;
 use crate::commands::bench::BenchFlags;
 use crate::commands::dev::DevFlags;
 use crate::etcd_name::{self, Asked, Note};

@@ -5,6 +5,7 @@
 
 mod rotation;
 mod terminal;
+pub(crate) mod traces;
 
 use std::fmt::Write as _;
 use std::fs::File;

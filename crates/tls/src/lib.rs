@@ -22,6 +22,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod names;
+mod p521;
 mod rejection;
 mod reload;
 mod self_signed;

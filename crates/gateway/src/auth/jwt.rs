@@ -5,6 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use p521::ecdsa::signature::{Signer as _, Verifier as _};
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use ring::{hmac, rsa};
@@ -17,7 +18,7 @@ use super::keys;
 /// How tokens are signed and checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JwtConfig {
-    /// RS, PS or HS with 256, 384 or 512; ES256, ES384; EdDSA.
+    /// RS, PS, ES or HS followed by 256, 384 or 512, or EdDSA.
     pub sign_method: String,
     /// Contents of the public key file. With only this key, tokens can be verified but not issued.
     pub public_key: Option<Vec<u8>>,
@@ -27,8 +28,8 @@ pub struct JwtConfig {
     pub ttl_seconds: u64,
 }
 
-/// The supported signing methods. etcd also has ES512, but the signing library doesn't support its curve.
-const SIGN_METHODS: &str = "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 HS256 HS384 HS512 EdDSA";
+/// The supported signing methods, the same as in etcd.
+const SIGN_METHODS: &str = "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 ES512 HS256 HS384 HS512 EdDSA";
 
 /// Issues and verifies JSON web tokens.
 pub(crate) struct JwtTokens {
@@ -41,12 +42,14 @@ pub(crate) struct JwtTokens {
 enum Signer {
     Rsa(Box<RsaKeyPair>, &'static dyn signature::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
+    P521(p521::ecdsa::SigningKey),
     Ed25519(Ed25519KeyPair),
     Hmac(hmac::Key),
 }
 
 enum Verifier {
     Public(&'static dyn signature::VerificationAlgorithm, Vec<u8>),
+    P521(p521::ecdsa::VerifyingKey),
     Hmac(hmac::Key),
 }
 
@@ -95,6 +98,7 @@ impl JwtTokens {
                 let signing = &signature::ECDSA_P384_SHA384_FIXED_SIGNING;
                 ecdsa(signing, &signature::ECDSA_P384_SHA384_FIXED, config)?
             }
+            "ES512" => ecdsa_p521(config)?,
             "EdDSA" => ed25519(config)?,
             _ => return Err(format!("sign-method {method:?} is none of {SIGN_METHODS}")),
         };
@@ -147,6 +151,7 @@ impl Signer {
                 Some(signature)
             }
             Self::Ecdsa(pair) => Some(pair.sign(&random, message).ok()?.as_ref().to_vec()),
+            Self::P521(key) => key.try_sign(message).ok().map(|signature: p521::ecdsa::Signature| signature.to_vec()),
             Self::Ed25519(pair) => Some(pair.sign(message).as_ref().to_vec()),
             Self::Hmac(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
         }
@@ -159,6 +164,9 @@ impl Verifier {
             Self::Public(algorithm, key) => {
                 signature::UnparsedPublicKey::new(*algorithm, key).verify(message, signature).is_ok()
             }
+            Self::P521(key) => p521::ecdsa::Signature::from_slice(signature)
+                .and_then(|signature| key.verify(message, &signature))
+                .is_ok(),
             Self::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
         }
     }
@@ -204,6 +212,22 @@ fn ecdsa(
     let pair: Option<EcdsaKeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
     Ok((pair.map(Signer::Ecdsa), Verifier::Public(verifying, public)))
+}
+
+fn ecdsa_p521(config: &JwtConfig) -> Keys {
+    let key = private_block(config)?.map(|(label, der)| {
+        let key = keys::ec_private_key(&label, &der).and_then(|(private, public)| {
+            // A shorter key of another curve is a valid number too, but has another public key.
+            p521::ecdsa::SigningKey::from_slice(&private)
+                .ok()
+                .filter(|key| *key.verifying_key().to_sec1_bytes() == public)
+        });
+        key.ok_or("the priv-key is not a P-521 key")
+    });
+    let key = key.transpose()?;
+    let public = one_public_key(key.as_ref().map(|key| key.verifying_key().to_sec1_bytes().into()), config)?;
+    let public = p521::ecdsa::VerifyingKey::from_sec1_bytes(&public).map_err(|_| "the pub-key is not a P-521 key")?;
+    Ok((key.map(Signer::P521), Verifier::P521(public)))
 }
 
 fn ed25519(config: &JwtConfig) -> Keys {

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::metrics::{exposition, histogram, process};
 use crate::status::{self, Status};
 use crate::survey::{Asking, Door, Doors, Lately, ask_all};
+use crate::telemetry::traces::Tracer;
 use crate::ui::{self, Surveying, Ui};
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -45,6 +46,7 @@ pub(crate) struct Front {
     version: String,
     ui: Ui,
     metrics: PrometheusHandle,
+    tracer: Option<Tracer>,
 }
 
 /// Returns the current description of this process.
@@ -76,7 +78,17 @@ impl Front {
         let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
         let ui = Ui::new(config.name.clone(), surveyor(config, &description), is_open, control.clone());
         let version = config.reported_version.clone();
-        Self { gateway, forwarder: Arc::default(), plain, is_shut: Arc::default(), description, version, ui, metrics }
+        Self {
+            gateway,
+            forwarder: Arc::default(),
+            plain,
+            is_shut: Arc::default(),
+            description,
+            version,
+            ui,
+            metrics,
+            tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, control)),
+        }
     }
 
     /// Starts serving `/status`.
@@ -130,7 +142,16 @@ impl Front {
     }
 
     /// Answers a client's request.
-    pub(crate) async fn serve(&self, request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn serve(&self, mut request: Request<Body>) -> Response<Body> {
+        let span = self.tracer.as_ref().filter(|_| is_call(&request)).and_then(|tracer| tracer.sample(&mut request));
+        let response = self.answer(request).await;
+        match span {
+            Some(span) => span.end_with(response),
+            None => response,
+        }
+    }
+
+    async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let gateway = self.gateway.read().clone();
         if let Some(seen) = self.overview(&request, gateway.as_ref().is_some_and(|gateway| gateway.admits(&request))) {
             return seen;

@@ -36,7 +36,7 @@ const BRIEF_TIME_MAX: Duration = Duration::from_secs(10);
 /// The address is in use or not local, or this user may not listen there.
 pub(crate) fn bind(listen: &Listen) -> anyhow::Result<Listener> {
     let (bound, place) = match &listen.place {
-        Place::Port(address) => (bind_port(*address).map(Listener::Port), address.to_string()),
+        Place::Port(address) => (bind_port(*address, listen.reuses_port).map(Listener::Port), address.to_string()),
         Place::Socket(path) => (socket::bind(path).map(Listener::Socket), path.display().to_string()),
     };
     bound.map_err(|error| {
@@ -54,11 +54,12 @@ pub(crate) fn bind(listen: &Listen) -> anyhow::Result<Listener> {
 }
 
 /// `0.0.0.0` and `[::]` both mean all addresses of the machine, IPv4 and IPv6.
-fn bind_port(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
+fn bind_port(address: SocketAddr, reuses_port: bool) -> std::io::Result<std::net::TcpListener> {
     let open = |address: SocketAddr| -> std::io::Result<std::net::TcpListener> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         // A restart must not wait for old connections to time out.
         socket.set_reuse_address(true)?;
+        socket.set_reuse_port(reuses_port)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
         // Accepted connections inherit it: a client whose machine vanished is noticed long before HTTP/2 asks.

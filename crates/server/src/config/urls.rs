@@ -25,6 +25,8 @@ pub(crate) struct Listen {
     pub(crate) host: String,
     pub(crate) is_plain: bool,
     pub(crate) is_secure: bool,
+    /// Whether other processes may listen on the same port.
+    pub(crate) reuses_port: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,7 +151,7 @@ pub(crate) fn listens(flag: &'static str, text: &str) -> Result<Vec<Listen>, Str
                 return Err(format!("--{flag}: {path:?} is named twice; a socket has one scheme, unix:// or unixs://"));
             }
             let (authority, host) = (path.to_owned(), "localhost".to_owned());
-            found.push(Listen { flag, place, authority, host, is_plain: !is_secure, is_secure });
+            found.push(Listen { flag, place, authority, host, is_plain: !is_secure, is_secure, reuses_port: false });
             continue;
         }
         let (is_secure, authority) = authority(&url).expect("just checked");
@@ -171,6 +173,7 @@ pub(crate) fn listens(flag: &'static str, text: &str) -> Result<Vec<Listen>, Str
                 host,
                 is_plain: !is_secure,
                 is_secure,
+                reuses_port: false,
             }),
         }
     }

@@ -47,7 +47,6 @@ const NO_BBOLT: &str = "the storage is not bbolt";
 const NO_V2_DISCOVERY: &str = "there is no v2 API; see --discovery-endpoints and --discovery-srv";
 const NO_V2: &str = "there is no v2 API";
 const NO_RAFT_SNAPSHOTS: &str = "raft entries are trimmed by bytes; see --raft-log-bytes";
-const NO_TRACING: &str = "spans are not exported; use /metrics and the log";
 const ALWAYS: &str = "this is always on";
 const IGNORED: &str = "etcd ignores it as well";
 
@@ -80,7 +79,7 @@ pub(super) const ROWS: &[Row] = &[
     row("grpc-keepalive-min-time", Duration, Ours),
     row("grpc-keepalive-interval", Duration, Ours),
     row("grpc-keepalive-timeout", Duration, Ours),
-    row("socket-reuse-port", Bool, Nothing("a port belongs to one process")),
+    row("socket-reuse-port", Bool, Ours),
     row("socket-reuse-address", Bool, Nothing(ALWAYS)),
     row("raft-read-timeout", Duration, Nothing("links between members have their own timeouts")),
     row("raft-write-timeout", Duration, Nothing("links between members have their own timeouts")),
@@ -187,16 +186,16 @@ pub(super) const ROWS: &[Row] = &[
     row("metrics", Choice(&["basic", "extensive"]), Ours),
     row("enable-pprof", Bool, Nothing("it profiles Go")),
     row("enable-grpc-gateway", Bool, Ours),
-    row("experimental-enable-distributed-tracing", Bool, Nothing(NO_TRACING)),
-    row("enable-distributed-tracing", Bool, Nothing(NO_TRACING)),
-    row("experimental-distributed-tracing-address", Text, Nothing(NO_TRACING)),
-    row("distributed-tracing-address", Text, Nothing(NO_TRACING)),
-    row("experimental-distributed-tracing-service-name", Text, Nothing(NO_TRACING)),
-    row("distributed-tracing-service-name", Text, Nothing(NO_TRACING)),
-    row("experimental-distributed-tracing-instance-id", Text, Nothing(NO_TRACING)),
-    row("distributed-tracing-instance-id", Text, Nothing(NO_TRACING)),
-    row("experimental-distributed-tracing-sampling-rate", Int, Nothing(NO_TRACING)),
-    row("distributed-tracing-sampling-rate", Int, Nothing(NO_TRACING)),
+    row("experimental-enable-distributed-tracing", Bool, As("enable-distributed-tracing")),
+    row("enable-distributed-tracing", Bool, Ours),
+    row("experimental-distributed-tracing-address", Text, As("distributed-tracing-address")),
+    row("distributed-tracing-address", Text, Ours),
+    row("experimental-distributed-tracing-service-name", Text, As("distributed-tracing-service-name")),
+    row("distributed-tracing-service-name", Text, Ours),
+    row("experimental-distributed-tracing-instance-id", Text, As("distributed-tracing-instance-id")),
+    row("distributed-tracing-instance-id", Text, Ours),
+    row("experimental-distributed-tracing-sampling-rate", Int, As("distributed-tracing-sampling-rate")),
+    row("distributed-tracing-sampling-rate", Int, Ours),
     row("corrupt-check-time", Duration, Ours),
     row("experimental-corrupt-check-time", Duration, As("corrupt-check-time")),
     row("experimental-initial-corrupt-check", Bool, As("initial-corrupt-check")),

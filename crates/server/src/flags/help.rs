@@ -15,6 +15,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("HTTP and JSON", "listen-client-http-urls"),
     ("Logs and metrics", "listen-metrics-urls"),
     ("Users", "auth-token"),
+    ("Distributed tracing", "enable-distributed-tracing"),
     ("First start without --initial-cluster", "discovery-srv"),
     ("TLS for clients", "cert-file"),
     ("TLS between nodes", "peer-cert-file"),

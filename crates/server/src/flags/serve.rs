@@ -4,7 +4,7 @@ use clap::{ArgAction, Args};
 use tailwater_model::defaults;
 
 use super::units::{milliseconds, seconds, size, size_text};
-use super::{DiscoveryFlags, TlsFlags};
+use super::{DiscoveryFlags, TlsFlags, TraceFlags};
 
 /// The etcd version that is reported to clients by default.
 pub(crate) const REPORTED_VERSION: &str = "3.7.3";
@@ -138,6 +138,9 @@ pub(crate) struct Flags {
     /// How long clients have to disconnect when the server stops
     #[arg(long, default_value = "5s")]
     pub(crate) drain_grace: String,
+    /// Let other processes listen on the same ports (SO_REUSEPORT), so that a new fanout can start before the old one stops
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) socket_reuse_port: bool,
     /// The etcd version to report to clients
     #[arg(long, default_value = REPORTED_VERSION)]
     pub(crate) reported_version: String,
@@ -189,6 +192,9 @@ pub(crate) struct Flags {
     /// Work factor of password hashes, 4 to 31
     #[arg(long, default_value_t = 10)]
     pub(crate) bcrypt_cost: u32,
+
+    #[command(flatten)]
+    pub(crate) traces: TraceFlags,
 
     #[command(flatten)]
     pub(crate) discovery: DiscoveryFlags,

@@ -63,7 +63,11 @@ func writeKey(t testing.TB, path string, key crypto.Signer) {
 
 func newAuthority(t testing.TB, dir, name string) *authority {
 	t.Helper()
-	key := newKey(t, false)
+	return newAuthorityFor(t, dir, name, newKey(t, false))
+}
+
+func newAuthorityFor(t testing.TB, dir, name string, key crypto.Signer) *authority {
+	t.Helper()
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: name},
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),

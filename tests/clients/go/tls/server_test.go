@@ -1,4 +1,4 @@
-// Package tls starts servers of its own, since what it looks at are their certificates: TAILWATER_BIN under the name
+// Package tls starts its own servers, to test their certificates and flags: TAILWATER_BIN under the name
 // etcd, or with REFERENCE=1 the real one that ETCD names, for which the same must hold.
 package tls
 

@@ -29,6 +29,7 @@ fn tokens_of_each_method_verify_with_the_public_key() {
         ("ES256", key!("p256.pem"), key!("p256.pub")),
         ("ES256", key!("p256-sec1.pem"), key!("p256.pub")),
         ("ES384", key!("p384.pem"), key!("p384.pub")),
+        ("ES512", key!("p521.pem"), key!("p521.pub")),
         ("EdDSA", key!("ed25519.pem"), key!("ed25519.pub")),
     ];
     for (method, private, public) in rsa.into_iter().chain(others) {
@@ -112,9 +113,10 @@ fn the_public_key_may_come_from_a_certificate() {
 #[test]
 fn unusable_keys_are_reported() {
     let refused = |method, private, public| JwtTokens::new(&config(method, private, public)).err().expect("refused");
+    assert_eq!(refused("ES512", key!("p384.pem"), None), "the priv-key is not a P-521 key");
     assert_eq!(refused("RS256", None, None), "missing key data");
     assert_eq!(refused("HS256", None, key!("rsa.pub")), "a priv-key is needed");
-    assert!(refused("ES512", key!("p256.pem"), None).starts_with("sign-method \"ES512\" is none of RS256"));
+    assert!(refused("ES999", key!("p256.pem"), None).starts_with("sign-method \"ES999\" is none of RS256"));
     assert_eq!(refused("ES256", key!("p256.pem"), key!("p384.pub")), "public and private keys don't match");
     assert_eq!(refused("RS256", Some(b"x".to_vec()), None), "the priv-key is not a PEM file");
     assert_eq!(refused("RS256", None, Some(b"x".to_vec())), "the pub-key is not a PEM file");

@@ -1,0 +1,207 @@
+//! Distributed tracing, as in etcd: one server span for each sampled gRPC call.
+//!
+//! A client's `traceparent` header decides whether its call is sampled, so kube-apiserver's traces continue here. Other
+//! calls are sampled at the configured rate. Spans wait in a bounded queue and are dropped when it is full, so a slow
+//! collector never delays a call. Spans contain no keys or values.
+
+mod context;
+mod otlp;
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Instant, SystemTime};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use hyper::body::{Frame, SizeHint};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tonic::Code;
+use tonic::transport::Endpoint;
+
+use self::context::TraceContext;
+use crate::flags::TraceFlags;
+
+const MILLION: u32 = 1_000_000;
+/// Spans that may wait for the collector.
+const QUEUE_SPANS_MAX: usize = 8192;
+/// Clients choose the path of a call, so its span's name is cut to this many characters.
+const NAME_CHARS_MAX: usize = 128;
+
+/// The validated tracing flags.
+#[derive(Clone, Debug)]
+pub(crate) struct TraceConfig {
+    collector: Endpoint,
+    service_name: String,
+    instance_id: String,
+    samples_per_million: u32,
+}
+
+impl TraceConfig {
+    /// Returns `None` if tracing is off.
+    ///
+    /// # Errors
+    /// A sentence that names the invalid flag.
+    pub(crate) fn from_flags(flags: &TraceFlags) -> Result<Option<Self>, String> {
+        if !flags.enable_distributed_tracing {
+            return Ok(None);
+        }
+        let (address, rate) = (&flags.distributed_tracing_address, flags.distributed_tracing_sampling_rate);
+        let samples_per_million = u32::try_from(rate)
+            .ok()
+            .filter(|rate| *rate <= MILLION)
+            .ok_or_else(|| format!("--distributed-tracing-sampling-rate ({rate}) must be between 0 and {MILLION}"))?;
+        let host_and_port = ["http://", "dns:///"].iter().find_map(|scheme| address.strip_prefix(scheme));
+        let collector = Endpoint::from_shared(format!("http://{}", host_and_port.unwrap_or(address)))
+            .ok()
+            .filter(|endpoint| endpoint.uri().port().is_some())
+            .ok_or_else(|| format!("--distributed-tracing-address: {address:?} must have the form host:port"))?;
+        Ok(Some(Self {
+            collector,
+            service_name: flags.distributed_tracing_service_name.clone(),
+            instance_id: flags.distributed_tracing_instance_id.clone(),
+            samples_per_million,
+        }))
+    }
+}
+
+/// Starts spans. Clones share one queue to the collector.
+#[derive(Clone)]
+pub(crate) struct Tracer {
+    queue: mpsc::Sender<otlp::Span>,
+    samples_per_million: u32,
+}
+
+impl Tracer {
+    /// Starts the task that exports spans on `runtime`. The task ends with the last tracer.
+    pub(crate) fn start(config: &TraceConfig, runtime: &Handle) -> Self {
+        let (queue, spans) = mpsc::channel(QUEUE_SPANS_MAX);
+        runtime.spawn(otlp::export(config.clone(), spans));
+        Self { queue, samples_per_million: config.samples_per_million }
+    }
+
+    /// Starts a span if the call is sampled, and makes it the parent in case another node gets the request.
+    pub(crate) fn sample(&self, request: &mut Request<Body>) -> Option<Box<CallSpan>> {
+        let parent = TraceContext::read(request.headers());
+        if !parent.map_or_else(|| rand::random_ratio(self.samples_per_million, MILLION), |parent| parent.is_sampled) {
+            return None;
+        }
+        let context = TraceContext {
+            trace_id: parent.map_or_else(rand::random, |parent| parent.trace_id),
+            span_id: rand::random(),
+            is_sampled: true,
+        };
+        context.write(request.headers_mut());
+        Some(Box::new(CallSpan {
+            context,
+            parent,
+            name: request.uri().path().chars().skip(1).take(NAME_CHARS_MAX).collect(),
+            start_time: SystemTime::now(),
+            start: Instant::now(),
+            code: Code::Cancelled,
+            queue: self.queue.clone(),
+        }))
+    }
+}
+
+/// The span of a running call. Dropping it ends the span.
+pub(crate) struct CallSpan {
+    context: TraceContext,
+    parent: Option<TraceContext>,
+    /// `package.Service/Method`.
+    name: String,
+    start_time: SystemTime,
+    start: Instant,
+    /// The call's status; `Cancelled` until the response has one.
+    code: Code,
+    queue: mpsc::Sender<otlp::Span>,
+}
+
+impl CallSpan {
+    /// Keeps the span open until the response has been sent.
+    pub(crate) fn end_with(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
+        self.read_status(response.headers());
+        response.map(|body| Body::new(TracedBody { body, span: self }))
+    }
+
+    fn read_status(&mut self, headers: &HeaderMap) {
+        if let Some(status) = headers.get("grpc-status") {
+            self.code = Code::from_bytes(status.as_bytes());
+        }
+    }
+}
+
+impl Drop for CallSpan {
+    fn drop(&mut self) {
+        if let Ok(slot) = self.queue.try_reserve() {
+            slot.send(otlp::Span::ending_now(self));
+        }
+    }
+}
+
+struct TracedBody {
+    body: Body,
+    span: Box<CallSpan>,
+}
+
+impl hyper::body::Body for TracedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if let Some(Ok(frame)) = &frame
+            && let Some(trailers) = frame.trailers_ref()
+        {
+            self.span.read_status(trailers);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_drops_spans() {
+        let (queue, spans) = mpsc::channel(2);
+        let tracer = Tracer { queue, samples_per_million: MILLION };
+        for _ in 0..5 {
+            assert!(tracer.sample(&mut Request::default()).is_some());
+        }
+        assert_eq!(spans.len(), 2);
+    }
+
+    #[test]
+    fn invalid_flags_are_named() {
+        let error = |address: &str, rate| {
+            let flags = TraceFlags {
+                enable_distributed_tracing: true,
+                distributed_tracing_address: address.into(),
+                distributed_tracing_service_name: String::new(),
+                distributed_tracing_instance_id: String::new(),
+                distributed_tracing_sampling_rate: rate,
+            };
+            TraceConfig::from_flags(&flags).err().unwrap_or_default()
+        };
+        for address in ["collector:4317", "[::1]:4317", "http://collector:4317", "dns:///collector:4317"] {
+            assert_eq!(error(address, 1_000_000), "");
+        }
+        for address in ["", "collector", "https://collector:4317", "a b:1"] {
+            assert!(error(address, 0).starts_with("--distributed-tracing-address"), "{address}");
+        }
+        for rate in [-1, 1_000_001] {
+            assert!(error("collector:4317", rate).starts_with("--distributed-tracing-sampling-rate"));
+        }
+    }
+}

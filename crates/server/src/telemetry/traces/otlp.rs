@@ -1,0 +1,166 @@
+//! Sends spans to a collector with OpenTelemetry's protocol (OTLP) over gRPC.
+//!
+//! The messages below have only the fields that we set. OpenTelemetry's own crates would add a whole SDK to the first
+//! build for this one call.
+
+use std::time::{Duration, SystemTime};
+
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::sync::mpsc;
+use tonic::Code;
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use tonic_prost::ProstCodec;
+
+use super::{CallSpan, TraceConfig};
+
+const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const BATCH_SPANS_MAX: usize = 2048;
+/// How long spans gather after a batch that wasn't full.
+const BATCH_PAUSE: Duration = Duration::from_millis(200);
+const SPAN_KIND_SERVER: i32 = 2;
+const STATUS_ERROR: i32 = 2;
+/// The codes that OpenTelemetry counts as errors of the server rather than the client.
+const SERVER_ERRORS: [Code; 6] =
+    [Code::Unknown, Code::DeadlineExceeded, Code::Unimplemented, Code::Internal, Code::Unavailable, Code::DataLoss];
+
+/// Exports batches until the queue closes. A batch that fails is dropped; each outage is logged once.
+pub(super) async fn export(config: TraceConfig, mut queue: mpsc::Receiver<Span>) {
+    let mut client = Grpc::new(config.collector.connect_timeout(EXPORT_TIMEOUT).timeout(EXPORT_TIMEOUT).connect_lazy());
+    let mut resource = Resource { attributes: vec![Attribute::text("service.name", &config.service_name)] };
+    if !config.instance_id.is_empty() {
+        resource.attributes.push(Attribute::text("service.instance.id", &config.instance_id));
+    }
+    let (mut spans, mut is_failing) = (Vec::new(), false);
+    while queue.recv_many(&mut spans, BATCH_SPANS_MAX).await > 0 {
+        let is_full = spans.len() == BATCH_SPANS_MAX;
+        let scope_spans = ScopeSpans { spans: std::mem::take(&mut spans) };
+        let resource_spans = ResourceSpans { resource: resource.clone(), scope_spans };
+        let sent = send(&mut client, ExportRequest { resource_spans }).await;
+        if let (Err(error), false) = (&sent, is_failing) {
+            tracing::warn!(reason = format!("{error:#}"), "dropping spans; check --distributed-tracing-address");
+        }
+        is_failing = sent.is_err();
+        if !is_full {
+            tokio::time::sleep(BATCH_PAUSE).await;
+        }
+    }
+}
+
+async fn send(client: &mut Grpc<Channel>, request: ExportRequest) -> anyhow::Result<()> {
+    client.ready().await?;
+    let codec = ProstCodec::<ExportRequest, ()>::default();
+    client.unary(tonic::Request::new(request), PathAndQuery::from_static(EXPORT), codec).await?;
+    Ok(())
+}
+
+#[derive(Message)]
+struct ExportRequest {
+    #[prost(message, required, tag = "1")]
+    resource_spans: ResourceSpans,
+}
+
+#[derive(Message)]
+struct ResourceSpans {
+    #[prost(message, required, tag = "1")]
+    resource: Resource,
+    #[prost(message, required, tag = "2")]
+    scope_spans: ScopeSpans,
+}
+
+#[derive(Clone, Message)]
+struct Resource {
+    #[prost(message, repeated, tag = "1")]
+    attributes: Vec<Attribute>,
+}
+
+#[derive(Message)]
+struct ScopeSpans {
+    #[prost(message, repeated, tag = "2")]
+    spans: Vec<Span>,
+}
+
+/// A finished span.
+#[derive(Message)]
+pub(super) struct Span {
+    #[prost(bytes, tag = "1")]
+    trace_id: Vec<u8>,
+    #[prost(bytes, tag = "2")]
+    span_id: Vec<u8>,
+    #[prost(bytes, tag = "4")]
+    parent_span_id: Vec<u8>,
+    #[prost(string, tag = "5")]
+    name: String,
+    #[prost(int32, tag = "6")]
+    kind: i32,
+    #[prost(fixed64, tag = "7")]
+    start_time_unix_nano: u64,
+    #[prost(fixed64, tag = "8")]
+    end_time_unix_nano: u64,
+    #[prost(message, repeated, tag = "9")]
+    attributes: Vec<Attribute>,
+    #[prost(message, optional, tag = "15")]
+    status: Option<Status>,
+}
+
+#[derive(Message)]
+struct Status {
+    #[prost(int32, tag = "3")]
+    code: i32,
+}
+
+#[derive(Clone, Message)]
+struct Attribute {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(message, required, tag = "2")]
+    value: Value,
+}
+
+/// Exactly one field is set.
+#[derive(Clone, Message)]
+struct Value {
+    #[prost(string, optional, tag = "1")]
+    text: Option<String>,
+    #[prost(int64, optional, tag = "3")]
+    integer: Option<i64>,
+}
+
+impl Span {
+    /// Describes a call that has just ended, with the names that etcd's spans have.
+    pub(super) fn ending_now(call: &CallSpan) -> Self {
+        let (service, method) = call.name.split_once('/').unwrap_or_default();
+        Self {
+            trace_id: call.context.trace_id.get().to_be_bytes().into(),
+            span_id: call.context.span_id.get().to_be_bytes().into(),
+            parent_span_id: call.parent.map(|parent| parent.span_id.get().to_be_bytes().into()).unwrap_or_default(),
+            name: call.name.clone(),
+            kind: SPAN_KIND_SERVER,
+            start_time_unix_nano: unix_nanos(call.start_time),
+            end_time_unix_nano: unix_nanos(call.start_time + call.start.elapsed()),
+            attributes: vec![
+                Attribute::text("rpc.system", "grpc"),
+                Attribute::text("rpc.service", service),
+                Attribute::text("rpc.method", method),
+                Attribute::integer("rpc.grpc.status_code", call.code as i64),
+            ],
+            status: SERVER_ERRORS.contains(&call.code).then_some(Status { code: STATUS_ERROR }),
+        }
+    }
+}
+
+impl Attribute {
+    fn text(key: &str, text: &str) -> Self {
+        Self { key: key.into(), value: Value { text: Some(text.into()), integer: None } }
+    }
+
+    fn integer(key: &str, integer: i64) -> Self {
+        Self { key: key.into(), value: Value { text: None, integer: Some(integer) } }
+    }
+}
+
+fn unix_nanos(time: SystemTime) -> u64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos().try_into().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,105 @@
+//! ECDSA on the curve P-521. Go supports this curve, so etcd's users have such keys, but ring doesn't.
+
+use std::sync::{Arc, LazyLock};
+
+use p521::ecdsa::signature::Signer as _;
+use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
+use p521::ecdsa::{Signature, VerifyingKey};
+use p521::pkcs8::DecodePrivateKey as _;
+use ring::digest;
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{
+    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
+    alg_id,
+};
+use rustls::sign::{Signer, SigningKey, public_key_to_spki};
+use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+
+const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
+
+/// Handshakes use the first one. Certificates may use any: OpenSSL signs with SHA-256 whatever the curve.
+static VERIFIERS: [&dyn SignatureVerificationAlgorithm; 3] = [
+    &Verifier { id: alg_id::ECDSA_SHA512, hash: &digest::SHA512 },
+    &Verifier { id: alg_id::ECDSA_SHA384, hash: &digest::SHA384 },
+    &Verifier { id: alg_id::ECDSA_SHA256, hash: &digest::SHA256 },
+];
+
+static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
+    let WebPkiSupportedAlgorithms { all, mapping } = default_provider().signature_verification_algorithms;
+    WebPkiSupportedAlgorithms {
+        all: [all, &VERIFIERS].concat().leak(),
+        mapping: [mapping, &[(SCHEME, &VERIFIERS[..1])]].concat().leak(),
+    }
+});
+
+/// Returns ring's provider, extended with P-521 keys and signatures.
+pub(crate) fn provider() -> CryptoProvider {
+    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &Keys, ..default_provider() }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    id: AlgorithmIdentifier,
+    hash: &'static digest::Algorithm,
+}
+
+impl SignatureVerificationAlgorithm for Verifier {
+    fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
+        let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
+        key.verify_prehash(digest::digest(self.hash, message).as_ref(), &signature).map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ECDSA_P521
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.id
+    }
+}
+
+/// Loads P-521 keys, and leaves all others to ring.
+#[derive(Debug)]
+struct Keys;
+
+impl KeyProvider for Keys {
+    fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
+        default_provider().key_provider.load_private_key(der.clone_key()).or_else(|error| {
+            let secret = match &der {
+                PrivateKeyDer::Sec1(_) => p521::SecretKey::from_sec1_der(der.secret_der()).ok(),
+                _ => p521::SecretKey::from_pkcs8_der(der.secret_der()).ok(),
+            };
+            Ok(Arc::new(Key(secret.ok_or(error)?.into())) as Arc<dyn SigningKey>)
+        })
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Key(p521::ecdsa::SigningKey);
+
+impl SigningKey for Key {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        offered.contains(&SCHEME).then(|| Box::new(self.clone()) as Box<dyn Signer>)
+    }
+
+    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
+        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.verifying_key().to_sec1_bytes()))
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ECDSA
+    }
+}
+
+impl Signer for Key {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        let signature: Signature = self.0.try_sign(message).map_err(|error| Error::General(error.to_string()))?;
+        Ok(signature.to_der().as_bytes().to_vec())
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        SCHEME
+    }
+}
