@@ -37,8 +37,8 @@ pub(super) struct Ordered {
     rows_max: usize,
     /// The last row that earlier passes have hashed.
     taken: Option<([u8; 8], u32)>,
-    /// Whether rows were left for another pass.
-    left: bool,
+    /// The first row that is left for another pass. All later rows must wait too.
+    cut: Option<([u8; 8], u32)>,
     has_begun: bool,
 }
 
@@ -46,7 +46,7 @@ impl Ordered {
     /// Starts from `hash`, the checksum of the bytes before the first row.
     pub(super) fn new(hash: u32) -> Self {
         let (zeros, rows) = (Zeros::new(), Vec::new());
-        Self { hash, zeros, rows, rows_max: ROWS_MAX, taken: None, left: false, has_begun: false }
+        Self { hash, zeros, rows, rows_max: ROWS_MAX, taken: None, cut: None, has_begun: false }
     }
 
     /// Finishes the previous pass. Returns `true` if another pass is needed, in which the caller must add all rows.
@@ -57,13 +57,15 @@ impl Ordered {
         }
         self.taken = self.rows.last().map(Row::place).or(self.taken);
         self.rows.clear();
-        std::mem::take(&mut self.left) || !std::mem::replace(&mut self.has_begun, true)
+        self.cut.take().is_some() || !std::mem::replace(&mut self.has_begun, true)
     }
 
     /// Adds a row that consists of the concatenated `parts`.
     pub(super) fn add(&mut self, (revision, sub): (Revision, u32), parts: &[Bytes]) {
         let revision = revision.0.to_be_bytes();
-        if self.taken.is_some_and(|taken| (revision, sub) <= taken) {
+        if self.taken.is_some_and(|taken| (revision, sub) <= taken)
+            || self.cut.is_some_and(|cut| (revision, sub) >= cut)
+        {
             return;
         }
         let checksum = parts.iter().fold(0, |checksum, part| crc32c::crc32c_append(checksum, part));
@@ -73,9 +75,8 @@ impl Ordered {
         if self.rows.len() == self.rows_max {
             // Keep the lower half.
             let half = self.rows_max / 2;
-            self.rows.select_nth_unstable(half);
+            self.cut = Some(self.rows.select_nth_unstable(half).1.place());
             self.rows.truncate(half);
-            self.left = true;
         }
     }
 
@@ -128,7 +129,7 @@ mod tests {
         let row = |number: u32| Bytes::from(number.to_le_bytes().repeat(number as usize * 7919 % 1300 + 1));
         let place = |number: u32| (Revision(i64::from(number / 3) << 31), number % 3);
         let all: Vec<u8> = std::iter::once(Bytes::from_static(b"key")).chain((0..100).map(row)).flatten().collect();
-        for rows_max in [1000, 100, 10, 2] {
+        for rows_max in 2..=101 {
             let mut ordered = Ordered { rows_max, ..Ordered::new(crc32c::crc32c(b"key")) };
             while ordered.begin_pass() {
                 for number in (0..100).map(|at| at * 37 % 100) {
