@@ -129,6 +129,8 @@ impl BackupEvents<'_> {
     /// The storage failed, or [`CopyError::Moved`] if the hold expired and folding continued.
     #[expect(clippy::should_implement_trait, reason = "it fails, and ends when it has failed")]
     pub fn next(&mut self) -> Result<Option<Event>, CopyError> {
+        // The log is read last, so it must stay unfolded however long base takes.
+        self.backup.hold.renew(HOLD);
         if let Some(base) = &mut self.base {
             if let Some(row) = base.next()? {
                 return Ok(Some(Event::from_row(row).map_err(unreadable)?));
@@ -144,7 +146,6 @@ impl BackupEvents<'_> {
 
     fn read_piece(&mut self) -> Result<Vec<Event>, CopyError> {
         let Backup { log, hold, numbers, .. } = self.backup;
-        hold.renew(HOLD);
         let current = log.current();
         let mut scan = current.scan(self.next, numbers.revision);
         let (mut events, mut bytes) = (Vec::new(), 0);

@@ -78,6 +78,21 @@ fn backup_is_a_stable_snapshot_and_pauses_folding() {
     assert_ne!(writer.log.fold_step(1000).unwrap(), FoldProgress::Held);
 }
 
+/// A backup used to fail if sending base took longer than one hold.
+#[test]
+fn reading_any_event_renews_the_hold() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut writer = filled(&directory.path().join("state"));
+    let backup = writer.log.backup(&BackupConfig::default()).unwrap();
+    writer.record(&[("later", Some("y"))], Some(290));
+    let mut events = backup.events().unwrap();
+    for event in all(&backup) {
+        backup.hold.renew(Duration::ZERO);
+        assert_eq!(events.next().unwrap(), Some(event));
+        assert_eq!(writer.log.fold_step(1000).unwrap(), FoldProgress::Held);
+    }
+}
+
 #[test]
 fn a_sort_that_would_fill_the_disk_is_refused() {
     let directory = tempfile::tempdir().unwrap();
