@@ -9,6 +9,7 @@
 //! flags don't affect it. `LOCK` stays locked while the process runs, and has its own format. `raft/` and `state/`
 //! belong to the consensus and eventlog crates. `raft` may be a symlink (see `log_place`).
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -278,17 +279,23 @@ fn refuse_data(path: &Path) -> Result<(), DataDirError> {
 
 /// Whether `path` is an empty directory, such as the mount point of a dedicated disk for the raft log.
 fn is_fresh_volume(path: &Path) -> bool {
-    fs::read_dir(path).is_ok_and(|mut entries| {
-        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name().to_str() == Some(LOST_AND_FOUND)))
-    })
+    fs::read_dir(path)
+        .is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(|entry| belongs_to_volume(&entry.file_name()))))
+}
+
+/// Whether a fresh volume may have this entry: `lost+found`, or a hidden one such as `.snapshot` or `.zfs`.
+fn belongs_to_volume(name: &OsStr) -> bool {
+    name == LOST_AND_FOUND || name.as_encoded_bytes().starts_with(b".")
+}
+
+/// Whether this is the name of a raft log segment.
+fn is_segment(name: &str) -> bool {
+    let numbers = name.strip_suffix(".log").and_then(|name| name.split_once('-'));
+    numbers.is_some_and(|(a, b)| [a, b].iter().all(|hex| hex.len() == 16 && u64::from_str_radix(hex, 16).is_ok()))
 }
 
 /// Whether the directory contains raft log segments. A subdirectory named `raft` could also belong to another program.
 fn has_raft_log(path: &Path) -> bool {
-    let is_segment = |name: &str| {
-        let numbers = name.strip_suffix(".log").and_then(|name| name.split_once('-'));
-        numbers.is_some_and(|(a, b)| [a, b].iter().all(|hex| hex.len() == 16 && u64::from_str_radix(hex, 16).is_ok()))
-    };
     let files = fs::read_dir(path.join("raft")).into_iter().flatten().flatten();
     files.into_iter().any(|file| file.file_name().to_str().is_some_and(is_segment))
 }

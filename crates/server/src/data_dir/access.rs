@@ -42,7 +42,7 @@ fn is_ours(name: &str) -> bool {
 }
 
 /// Has no effect if another user owns the file, as on some volumes. This process then relies on the group permissions.
-fn close_one(path: &Path) {
+pub(super) fn close_one(path: &Path) {
     if let Some(mode) = mode_of(path).filter(|mode| mode & OTHERS != 0) {
         fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)).ok();
     }

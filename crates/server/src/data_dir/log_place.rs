@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
+use super::{access, belongs_to_volume, is_segment};
+
 /// The raft log in the data directory.
 const LOG: &str = "raft";
 /// The new symlink, before it is renamed to `raft`.
@@ -27,7 +29,7 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     let unusable = || format!("--wal-dir: {} can't be used", place.display());
     let data_dir = data_dir.canonicalize()?;
     let (log, next, last) = (data_dir.join(LOG), data_dir.join(NEXT), data_dir.join(LAST));
-    if is_there(&next) && !is_there(&log) {
+    if next.is_symlink() && !is_there(&log) {
         // An earlier move crashed between the two renames.
         fs::rename(&next, &log)?;
     }
@@ -36,22 +38,24 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     let mark = place.join(MARK);
     let is_place = log.canonicalize().is_ok_and(|now| now == place);
     if is_place {
-        remove(&mark)?;
-        return remove(&last).with_context(|| format!("the former raft log {} can't be removed", last.display()));
+        // Without the mark no move is under way, so `raft.last` isn't ours.
+        return if is_there(&mark) { finish(&last, &mark) } else { Ok(()) };
     }
     if place.starts_with(&data_dir) {
         bail!("--wal-dir: {} is inside the data directory; leave the flag out", place.display());
     }
+    if let Some(taken) = [&next, &last].into_iter().find(|path| is_there(path) && !path.is_symlink()) {
+        bail!("--wal-dir: moving the raft log would overwrite {}; move it away", taken.display());
+    }
     let owner = data_dir.display().to_string();
     let found = files(&place).with_context(unusable)?;
-    if !found.is_empty() {
-        if fs::read_to_string(&mark).ok().as_deref() != Some(&owner) {
-            let (place, found) = (place.display(), found[0].display());
-            bail!("--wal-dir: {place} holds {found}, which is not this member's raft log; name an empty directory");
-        }
-        // Remove the files of an interrupted copy.
-        found.iter().try_for_each(|file| remove(file))?;
+    let was_interrupted = fs::read_to_string(&mark).is_ok_and(|named| named == owner);
+    if let Some(other) = found.iter().find(|file| !was_interrupted || !is_left_by_move(file, &log)) {
+        let (place, other) = (place.display(), other.display());
+        bail!("--wal-dir: {place} holds {other}, which is not this member's raft log; name an empty directory");
     }
+    found.iter().filter(|file| **file != mark).try_for_each(|file| remove(file))?;
+    access::close_one(&place);
     fs::write(&mark, &owner).with_context(unusable)?;
     if is_there(&log) {
         tracing::info!(from = %log.display(), to = %place.display(), "moving the raft log");
@@ -69,9 +73,27 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     }
     fs::rename(&next, &log)?;
     File::open(&data_dir)?.sync_all()?;
-    remove(&last)?;
-    remove(&mark)?;
-    Ok(())
+    finish(&last, &mark)
+}
+
+/// Removes the previous log, then the mark. A symlink's target is kept, because it may be the root of a volume.
+fn finish(last: &Path, mark: &Path) -> anyhow::Result<()> {
+    if last.is_symlink() {
+        remove(last)?;
+    } else if last.is_dir() {
+        // Remove only what was copied.
+        files(last)?.iter().try_for_each(|file| remove(file))?;
+        if let Err(error) = fs::remove_dir(last) {
+            tracing::warn!(path = %last.display(), %error, "the former directory of the raft log was not removed");
+        }
+    }
+    remove(mark)
+}
+
+/// Whether an interrupted move of `log` may have written `file`. The log may have dropped segments since.
+fn is_left_by_move(file: &Path, log: &Path) -> bool {
+    let name = file.file_name().and_then(|name| name.to_str());
+    name.is_some_and(|name| name == MARK || is_segment(name) || log.join(name).is_file())
 }
 
 /// Whether `path` exists. A dangling symlink counts as existing.
@@ -79,24 +101,27 @@ fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Lists all entries except `lost+found`.
+/// Lists all entries except the volume's own.
 fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries: io::Result<Vec<_>> = fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect();
-    let is_ours = |path: &PathBuf| path.file_name().is_some_and(|name| name != super::LOST_AND_FOUND);
+    let is_ours = |path: &PathBuf| path.file_name().is_some_and(|name| !belongs_to_volume(name));
     let mut files: Vec<_> = entries?.into_iter().filter(is_ours).collect();
     files.sort();
     Ok(files)
 }
 
-/// Removes a file, directory or symlink. A symlink's target is kept, because it may be the root of a volume.
+/// Removes a file or symlink, if it exists.
 fn remove(path: &Path) -> anyhow::Result<()> {
-    let Ok(found) = fs::symlink_metadata(path) else { return Ok(()) };
-    let removed = if found.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-    removed.with_context(|| format!("{} can't be removed", path.display()))
+    if !is_there(path) {
+        return Ok(());
+    }
+    fs::remove_file(path).with_context(|| format!("{} can't be removed", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     struct Home {
@@ -138,15 +163,48 @@ mod tests {
         let place = &home.places[0];
         fs::create_dir_all(place).expect("made");
         fs::write(place.join(MARK), home.data.display().to_string()).expect("written");
-        fs::write(place.join("half"), "").expect("written");
+        fs::write(place.join("0000000000000001-0000000000000001.log"), "").expect("written");
+        fs::write(place.join("photo"), "").expect("written");
+        assert!(move_to(&home.data, place).expect_err("not ours").to_string().contains("photo"));
+        fs::remove_file(place.join("photo")).expect("it was kept");
         move_to(&home.data, place).expect("moved");
         assert_eq!((entries(&home).as_str(), files(place).expect("there").len()), ("entries", 1));
         // A crash between the two renames.
+        fs::write(place.join(MARK), home.data.display().to_string()).expect("written");
         fs::rename(home.data.join(LOG), home.data.join(NEXT)).expect("renamed");
         fs::create_dir(home.data.join(LAST)).expect("made");
         move_to(&home.data, place).expect("moved");
         assert_eq!(entries(&home), "entries");
         assert!(!is_there(&home.data.join(LAST)));
+    }
+
+    #[test]
+    fn a_volume_with_snapshots_is_accepted_and_made_private() {
+        let home = home();
+        for place in &home.places {
+            fs::create_dir_all(place.join(".snapshot")).expect("made");
+            fs::set_permissions(place, fs::Permissions::from_mode(0o777)).expect("opened");
+            move_to(&home.data, place).expect("moved");
+            assert_eq!(entries(&home), "entries");
+            assert_eq!(fs::metadata(place).expect("there").permissions().mode() & 0o777, 0o700);
+            assert!(place.join(".snapshot").is_dir());
+        }
+    }
+
+    /// Every start with `--wal-dir` used to delete `raft.last`.
+    #[test]
+    fn an_operators_copies_of_the_log_are_left_alone() {
+        for name in [NEXT, LAST] {
+            let home = home();
+            move_to(&home.data, &home.places[0]).expect("moved");
+            let copy = home.data.join(name);
+            fs::create_dir(&copy).expect("made");
+            fs::write(copy.join("segment"), "saved").expect("written");
+            move_to(&home.data, &home.places[0]).expect("nothing to move");
+            let error = move_to(&home.data, &home.places[1]).expect_err("in the way").to_string();
+            assert!(error.contains(name), "{error}");
+            assert!(copy.join("segment").exists());
+        }
     }
 
     #[test]
