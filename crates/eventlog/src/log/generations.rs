@@ -1,28 +1,33 @@
 //! Tracks which directory holds the state.
 //!
 //! A member's initial state is in the directory `state`, generation 0. A copy of another member's state is assembled in
-//! `state.n`, where n is the current generation plus one. The file `state.generation` names the current generation, and
-//! replacing it atomically and durably performs the switch. A crash before the switch leaves the old state and a
-//! resumable copy; a crash after it leaves the new state. Each startup removes all generations except the current and
-//! the next.
+//! `state.n`, where n is the next free number. The file `state.generation` names the current generation, and replacing
+//! it atomically and durably performs the switch. A crash before the switch leaves the old state and a resumable copy;
+//! a crash after it leaves the new state.
+//!
+//! A name doesn't prove that a directory is ours: an operator may have run `cp -r state state.1`. So an unfinished copy
+//! and a replaced state contain an empty file, `DISPOSABLE-` followed by the directory's name, and only such directories
+//! are reused or removed. The current state has no such file, and it doesn't match in a copy under another name.
 //!
 //! At the switch, the file also records the position of the installed state, since the raft log still ends below it. A
 //! startup that finds this note may reset the raft log to that position.
 //! [`EventLog::installed_settled`](super::EventLog::installed_settled) removes the note.
 
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::hold::Holds;
-use super::{EventLogConfig, StorageError, files, format};
+use super::{EventLog, EventLogConfig, StorageError, files, format};
 use crate::{Position, Term};
 
 const MARKER_SUFFIX: &str = "generation";
+const DISPOSABLE_PREFIX: &str = "DISPOSABLE-";
 
 /// The raft position of a copied state at the time it was installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +57,8 @@ pub(super) struct Home {
     pub(super) is_staging: Arc<AtomicBool>,
     /// The last measured bytes on disk and bytes in use.
     pub(super) disk_bytes: (AtomicU64, AtomicU64),
+    /// Whether a purge of the raft log was requested and hasn't begun yet.
+    purge_wanted: AtomicBool,
 }
 
 impl Home {
@@ -62,7 +69,21 @@ impl Home {
             holds: Arc::default(),
             is_staging: Arc::default(),
             disk_bytes: Default::default(),
+            purge_wanted: AtomicBool::new(false),
         }
+    }
+}
+
+impl EventLog {
+    /// Asks the owner of the raft log to purge the applied entries, which may hold deleted values. Doesn't wait.
+    pub fn request_purge(&self) {
+        self.home.purge_wanted.store(true, Ordering::Release);
+    }
+
+    /// Returns whether a purge was requested since the last call.
+    #[must_use]
+    pub fn take_purge_request(&self) -> bool {
+        self.home.purge_wanted.swap(false, Ordering::AcqRel)
     }
 }
 
@@ -114,18 +135,80 @@ pub(super) fn write(path: &Path, marker: &Marker) -> Result<(), StorageError> {
     files::replace(parent_of(path), name, &format::generation_line(marker))
 }
 
-/// Removes every generation except `current` and the next one, which may hold an unfinished copy.
+/// Returns the generation for a copy: that of an unfinished copy, or else the first free number above `current`.
+pub(super) fn next_number(path: &Path, current: u64) -> Result<u64, StorageError> {
+    let taken = numbers_beside(path)?;
+    let is_unfinished = |number: &u64| *number > current && is_disposable(&directory_of(path, *number));
+    let unfinished = taken.iter().copied().filter(is_unfinished).min();
+    let free = (current + 1..u64::MAX).find(|number| !taken.contains(number));
+    Ok(unfinished.or(free).expect("numbers don't run out"))
+}
+
+/// Removes the replaced generations that an earlier run left behind. Keeps an unfinished copy.
 pub(super) fn remove_others(path: &Path, current: u64) {
+    // A crash during a switch leaves both directories marked.
+    unmark(&directory_of(path, current));
     let mut numbers = numbers_beside(path).unwrap_or_default();
     numbers.push(0);
-    for number in numbers.into_iter().filter(|number| *number != current && *number != current + 1) {
+    for number in numbers.into_iter().filter(|number| *number != current) {
         let directory = directory_of(path, number);
-        if directory.is_dir()
-            && let Err(error) = fs::remove_dir_all(&directory)
+        if directory.is_dir() && !is_disposable(&directory) {
+            tracing::info!(path = %directory.display(), "ignoring a directory that this member doesn't use");
+        } else if number < current
+            && let Err(error) = remove_if_disposable(&directory)
         {
             tracing::warn!(path = %directory.display(), %error, "a replaced state can't be removed");
         }
     }
+}
+
+/// Creates a disposable directory, unless it exists. Fails if anything else has that name.
+pub(super) fn create_disposable(directory: &Path) -> io::Result<()> {
+    if is_disposable(directory) {
+        return Ok(());
+    }
+    fs::create_dir(directory)?;
+    // Otherwise each attempt on a full disk would leave an empty directory.
+    mark_disposable(directory).inspect_err(|_| drop(fs::remove_dir(directory)))
+}
+
+/// Allows the directory to be removed whenever it isn't the current generation. Durable on return.
+pub(super) fn mark_disposable(directory: &Path) -> io::Result<()> {
+    File::create(mark_of(directory))?;
+    File::open(directory)?.sync_all()
+}
+
+/// Removes the mark from the current generation, so that an operator's copies don't inherit it.
+pub(super) fn unmark(directory: &Path) {
+    // The current generation is never removed, even if it stays marked. The next startup retries.
+    fs::remove_file(mark_of(directory)).ok();
+}
+
+/// Removes a directory if it is marked. The mark goes last, so that an interrupted removal can be resumed.
+pub(super) fn remove_if_disposable(directory: &Path) -> io::Result<()> {
+    if !is_disposable(directory) {
+        return Ok(());
+    }
+    let mark = mark_of(directory);
+    if directory.is_symlink() {
+        // An operator made the link, and its target may hold other files.
+        return fs::remove_file(directory);
+    }
+    for entry in fs::read_dir(directory)? {
+        let file = entry?.path();
+        if file != mark && file.is_file() {
+            fs::remove_file(file)?;
+        }
+    }
+    fs::remove_dir_all(directory)
+}
+
+fn is_disposable(directory: &Path) -> bool {
+    mark_of(directory).is_file()
+}
+
+fn mark_of(directory: &Path) -> PathBuf {
+    directory.join(format!("{DISPOSABLE_PREFIX}{}", directory.file_name().unwrap_or_default().display()))
 }
 
 /// Lists the numbers of the generation directories next to `path`.

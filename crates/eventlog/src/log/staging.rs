@@ -95,11 +95,7 @@ impl EventLog {
     /// # Errors
     /// The storage failed, or another copy is under way.
     pub fn staging(&self) -> Result<Staging, StorageError> {
-        if self.home.is_staging.swap(true, Ordering::AcqRel) {
-            return Err(StorageError::Inconsistent("a copy of a state is under way already".into()));
-        }
-        let claim = Claim(Arc::clone(&self.home.is_staging));
-        let number = self.home.marker.lock().number + 1;
+        let (claim, number) = self.claim_next()?;
         let config = generations::config_of(&self.home.config, number);
         let (engine, progress) = match open_staging(&config) {
             Ok(opened) => opened,
@@ -117,10 +113,18 @@ impl EventLog {
     /// # Errors
     /// The storage failed, or the copy is still under way.
     pub fn discard_staging(&self) -> Result<(), StorageError> {
-        let staging = self.staging()?;
-        let config = staging.config.clone();
-        drop(staging.engine);
-        remove(&config)
+        let (_claim, number) = self.claim_next()?;
+        remove(&generations::config_of(&self.home.config, number))
+    }
+
+    /// Takes the right to stage a copy, and returns it with the number of the copy's generation.
+    fn claim_next(&self) -> Result<(Claim, u64), StorageError> {
+        if self.home.is_staging.swap(true, Ordering::AcqRel) {
+            return Err(StorageError::Inconsistent("a copy of a state is under way already".into()));
+        }
+        let claim = Claim(Arc::clone(&self.home.is_staging));
+        let current = self.home.marker.lock().number;
+        Ok((claim, generations::next_number(&self.home.config.path, current)?))
     }
 
     /// Switches to a copy. On return, the switch and the note that [`EventLog::installed`] reports are durable. Every
@@ -147,11 +151,14 @@ impl EventLog {
             "a number goes back: {before:?} then {after:?}"
         );
         let mut marker = self.home.marker.lock();
-        assert_eq!(number, marker.number + 1, "a copy is made for the generation that it replaces");
+        assert!(number > marker.number, "a copy is newer than the generation that it replaces");
+        let replaced = self.current().path().to_owned();
+        generations::mark_disposable(&replaced).map_err(|error| files::failed(&replaced, &error))?;
         let installed = Installed { applied: after.applied, term: after.applied_term };
         let next = Marker { number, installed: Some(installed) };
         generations::write(&self.home.config.path, &next)?;
         *marker = next;
+        generations::unmark(generation.path());
         let old = self.current.swap(Arc::new(generation));
         old.directory.is_replaced.store(true, Ordering::Release);
         drop(marker);
@@ -392,6 +399,7 @@ impl Staged {
 }
 
 fn open_staging(config: &EventLogConfig) -> Result<(Engine, Progress), StorageError> {
+    generations::create_disposable(&config.path).map_err(|error| files::failed(&config.path, &error))?;
     files::check_format(&config.path)?;
     let engine = Engine::open(config)?;
     let progress = match engine.get(Family::State, format::STAGING_KEY)? {
@@ -402,7 +410,7 @@ fn open_staging(config: &EventLogConfig) -> Result<(Engine, Progress), StorageEr
 }
 
 fn remove(config: &EventLogConfig) -> Result<(), StorageError> {
-    std::fs::remove_dir_all(&config.path).map_err(|error| files::failed(&config.path, &error))
+    generations::remove_if_disposable(&config.path).map_err(|error| files::failed(&config.path, &error))
 }
 
 fn put_number(engine: &Engine, batch: &mut WriteBatch, key: &[u8], value: Vec<u8>) {

@@ -411,9 +411,42 @@ fn switch_is_visible_to_every_clone_and_survives_a_restart() {
     assert_eq!(directories(to.path()), ["state.2", "state.generation"]);
     drop((target, index));
     fs::create_dir(to.path().join("state.1")).unwrap();
+    fs::write(to.path().join("state.1/DISPOSABLE-state.1"), "").unwrap();
     let (target, index) = receiver(to.path());
     check(&target, &index, &writer);
-    assert_eq!(directories(to.path()), ["state.2", "state.generation"], "what is not in use goes at a start");
+    assert_eq!(directories(to.path()), ["state.2", "state.generation"], "startup removes a replaced state");
+}
+
+/// Startup used to delete every directory that was named like a generation.
+#[test]
+fn an_operators_copies_of_the_state_are_left_alone() {
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut writer = Writer::open(from.path());
+    writer.mixed(30);
+    let save = |original: &str, name: &str| {
+        let (original, copy) = (to.path().join(original), to.path().join(name));
+        fs::create_dir(&copy).unwrap();
+        let files = directories(&original);
+        for file in &files {
+            fs::copy(original.join(file), copy.join(file)).unwrap();
+        }
+        (copy, files)
+    };
+    drop(receiver(to.path()));
+    let mut saved = vec![save("state", "state.1"), save("state", "state.20261224")];
+    let (target, _) = receiver(to.path());
+    target.discard_staging().unwrap();
+    drop(copy_all(&writer.log, &target));
+    saved.push(save("state.2", "state.3"));
+    drop(target.replace(copy_all(&writer.log, &target)).unwrap());
+    drop(target);
+    saved.push(save("state.2", "state"));
+    let (target, index) = receiver(to.path());
+    target.discard_staging().unwrap();
+    check(&target, &index, &writer);
+    for (copy, files) in saved {
+        assert_eq!(directories(&copy), files, "{}", copy.display());
+    }
 }
 
 #[test]
