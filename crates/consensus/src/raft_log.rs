@@ -261,6 +261,19 @@ impl RaftLog {
         self.guarded(|log| log.trim(point))
     }
 
+    /// Starts a new segment, so that a later trim can remove every entry written so far from the disk. All appended
+    /// data is durable on return.
+    ///
+    /// # Errors
+    /// `Io`, after which the log takes no more writes; `Failed`.
+    pub(crate) fn start_segment(&mut self) -> Result<(), RaftLogError> {
+        self.guarded(|log| {
+            log.roll()?;
+            // If every entry is trimmed already, no further trim will come.
+            log.remove_trimmed_segments()
+        })
+    }
+
     /// Durably drops all entries; the log continues after `point`. Call this after [`RaftLogView::stage_snapshot`], in
     /// staging order relative to appends. If the snapshot wasn't staged, this resets the view too.
     ///
@@ -461,9 +474,12 @@ impl RaftLog {
     fn trim(&mut self, point: LogPoint) -> Result<(), RaftLogError> {
         self.write_numbers(Kind::Trim, &[point.index, point.term])?;
         self.trim = point;
-        // Use only this point. The view may have been trimmed further since, but recovery depends on the trim point in
-        // the files.
-        let needed = self.view.shared.lock().needed_above(point.index);
+        self.remove_trimmed_segments()
+    }
+
+    fn remove_trimmed_segments(&mut self) -> Result<(), RaftLogError> {
+        // The view may have been trimmed further, but recovery depends on the trim point in the files.
+        let needed = self.view.shared.lock().needed_above(self.trim.index);
         self.remove_segments_below(needed)
     }
 

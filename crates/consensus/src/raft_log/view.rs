@@ -337,6 +337,14 @@ impl RaftLogView {
         self.shared.lock().places.iter().map(|place| place.end - place.start).sum()
     }
 
+    /// Returns the trim point that removes all entries up to `index` from the disk, or `None` while the newest segment
+    /// may hold some of them.
+    pub(crate) fn segment_end(&self, index: u64) -> Option<u64> {
+        let shared = self.shared.lock();
+        let later = shared.segments.values().rev().take_while(|segment| segment.first_index > index);
+        later.last().map(|segment| segment.first_index - 1)
+    }
+
     /// Returns the highest index that is followed by at least `bytes` of written entries. If the log is smaller than
     /// that, returns the first index minus one.
     #[must_use]

@@ -235,6 +235,9 @@ impl Driver {
             // If the log thread has exited, the replica is stopping anyway.
             let _ = self.log.send(LogJob::Trim(point));
         }
+        if inbox.roll {
+            let _ = self.log.send(LogJob::Roll);
+        }
         inbox.known.into_values().for_each(|known| self.core.learn_committed(known));
         inbox.messages.into_iter().for_each(|message| self.core.step(message));
         inbox.unreachable.into_iter().for_each(|member| self.core.report_unreachable(member));

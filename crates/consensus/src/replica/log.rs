@@ -20,6 +20,8 @@ pub(crate) enum LogJob {
     Append(Append),
     /// Drop entries up to this point from the files.
     Trim(LogPoint),
+    /// Start a new segment.
+    Roll,
     /// Record that acknowledged entries were lost, and that this index is committed.
     Doubt(u64),
     /// Record that the member has recovered everything it had acknowledged.
@@ -68,6 +70,7 @@ impl LogWriter {
                     messages.extend(append.messages);
                 }
                 LogJob::Doubt(committed) => self.log.doubt(committed).map_err(|error| error.to_string())?,
+                LogJob::Roll => self.log.start_segment().map_err(|error| error.to_string())?,
                 LogJob::Settle => self.log.settle().map_err(|error| error.to_string())?,
                 LogJob::NoteRemoved => self.log.note_removed().map_err(|error| error.to_string())?,
                 LogJob::Trim(point) => self.log.trim_staged(point).map_err(|error| error.to_string())?,

@@ -38,6 +38,8 @@ pub(crate) struct Inbox {
     pub(crate) cells: Vec<(u64, Cell)>,
     /// The raft log may be trimmed up to this index; 0 if upkeep hasn't requested a trim.
     pub(crate) trim: u64,
+    /// Whether upkeep has requested a new segment of the raft log.
+    pub(crate) roll: bool,
     /// A copied state that the apply thread has switched to, after all of `cells`.
     pub(crate) install: Option<Install>,
     /// Peers to which a message was lost.

@@ -33,6 +33,15 @@ pub(crate) struct Upkeep {
     /// Disconnects when the thread should stop.
     pub(crate) end: channel::Receiver<()>,
     pub(crate) rounds: u32,
+    pub(crate) purge: Option<Purge>,
+}
+
+/// The removal of applied entries from the disk after a defragmentation, because they may hold deleted values.
+pub(crate) struct Purge {
+    /// The last entry that must go.
+    index: u64,
+    /// The position up to which this purge has flushed the state.
+    durable: u64,
 }
 
 impl Upkeep {
@@ -74,6 +83,37 @@ impl Upkeep {
                 shared.wake();
             }
         }
+        self.advance_purge()?;
+        self.fold()
+    }
+
+    /// Starts a new segment when a purge is requested. Trims the older segments once all their entries are in the
+    /// flushed state and no active peer lacks them.
+    fn advance_purge(&mut self) -> Result<(), String> {
+        let Self { shared, events, view, .. } = self;
+        if events.take_purge_request() {
+            self.purge = Some(Purge { index: events.state().applied.0.min(view.last_index()), durable: 0 });
+            shared.inbox.lock().roll = true;
+            shared.wake();
+        }
+        let Some(purge) = &mut self.purge else { return Ok(()) };
+        let Some(end) = view.segment_end(purge.index) else { return Ok(()) };
+        if end < view.first_index() {
+            self.purge = None;
+        } else if end <= shared.applied.get().min(shared.replicated.load(Ordering::Relaxed)) {
+            if purge.durable < end {
+                purge.durable = events.flush().map_err(|error| error.to_string())?.0;
+            }
+            let mut inbox = shared.inbox.lock();
+            inbox.trim = inbox.trim.max(end.min(purge.durable));
+            shared.wake();
+        }
+        Ok(())
+    }
+
+    /// Folds some compacted history, and returns the delay before the next round.
+    fn fold(&self) -> Result<Duration, String> {
+        let Self { shared, events, .. } = self;
         if !shared.fold_wanted.swap(false, Ordering::AcqRel) {
             return Ok(PERIOD);
         }

@@ -65,6 +65,7 @@ fn work(disk: &SimDisk, seed: u64, steps: usize) -> Run {
                 run.since_sync.push(model);
                 log.append(&batch, state.as_ref())
             }
+            6 if seed.is_multiple_of(3) => log.start_segment().map(|()| run.since_sync = vec![model]),
             6..9 => log.sync().map(|_| run.since_sync = vec![model]),
             _ => {
                 model.trim = rng.random_range(model.trim..=model.state.commit);

@@ -5,7 +5,16 @@ use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use super::*;
 use crate::ApplyError;
 
-const QUOTA_BYTES: u64 = 4 << 20;
+fn is_acceptance() -> bool {
+    std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
+}
+
+fn raft_log_holds(dir: &Path, bytes: &[u8]) -> bool {
+    // A segment may be removed after it is listed.
+    let files = std::fs::read_dir(dir.join("raft")).unwrap();
+    let mut contents = files.filter_map(|file| std::fs::read(file.unwrap().path()).ok());
+    contents.any(|content| content.windows(bytes.len()).any(|window| window == bytes))
+}
 
 #[test]
 fn an_exhausted_quota_raises_no_space() {
@@ -24,8 +33,9 @@ fn an_exhausted_quota_raises_no_space() {
 /// The steps of the runbook: delete, compact at the newest revision, defragment, disarm.
 #[test]
 fn deleting_compacting_and_defragmenting_give_the_space_back() {
+    let quota_bytes: u64 = if is_acceptance() { 2 << 30 } else { 4 << 20 };
     let dir = tempfile::tempdir().unwrap();
-    let (consensus, source) = start(ConsensusConfig { quota_bytes: QUOTA_BYTES, ..config(dir.path()) });
+    let (consensus, source) = start(ConsensusConfig { quota_bytes, ..config(dir.path()) });
     let value: Bytes = (0..100_000).map(|_| rand::random::<u8>()).collect();
     let big = |n: usize| {
         Command::Put(pb::PutRequest { key: format!("{n}").into(), value: value.clone(), ..Default::default() })
@@ -47,9 +57,16 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
         let Answer::DeleteRange(deleted) = deleted.answer else { panic!("{deleted:?}") };
         let compact = pb::CompactionRequest { revision: deleted.header.unwrap().revision, physical: false };
         consensus.propose(Command::Compact(compact)).await.unwrap();
+        assert!(raft_log_holds(dir.path(), &value[..32]));
         source.log.defragment().unwrap();
+        source.log.request_purge();
+        let began = Instant::now();
+        while raft_log_holds(dir.path(), &value[..32]) {
+            assert!(began.elapsed() < Duration::from_secs(30), "the raft log still holds deleted values");
+            std::thread::sleep(Duration::from_millis(20));
+        }
         let (bytes, in_use) = source.log.disk_bytes();
-        assert!(bytes < QUOTA_BYTES / 8 && in_use < QUOTA_BYTES / 8, "{bytes} bytes, {in_use} in use");
+        assert!(bytes < quota_bytes / 8 && in_use < quota_bytes / 8, "{bytes} bytes, {in_use} in use");
         let (action, alarm) = (AlarmAction::Deactivate as i32, pb::AlarmType::Nospace as i32);
         consensus.propose(Command::Alarm(pb::AlarmRequest { action, member_id: 7, alarm })).await.unwrap();
         consensus.propose(big(0)).await.unwrap();

@@ -113,3 +113,51 @@ fn a_follower_campaigns_right_after_its_log_became_too_long() {
         node.tick_replica();
     }
 }
+
+fn run_upkeep(cluster: &mut Cluster, id: u64) {
+    for _ in 0..3 {
+        cluster.node(id).upkeep();
+        cluster.settle();
+    }
+}
+
+#[test]
+fn a_purge_waits_for_an_active_peer() {
+    let (mut cluster, leader) = cell(3);
+    let behind = leader % 3 + 1;
+    cluster.put(leader, "everywhere");
+    cluster.cut_off(behind, true);
+    cluster.put(leader, "missed");
+    cluster.node(leader).source().log.request_purge();
+    run_upkeep(&mut cluster, leader);
+    assert_eq!(cluster.node(leader).first_index(), 1);
+    let purged = cluster.node(leader).applied().0;
+    cluster.cut_off(behind, false);
+    cluster.put(leader, "later");
+    cluster.ticks(5);
+    run_upkeep(&mut cluster, leader);
+    assert_eq!(cluster.node(leader).first_index(), purged + 1);
+    cluster.assert_same();
+}
+
+#[test]
+fn members_that_are_killed_after_a_purge_lose_nothing() {
+    for members in [1, 3] {
+        let (mut cluster, leader) = cell(members);
+        cluster.put(leader, "before");
+        cluster.ticks(3);
+        let before = cluster.node(leader).source().log.state();
+        // The second purge finds an empty log.
+        for id in (1..=members).chain([leader]) {
+            cluster.node(id).source().log.request_purge();
+            run_upkeep(&mut cluster, id);
+            assert_eq!(cluster.node(id).first_index(), before.applied.0 + 1);
+        }
+        (1..=members).for_each(|id| cluster.start(id, &all(members), from_files));
+        let leader = cluster.leader();
+        cluster.put(leader, "after");
+        cluster.ticks(5);
+        assert_eq!(cluster.node(leader).source().log.state().revision, before.revision.next());
+        cluster.assert_same();
+    }
+}
