@@ -13,7 +13,7 @@ use tailwater_model::{AlarmKind, KeyRange};
 use crate::auth::PeerIdentity;
 use crate::metrics::{HEALTH_FAILURES, HEALTH_SUCCESS, HEALTHCHECK, HEALTHCHECKS, refresh_gauges};
 use crate::status::Fault;
-use crate::{Gateway, OverTls, caller, clean_path, json};
+use crate::{AccessControl, Gateway, OverTls, caller, clean_path, json};
 
 /// Limits for draining an unused request body.
 const DRAINED_BYTES_MAX: usize = 64 << 10;
@@ -43,27 +43,46 @@ impl Check {
     }
 }
 
+impl AccessControl {
+    /// Applies the rules for every request on a client port that is not gRPC: allowed hosts, CORS, websocket origins
+    /// and canonical paths. `serve` handles the requests that pass.
+    pub async fn guard<F: Future<Output = Response<Body>>>(
+        &self,
+        request: Request<Body>,
+        serve: impl FnOnce(Request<Body>) -> F,
+    ) -> Response<Body> {
+        // With TLS, the certificate proves the server's name, so DNS rebinding isn't possible.
+        if request.extensions().get::<OverTls>().is_none()
+            && let Some(refused) = self.refuse_host(request.headers(), request.uri())
+        {
+            return behind_body(request, refused).await;
+        }
+        let asked = request.headers().clone();
+        let mut response = if request.method() == Method::OPTIONS {
+            Response::new(Body::empty())
+        } else if let Some(elsewhere) = clean_path::redirect(request.method(), request.uri()) {
+            behind_body(request, elsewhere).await
+        } else if json::websocket::is_asked(&asked) && !self.admits_page(&asked) {
+            plain(StatusCode::FORBIDDEN, "this page's origin is not in --cors\n".into())
+        } else {
+            serve(request).await
+        };
+        self.mark(&asked, response.headers_mut());
+        response
+    }
+}
+
 /// Serves a client request that is not gRPC.
 pub(crate) async fn serve(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
-    let access = &gateway.config().access;
-    // With TLS, the certificate proves the server's name, so DNS rebinding isn't possible.
-    if request.extensions().get::<OverTls>().is_none()
-        && let Some(refused) = access.refuse_host(request.headers(), request.uri())
-    {
-        return behind_body(request, refused).await;
-    }
     if let Some(refused) = refuse_named(gateway, &request) {
         return behind_body(request, refused).await;
     }
-    let asked = request.headers().clone();
+    gateway.config().access.guard(request, |request| serve_path(gateway, request)).await
+}
+
+async fn serve_path(gateway: &Gateway, request: Request<Body>) -> Response<Body> {
     let (method, uri) = (request.method().clone(), request.uri().clone());
-    let mut response = if method == Method::OPTIONS {
-        Response::new(Body::empty())
-    } else if let Some(elsewhere) = clean_path::redirect(&method, &uri) {
-        behind_body(request, elsewhere).await
-    } else if json::websocket::is_asked(&asked) && !access.admits_page(&asked) {
-        plain(StatusCode::FORBIDDEN, "this page's origin is not in --cors\n".into())
-    } else if gateway.config().json_gateway && json::is_json(uri.path()) {
+    if gateway.config().json_gateway && json::is_json(uri.path()) {
         let (call, bytes_max) = (gateway.clone(), gateway.config().message_bytes_max());
         let memory = || gateway.fanout().text_memory();
         json::serve(request, bytes_max, memory, |request| caller::answer(call, request)).await
@@ -71,9 +90,7 @@ pub(crate) async fn serve(gateway: &Gateway, request: Request<Body>) -> Response
         only_get(&method).unwrap_or_else(|| version(gateway))
     } else {
         serve_metrics(gateway, &method, &uri).await
-    };
-    access.mark(&asked, response.headers_mut());
-    response
+    }
 }
 
 impl Gateway {

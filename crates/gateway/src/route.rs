@@ -32,10 +32,11 @@ use crate::methods::{self, Kind, Method};
 use crate::metrics::{FORWARDED, REPLICAS};
 use crate::rpc::{http_refusal, refusal};
 use crate::status::{Code, Fault};
-use crate::{AccessControl, Gateway, OverTls, inflate, json};
+use crate::{AccessControl, Gateway, inflate, json};
 
 mod body;
 pub(crate) mod fuzzing;
+pub(crate) mod headers;
 pub(crate) mod position;
 mod replica;
 mod requests;
@@ -160,24 +161,23 @@ impl Forwarder {
         if !json::is_json(request.uri().path()) {
             return Err(request);
         }
-        let is_secure = request.extensions().get::<OverTls>().is_some();
-        if !is_secure && let Some(refused) = access.refuse_host(request.headers(), request.uri()) {
-            return Ok(refused);
-        }
-        let asked = request.headers().clone();
-        let mut response = if request.method() == http::Method::OPTIONS {
-            Response::new(Body::empty())
-        } else {
-            let forwarder = self.clone();
-            let call = |request| -> Answering { Box::pin(async move { forwarder.call(request).await }) };
-            json::serve(request, self.shared.message_bytes_max, TextMemory::uncounted, call).await
-        };
-        access.mark(&asked, response.headers_mut());
-        Ok(response)
+        let forwarder = self.clone();
+        let call = |request| -> Answering { Box::pin(async move { forwarder.call(request).await }) };
+        let serve = |request| json::serve(request, self.shared.message_bytes_max, TextMemory::uncounted, call);
+        Ok(access.guard(request, serve).await)
     }
 
     /// Serves one gRPC call.
     pub async fn call(&self, request: Request<Body>) -> Response<Body> {
+        let names_encoding = inflate::names_encoding(request.headers());
+        let mut response = self.answer(request).await;
+        if names_encoding {
+            inflate::tell(response.headers_mut());
+        }
+        response
+    }
+
+    async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let request = match inflate::inflated(request, self.shared.message_bytes_max) {
             Ok(request) => request,
             Err(fault) => return refusal(&fault),
@@ -198,6 +198,7 @@ impl Forwarder {
     }
 
     async fn forward(&self, method: &Method, head: &request::Parts, body: Body) -> Result<Response<Body>, Fault> {
+        headers::check_size(&head.headers)?;
         if method.path == WATCH {
             return Ok(watch::open(self, call_headers(&head.headers), body));
         }

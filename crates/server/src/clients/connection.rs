@@ -16,7 +16,7 @@ use http::{HeaderValue, Request};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
-use tailwater_gateway::{OverTls, PeerIdentity};
+use tailwater_gateway::{HEADERS_BYTES_MAX, OverTls, PeerIdentity};
 use tailwater_http2::{Call, Connection, ConnectionError, Incoming, PREFACE, Service};
 use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
@@ -29,8 +29,6 @@ use crate::clients::listener::Surface;
 /// HTTP/2 flow control windows: the unread bytes that a client may send per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// Maximum size of a request's headers. It leaves room for a token of several kilobytes.
-const HEADERS_BYTES_MAX: u32 = 64 * 1024;
 /// Timeout for the first bytes of a connection, which identify the protocol. grpc-go has the same limit.
 const HELLO_MAX: Duration = Duration::from_secs(120);
 /// Protocol detection stops reading a request's first line after this many bytes.

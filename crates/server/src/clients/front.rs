@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
 use crate::status::{self, Status};
 use crate::survey::{Asking, Door, Doors, Lately, ask_all};
@@ -37,6 +38,8 @@ pub(crate) struct Front {
     gateway: Arc<RwLock<Option<Gateway>>>,
     /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
+    /// The HTTP rules of client ports while there is no gateway to apply them.
+    access: Arc<AccessControl>,
     /// Responds while there is no gateway, which is always the case on a member that serves no clients.
     plain: Arc<dyn Plain>,
     /// Whether new HTTP/2 connections are rejected.
@@ -81,6 +84,7 @@ impl Front {
         Self {
             gateway,
             forwarder: Arc::default(),
+            access: Arc::new(config.gateway(Identity { cluster_id: 0, member_id: 0 }).access),
             plain,
             is_shut: Arc::default(),
             description,
@@ -159,18 +163,25 @@ impl Front {
         if let Some(gateway) = gateway {
             return gateway.serve(request).await;
         }
-        match self.forwarder.get() {
-            Some((forwarder, _)) if is_call(&request) => forwarder.call(request).await,
-            Some(_) if (request.method(), request.uri().path()) == (&Method::GET, "/version") => {
-                let version = serde_json::json!({ "etcdserver": self.version, "etcdcluster": self.version });
-                response(StatusCode::OK, "application/json", version.to_string())
-            }
+        let request = match self.forwarder.get() {
+            Some((forwarder, _)) if is_call(&request) => return forwarder.call(request).await,
+            None if is_call(&request) => return self.refuse_call(),
             Some((forwarder, Some(access))) => match Box::pin(forwarder.call_json(request, access)).await {
-                Ok(response) => response,
-                Err(request) => self.serve_plain(&request),
+                Ok(response) => return response,
+                Err(request) => request,
             },
-            _ => self.serve_plain(&request),
+            _ => request,
+        };
+        Box::pin(self.access.guard(request, |request| std::future::ready(self.serve_outside_api(&request)))).await
+    }
+
+    /// Serves the version, health and metrics on the client port of a node that has no gateway.
+    fn serve_outside_api(&self, request: &Request<Body>) -> Response<Body> {
+        if self.forwarder.get().is_some() && (request.method(), request.uri().path()) == (&Method::GET, "/version") {
+            let version = serde_json::json!({ "etcdserver": self.version, "etcdcluster": self.version });
+            return response(StatusCode::OK, "application/json", version.to_string());
         }
+        self.serve_plain(request)
     }
 
     /// Answers a client's request on a listener that serves either only gRPC or everything except gRPC.

@@ -47,9 +47,11 @@ impl GatewayNode {
     /// A port is taken.
     pub(crate) fn build(config: &Config) -> anyhow::Result<Self> {
         let host = Host::bind(config)?;
+        // The recorder must exist before the forwarder registers its metrics.
+        let metrics = telemetry::start_metrics()?;
         let forwarder = Forwarder::new(config.message_bytes_max(), Some(config.tls.client_dialer.clone()));
         let readiness = Arc::new(Readiness(forwarder.clone()));
-        let front = Front::new(readiness, telemetry::start_metrics()?, config, host.control.handle());
+        let front = Front::new(readiness, metrics, config, host.control.handle());
         front.forward(forwarder.clone(), config.json_access());
         tracing::info!(
             name = config.name,

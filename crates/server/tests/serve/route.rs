@@ -484,3 +484,50 @@ async fn credentials_are_forwarded() {
         assert_eq!((refused.canceled, refused.cancel_reason.as_str()), (true, reason));
     }
 }
+
+#[tokio::test]
+async fn a_bare_gateway_applies_the_http_rules_of_a_member() {
+    let peer = format!("http://127.0.0.1:{}", free_port());
+    let listen = [format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")];
+    let (cors, upstream) = ("--cors=https://a.example", format!("--upstream={peer}"));
+    let member = Server::start(&[&listen[0], &listen[1], cors]);
+    let gateway = Server::start_bare(&["--roles=gateway", &upstream, cors]);
+    assert_eq!(gateway.metric("tailwater_gateway_calls_total{outcome=\"refused\"}"), 0.0);
+    for server in [&member, &gateway] {
+        let foreign = "Upgrade: websocket\r\nOrigin: https://b.example\r\n";
+        assert_eq!(request(server.port, "GET", "/v3/watch", foreign).status, 403);
+        for (path, status) in [("//health", 307), ("/v3//kv/range", 307), ("/version", 200), ("/nope", 404)] {
+            let answer = request(server.port, "GET", path, "Origin: https://a.example\r\n");
+            assert_eq!(answer.status, status, "{path}");
+            assert_eq!(answer.header("access-control-allow-origin"), Some("https://a.example"), "{path}");
+        }
+        let mut call = tonic::Request::new(prefix("a"));
+        call.metadata_mut().insert("grpc-encoding", "identity".parse().unwrap());
+        let answer = server.kv().await.range(call).await.unwrap();
+        assert_eq!(answer.metadata().get("grpc-accept-encoding").unwrap(), "identity,gzip");
+    }
+    let strict = Server::start_bare(&[
+        "--roles=gateway",
+        &upstream,
+        "--host-whitelist=a.example",
+        "--enable-grpc-gateway=false",
+    ]);
+    for path in ["/version", "/metrics"] {
+        assert_eq!(get(strict.port, path).status, 421, "{path}");
+    }
+}
+
+/// A replica would close the connection, which all clients of the gateway share.
+#[test]
+fn oversized_headers_are_not_forwarded() {
+    let tier = Tier::start(&[]);
+    let call = |token: String| {
+        request(tier.gateway.port, "POST", "/v3/maintenance/status", &format!("Authorization: {token}\r\n"))
+    };
+    // The second token only exceeds the limit once it is encoded.
+    for token in ["X".repeat(200_000), "é".repeat(20_000)] {
+        let refused = call(token);
+        assert!(refused.status == 400 && refused.body.contains("at most 64512 bytes"), "{}", refused.body);
+        assert_eq!(call("X".repeat(64_000)).status, 200);
+    }
+}
