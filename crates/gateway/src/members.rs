@@ -1,5 +1,7 @@
 //! The Cluster service and `Maintenance.MoveLeader`. As in etcd, Cluster response headers have no revision.
 
+use std::net::Ipv6Addr;
+
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
@@ -28,12 +30,10 @@ impl Gateway {
         credentials: &Credentials,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, Fault> {
-        check_urls(&request.peer_ur_ls)?;
+        let peer_urls = parse_urls(&request.peer_ur_ls)?;
         self.require_root(credentials).await?;
         let id = rand::random_range(1..=u64::MAX);
         let bytes = request.encoded_len();
-        let mut peer_urls = request.peer_ur_ls;
-        peer_urls.sort();
         let member = tail::Member { id, peer_urls, is_learner: request.is_learner, ..Default::default() };
         let members = self
             .change_members(
@@ -64,15 +64,13 @@ impl Gateway {
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, Fault> {
         self.require_root(credentials).await?;
-        if let Err(fault) = check_urls(&request.peer_ur_ls) {
+        let Ok(peer_urls) = parse_urls(&request.peer_ur_ls) else {
             // As in etcd, an unknown member takes precedence over invalid URLs.
             self.settle(false).await?;
             let is_member = self.fanout().snapshot().members.iter().any(|member| member.id.0 == request.id);
-            return Err(if is_member { fault } else { Fault::MemberNotFound });
-        }
+            return Err(if is_member { Fault::MemberBadUrls } else { Fault::MemberNotFound });
+        };
         let bytes = request.encoded_len();
-        let mut peer_urls = request.peer_ur_ls;
-        peer_urls.sort();
         let command = Command::MemberUpdate(write::MemberUpdate { id: request.id, peer_urls });
         let members = self.change_members(credentials, bytes, command).await?;
         Ok(pb::MemberUpdateResponse { header: Some(self.header(Revision(0))), members })
@@ -126,17 +124,34 @@ fn members(members: &[Member]) -> Vec<pb::Member> {
     members.iter().map(message).collect()
 }
 
-/// Requires at least one URL. Each must be a Unix socket path, or a host and port with nothing after them.
-fn check_urls(urls: &[String]) -> Result<(), Fault> {
-    let is_good = |url: &String| {
-        if socket_path(url).is_some() {
-            return true;
-        }
-        let authority = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        let parts = authority.and_then(|authority| authority.rsplit_once(':'));
-        parts.is_some_and(|(host, port)| !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok())
-    };
-    if urls.is_empty() || !urls.iter().all(is_good) { Err(Fault::MemberBadUrls) } else { Ok(()) }
+/// Returns the URLs normalized and sorted, as etcd stores them. At least one is required.
+fn parse_urls(urls: &[String]) -> Result<Vec<String>, Fault> {
+    let parsed: Option<Vec<_>> = urls.iter().map(|url| parse_url(url)).collect();
+    let mut urls = parsed.filter(|urls| !urls.is_empty()).ok_or(Fault::MemberBadUrls)?;
+    urls.sort();
+    Ok(urls)
+}
+
+/// Accepts a Unix socket, or a host and port without a path. Trims the URL and converts its scheme to lower case.
+fn parse_url(url: &str) -> Option<String> {
+    let (scheme, rest) = url.trim().split_once(':')?;
+    let url = format!("{}:{rest}", scheme.to_ascii_lowercase());
+    if socket_path(&url).is_some() {
+        return Some(url);
+    }
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))?;
+    let authority = rest.split(['?', '#']).next().filter(|authority| !authority.contains(['/', ' ']))?;
+    let (host, port) = authority.rsplit('@').next()?.rsplit_once(':')?;
+    let is_port = !port.starts_with('+') && port.parse::<u16>().is_ok();
+    (is_host(host) && is_port && !url.contains(char::is_control)).then_some(url)
+}
+
+/// Whether this is a name, an IPv4 address, or an IPv6 address in brackets with an optional zone.
+fn is_host(host: &str) -> bool {
+    match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(inner) => inner.split_once('%').map_or(inner, |(address, _)| address).parse::<Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && !host.contains([':', '[', ']', '\\', '^', '`', '{', '|', '}', '%']),
+    }
 }
 
 #[cfg(test)]
@@ -145,10 +160,22 @@ mod tests {
 
     #[test]
     fn a_peer_url_is_scheme_host_and_port() {
-        let check = |urls: &[&str]| check_urls(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>());
+        let check = |urls: &[&str]| parse_urls(&urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>()).map(drop);
         assert_eq!(check(&["http://10.0.0.1:2380", "https://[::1]:2380", "unix:///run/a.sock"]), Ok(()));
         for bad in [&[][..], &["10.0.0.1:2380"], &["http://h"], &["http://h:1/path"], &["http://:1"], &["ftp://h:1"]] {
             assert_eq!(check(bad), Err(Fault::MemberBadUrls), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn unusual_peer_urls_are_parsed_as_in_etcd() {
+        for bad in ["http://::1:1", "http://[::1:1", "http://h:1:1", "http://h :1", "http://h:+1", "http://h:1/?a"] {
+            assert_eq!(parse_url(bad), None, "{bad}");
+        }
+        for (url, stored) in
+            [("HTTP://h:1", "http://h:1"), (" http://h:1", "http://h:1"), ("http://h:1?a", "http://h:1?a")]
+        {
+            assert_eq!(parse_url(url).as_deref(), Some(stored));
         }
     }
 }

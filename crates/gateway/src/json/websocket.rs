@@ -39,7 +39,7 @@ where
         Ok(upgrade) => upgrade.protocols([BEARER]).max_message_size(message_bytes_max),
         Err(rejection) => return rejection.into_response(),
     };
-    if let Some(token) = token(&head.headers) {
+    if let Some(token) = cookie_token(&head.headers).or_else(|| token(&head.headers)) {
         head.headers.insert(header::AUTHORIZATION, token);
     }
     // The messages form a POST request, whichever method the handshake used.
@@ -53,6 +53,14 @@ where
             () = answer(serve(request), sink) => {}
         }
     })
+}
+
+/// Reads the token from the cookie named `token`. As in etcd, it takes precedence over the subprotocol.
+fn cookie_token(headers: &HeaderMap) -> Option<HeaderValue> {
+    let mut cookies =
+        headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let token = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(b"token="))?;
+    HeaderValue::try_from(format!("{BEARER} {}", str::from_utf8(token).ok()?.trim_matches('"'))).ok()
 }
 
 /// Reads the token from a subprotocol list of the form `Bearer, <token>`.
@@ -129,5 +137,15 @@ mod tests {
         assert_eq!(token("Bearer, tw1.a.b").as_deref(), Some("Bearer tw1.a.b"));
         assert_eq!(token("Bearer"), None);
         assert_eq!(token("chat, superchat"), None);
+    }
+
+    #[test]
+    fn the_token_is_read_from_a_cookie() {
+        let token =
+            |line: &str| cookie_token(&HeaderMap::from_iter([(header::COOKIE, line.parse().expect("a header"))]));
+        for line in ["token=a.b", "city=Zürich; token=a.b; x=y", "token=\"a.b\""] {
+            assert_eq!(token(line).expect("a token"), "Bearer a.b", "{line}");
+        }
+        assert_eq!(token("csrftoken=a.b"), None);
     }
 }
