@@ -393,3 +393,17 @@ fn metrics_of_public_dashboards_exist_from_the_start() {
         assert!(text.lines().any(|line| line.starts_with(name)), "no {name}");
     }
 }
+
+#[test]
+fn oversized_body_is_drained_after_100_continue() {
+    let server = Server::start(&[]);
+    let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", server.port)).unwrap());
+    let head = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 12000000\r\n\r\n";
+    stream.get_mut().write_all(head.as_bytes()).unwrap();
+    assert_eq!(next_answer(&mut stream)[0], "http/1.1 100 continue");
+    for _ in 0..12 {
+        stream.get_mut().write_all(&vec![b' '; 1_000_000]).unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(next_answer(&mut stream)[0], "http/1.1 429 too many requests");
+}

@@ -20,7 +20,7 @@ pub(super) struct Unread {
 
 impl Unread {
     /// `may_wait` means that the client may wait for `100 Continue` before sending the body. Such a body is not read on
-    /// drop.
+    /// drop, unless reading has already begun.
     pub(super) fn new(body: Incoming, may_wait: bool) -> Self {
         Self { body: Some(body), may_wait }
     }
@@ -34,6 +34,8 @@ impl Body for Unread {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
+        // The first poll sends `100 Continue`, so the client stops waiting.
+        self.may_wait = false;
         match &mut self.body {
             Some(body) => Pin::new(body).poll_frame(context),
             None => Poll::Ready(None),
