@@ -120,6 +120,17 @@ impl Gateway {
         Ok(user.map(known).unwrap_or_default())
     }
 
+    /// Updates the caller of a running stream after the auth state has changed to `view`.
+    pub(crate) fn refresh_caller(&self, view: &AuthView, credentials: &Credentials, caller: &mut Caller) {
+        if caller.user.is_empty() {
+            // Auth was disabled when the stream began.
+            *caller = self.identify(view, credentials).unwrap_or_default();
+        } else {
+            // The user is already authenticated. Only the current permissions matter.
+            caller.auth_revision = view.rules.revision();
+        }
+    }
+
     /// Runs `check` against this node's current auth state.
     pub(crate) fn authorize_here(
         &self,

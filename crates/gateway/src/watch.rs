@@ -173,13 +173,7 @@ impl WatchCall {
         self.view = self.gateway.auth();
         let Some(caller) = &mut self.caller else { return };
         let rules = &self.view.rules;
-        if caller.user.is_empty() {
-            // Auth was disabled when the watchers were created.
-            *caller = self.gateway.identify(&self.view, &self.credentials).unwrap_or_default();
-        } else {
-            // The user is already authenticated. Only the current permissions matter.
-            caller.auth_revision = rules.revision();
-        }
+        self.gateway.refresh_caller(&self.view, &self.credentials, caller);
         self.control.deny(&|range| {
             let (key, range_end) = range.to_etcd();
             let checked = rules.check_range(caller, Right::Read, &key, &range_end);

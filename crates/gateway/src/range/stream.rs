@@ -38,7 +38,7 @@ impl Gateway {
     async fn begin_list(&self, credentials: &Credentials, request: pb::RangeRequest) -> Result<RangeStreamCall, Fault> {
         self.settle(request.serializable).await?;
         let range = (request.key.clone(), request.range_end.clone());
-        let (_, view) = self.authorize_settled(credentials, may_read(&range)).await?;
+        let (caller, view) = self.authorize_settled(credentials, may_read(&range)).await?;
         let keys_only = request.keys_only;
         let list = self.fanout().list(ListQuery {
             range: KeyRange::from_etcd(request.key, request.range_end),
@@ -49,7 +49,7 @@ impl Gateway {
         })?;
         // The snapshot that the list started from is no newer than the current one.
         self.remember(&self.fanout().snapshot());
-        let guard = Guard { credentials: credentials.clone(), range, view };
+        let guard = Guard { credentials: credentials.clone(), caller, range, view };
         Ok(RangeStreamCall { gateway: self.clone(), list, keys_only, guard, message: None, fault: None })
     }
 }
@@ -62,16 +62,19 @@ fn may_read((key, range_end): &(Bytes, Bytes)) -> impl Fn(&Auth, &Caller) -> Res
 /// The client of a list, and the auth state that it was last authorized against.
 struct Guard {
     credentials: Credentials,
+    caller: Caller,
     range: (Bytes, Bytes),
     view: Arc<AuthView>,
 }
 
 impl Guard {
-    /// Ends the list if the client has lost its permission. After the start, the token is only checked again when the
-    /// auth state changes.
+    /// Ends the list if the client has lost its permission. As with a watch, the token only has to be valid at the
+    /// start.
     fn check(&mut self, gateway: &Gateway) -> Result<(), Fault> {
         if !gateway.is_auth_at(&self.view) {
-            (_, self.view) = gateway.authorize_here(&self.credentials, may_read(&self.range))?;
+            self.view = gateway.auth();
+            gateway.refresh_caller(&self.view, &self.credentials, &mut self.caller);
+            may_read(&self.range)(&self.view.rules, &self.caller)?;
         }
         Ok(())
     }

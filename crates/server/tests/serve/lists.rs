@@ -8,7 +8,7 @@ use tonic::codec::Streaming;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-use crate::support::Server;
+use crate::support::{Server, request};
 
 const KEYS: usize = 400;
 const VALUE_BYTES: usize = 64 << 10;
@@ -175,4 +175,42 @@ async fn a_streamed_list_with_a_sort_target_is_sorted_as_a_list_is() {
     let descending = pb::RangeRequest { sort_order: pb::range_request::SortOrder::Descend.into(), ..sorted };
     let refused = kv.range_stream(descending).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unimplemented);
+}
+
+/// Every auth change makes a JWT stale, but that only matters for new calls.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_streamed_list_survives_auth_changes_until_it_loses_permission() {
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "s".repeat(32)).unwrap();
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.path().display());
+    let server = Server::start(&[&jwt, "--bcrypt-cost=4"]);
+    fill(&server, b'a').await;
+    let post = |path: &str, headers: &str, body: &str| {
+        let rest = format!("{headers}Content-Length: {}\r\n\r\n{body}", body.len() + "\r\n".len());
+        let answer = request(server.port, "POST", &format!("/v3/auth/{path}"), &rest);
+        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
+        serde_json::from_str::<serde_json::Value>(&answer.body).unwrap()
+    };
+    let user = |name: &str| format!(r#"{{"name":"{name}","password":"p"}}"#);
+    let login = |name: &str| post("authenticate", "", &user(name))["token"].as_str().unwrap().to_owned();
+    for name in ["root", "reader"] {
+        post("user/add", "", &user(name));
+        post("user/grant", "", &format!(r#"{{"user":"{name}","role":"root"}}"#));
+    }
+    post("enable", "", "{}");
+    for (change, expected) in [("role/add", Code::Ok), ("user/delete", Code::PermissionDenied)] {
+        let mut call = Request::new(everything());
+        call.metadata_mut().insert("token", login("reader").parse().unwrap());
+        let mut kv = pb::kv_client::KvClient::new(connect(&server).await);
+        let mut list = kv.range_stream(call).await.unwrap().into_inner();
+        post(change, &format!("Authorization: {}\r\n", login("root")), r#"{"name":"reader"}"#);
+        let code = loop {
+            match next(&mut list).await {
+                Ok(Some(_)) => {}
+                Ok(None) => break Code::Ok,
+                Err(status) => break status.code(),
+            }
+        };
+        assert_eq!(code, expected, "{change}");
+    }
 }
