@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use tailwater_model::{Member, MemberId};
 use tokio::time::Instant;
 
@@ -45,10 +47,14 @@ pub(crate) async fn find_led(
     }
 }
 
-/// Fetches a member's description from the first of its URLs that works.
+/// Fetches a member's description from all of its URLs at once, and returns the first that arrives.
 async fn ask(member: &Member, cluster_id: u64, link: &LinkConfig) -> Option<(Member, Description)> {
+    let mut answers = FuturesUnordered::new();
     for url in &member.peer_urls {
-        match describe(url, cluster_id, TIMEOUT, link).await {
+        answers.push(async move { (url, describe(url, cluster_id, TIMEOUT, link).await) });
+    }
+    while let Some((url, answer)) = answers.next().await {
+        match answer {
             // The address may belong to a different member by now.
             Ok(description) if description.node.id == member.id => return Some((member.clone(), description)),
             Ok(_) => {}

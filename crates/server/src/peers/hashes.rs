@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig, at: Revision) -> Result<StoreHash, HashFailed> {
     let (directory, link) = (directory.as_ref(), &link);
     let question = |url: String| async move { fetch_hash_kv(&url, directory.cluster_id(), at, TIMEOUT, link).await };
-    in_turn::ask(directory, question, |failed| matches!(failed, HashFailed::Compacted(_))).await
+    in_turn::ask(directory, link, question, |failed| matches!(failed, HashFailed::Compacted(_))).await
 }
 
 /// Converts a failure into the error that clients get.

@@ -1,6 +1,17 @@
 //! Sends a request that any node can answer to one node after another.
+//!
+//! These requests are expensive, so only one node works on a request at a time. Cheap, overlapping probes choose that
+//! node, so that a frozen one doesn't cost a whole timeout.
 
-use tailwater_transport::{Directory, HashFailed};
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use tailwater_model::Member;
+use tailwater_transport::{DescribeFailed, Directory, HashFailed, LinkConfig, describe};
+
+/// How long a probe may go unanswered before the next URL is probed too.
+const HEAD_START: Duration = Duration::from_millis(250);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the first successful response from the nodes in the directory. If this node follows a relay, the relay is
 /// tried first: it forwards requests, and may be the only reachable node.
@@ -9,16 +20,56 @@ use tailwater_transport::{Directory, HashFailed};
 /// Returns the first error for which `is_final` is true, or else the last error.
 pub(crate) async fn ask<A, F: Future<Output = Result<A, HashFailed>>>(
     directory: &Directory,
+    link: &LinkConfig,
     question: impl Fn(String) -> F,
     is_final: impl Fn(&HashFailed) -> bool,
 ) -> Result<A, HashFailed> {
+    let nodes = directory.members().into_iter().rev().collect();
+    ask_among(nodes, directory.cluster_id(), link, question, is_final).await
+}
+
+/// Like [`ask`], for nodes that are sorted by preference.
+pub(crate) async fn ask_among<A, F: Future<Output = Result<A, HashFailed>>>(
+    nodes: Vec<Member>,
+    cluster_id: u64,
+    link: &LinkConfig,
+    question: impl Fn(String) -> F,
+    is_final: impl Fn(&HashFailed) -> bool,
+) -> Result<A, HashFailed> {
+    let mut urls: Vec<_> = nodes.into_iter().flat_map(|node| node.peer_urls).collect();
     let mut failed = HashFailed::Silent;
-    for url in directory.members().into_iter().rev().flat_map(|node| node.peer_urls) {
-        match question(url).await {
+    while !urls.is_empty() {
+        let answer = match take_next(&mut urls, cluster_id, link).await {
+            Ok(url) => question(url).await,
+            Err(error) => Err(error),
+        };
+        match answer {
             Ok(answer) => return Ok(answer),
             Err(error) if is_final(&error) => return Err(error),
             Err(error) => failed = error,
         }
     }
     Err(failed)
+}
+
+/// Removes the URL whose probe ends first, and returns it unless it is unreachable. The last URL needs no probe.
+async fn take_next(urls: &mut Vec<String>, cluster_id: u64, link: &LinkConfig) -> Result<String, HashFailed> {
+    if urls.len() == 1 {
+        return Ok(urls.remove(0));
+    }
+    let mut probes = Vec::new();
+    for (rank, url) in (0_u32..).zip(urls.clone()) {
+        probes.push(Box::pin(async move {
+            tokio::time::sleep(HEAD_START * rank).await;
+            describe(&url, cluster_id, PROBE_TIMEOUT, link).await
+        }));
+    }
+    let (outcome, at, _) = select_all(probes).await;
+    let url = urls.remove(at);
+    match outcome {
+        Err(DescribeFailed::Connect(error)) => Err(error.into()),
+        Err(DescribeFailed::Silent) => Err(HashFailed::Silent),
+        // Even a refusal shows that the node is running.
+        _ => Ok(url),
+    }
 }

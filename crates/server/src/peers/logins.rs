@@ -12,6 +12,7 @@ use tailwater_gateway::{AuthTeller, Code, Fault, Voucher};
 use tailwater_model::{Fact, Member, Source as _};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, VouchAnswerer, fetch_vouched};
 
+use crate::peers::in_turn;
 use crate::peers::snapshots::{fault, status};
 
 /// Timeout per node. It allows for password checks queuing up on that node.
@@ -66,17 +67,13 @@ pub(crate) async fn ask(
     link: LinkConfig,
     shown: Shown,
 ) -> Result<Option<Vouched>, Fault> {
-    let mut failed = HashFailed::Silent;
-    for node in preferred(directory.members(), &seen) {
-        for url in &node.peer_urls {
-            let question = (seen.cursor.position, shown.clone());
-            match fetch_vouched(url, directory.cluster_id(), question, TIMEOUT, &link).await {
-                Ok(vouched) => return Ok(vouched),
-                Err(error) => failed = error,
-            }
-        }
-    }
-    Err(match failed {
+    let (cluster_id, link) = (directory.cluster_id(), &link);
+    let question = |url: String| {
+        let asked = (seen.cursor.position, shown.clone());
+        async move { fetch_vouched(&url, cluster_id, asked, TIMEOUT, link).await }
+    };
+    let nodes = preferred(directory.members(), &seen);
+    in_turn::ask_among(nodes, cluster_id, link, question, |_| false).await.map_err(|failed| match failed {
         HashFailed::Failed(status) if status.code() != tonic::Code::Unimplemented => fault(&status),
         failed => Fault::Other(Code::Unavailable, format!("tailwater: no member checks logins now: {failed}")),
     })

@@ -43,7 +43,7 @@ pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig) -> Result<S
         let asked = fetch_snapshot(&url, directory.cluster_id(), link);
         tokio::time::timeout(BEGIN_MAX, asked).await.unwrap_or(Err(HashFailed::Silent))
     };
-    match in_turn::ask(directory, question, |_| false).await {
+    match in_turn::ask(directory, link, question, |_| false).await {
         Ok(messages) => Ok(pieces(messages)),
         Err(HashFailed::Failed(status)) => Err(fault(&status)),
         Err(failed) => {

@@ -148,7 +148,7 @@ pub(super) struct Wishes {
     pub(super) ranges: Vec<KeyRange>,
     /// A source that has had no contact with the cell for this long is only used as a last resort.
     pub(super) core_age_max: Duration,
-    /// Timeout for a source's description. A source that misses it is accepted, and evaluated while it is followed.
+    /// Timeout for a source's description. A source that misses it is only used as a last resort.
     pub(super) answer_max: Duration,
 }
 
@@ -171,8 +171,8 @@ impl Wishes {
                 let source = Description::from_wire(answer.into_inner());
                 (self.worth(&source), source.node.format_level)
             }
-            // The source may still be able to serve the tail.
-            _ => (Worth::Good, 0),
+            // The source may still be able to serve the tail, but it must not replace one that works.
+            _ => (Worth::Last("it did not describe itself"), 0),
         }
     }
 
@@ -301,5 +301,25 @@ impl Keeper {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hung_source_is_a_last_resort() {
+        let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let url = format!("http://{}", hung.local_addr().expect("it is bound"));
+        let channel = Channel::from_shared(url).expect("a URL").connect_lazy();
+        let wishes = Wishes {
+            reader_id: MemberId(1),
+            cluster_id: 1,
+            ranges: Vec::new(),
+            core_age_max: Duration::MAX,
+            answer_max: Duration::from_millis(50),
+        };
+        assert!(matches!(wishes.judge(client(channel)).await, (Worth::Last(_), 0)));
     }
 }

@@ -185,3 +185,36 @@ async fn a_fanout_waits_for_an_upstream_and_says_so() {
     assert_eq!(get(member.metrics_port, "/readyz").status, 200);
     assert!(get(member.metrics_port, "/status").body.contains("\"roles\":[\"consensus\"]"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fanout_reports_the_db_size_of_its_member() {
+    let peer = format!("http://127.0.0.1:{}", free_port());
+    let member =
+        Server::start(&[&format!("--listen-peer-urls={peer}"), &format!("--initial-advertise-peer-urls={peer}")]);
+    let server = Server::start_bare(&["--roles=fanout,gateway", &format!("--upstream={peer}")]);
+    server.kv().await.put(put("k", &"v".repeat(100_000))).await.unwrap();
+    let sizes = async |server: &Server| {
+        let mut maintenance = pb::maintenance_client::MaintenanceClient::new(server.channel().await);
+        let status = maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        (status.db_size, status.db_size_in_use)
+    };
+    eventually("the sizes are equal", async || (sizes(&server).await == sizes(&member).await).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_member_does_not_hold_up_a_hash() {
+    let members = Members::start(3);
+    let mut server = members.fanout("f", &[]);
+    server.wait_ready();
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(server.channel().await);
+    for member in &members.servers {
+        member.signal("STOP");
+        let begun = Instant::now();
+        let hashed = maintenance.hash_kv(pb::HashKvRequest { revision: 1 }).await;
+        let took = begun.elapsed();
+        member.signal("CONT");
+        hashed.unwrap();
+        // A connection to a frozen member fails after 5 s.
+        assert!(took.as_secs() < 4, "the hash took {took:?}");
+    }
+}
