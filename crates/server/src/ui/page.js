@@ -137,9 +137,11 @@ function showTiles(frame, writes, events) {
   showTile('events', events, rate, mean && tiles[1].series.now ? `${(tiles[1].series.now / mean).toFixed(1)} for each write` : 'sent by all nodes');
   showTile('watchers', watchers, (_, now) => count(now), `on ${plural(streams, 'stream')}, ${behind ? count(behind) : 'none'} catching up`);
   showTile('lag', lag, (_, now) => count(now), `${bytes(sum(frame.nodes, 'held_bytes'))} held for clients`);
-  const fanouts = frame.nodes.length - members.length;
+  const gateways = frame.nodes.filter((node) => node.kind === 'gateway').length;
+  const fanouts = frame.nodes.length - members.length - gateways;
   const silent = frame.nodes.filter((node) => !isKnown(node)).length;
   const parts = [plural(members.length, 'member'), plural(fanouts, 'fanout')];
+  if (gateways) parts.push(plural(gateways, 'gateway'));
   text($('census'), parts.concat(silent ? [`${whole.format(silent)} without an answer`] : []).join(', '));
 }
 

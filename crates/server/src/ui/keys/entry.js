@@ -79,9 +79,15 @@ function showRevisions() {
   $('history-more').hidden = true;
   text($('history-note'), 'Reading …');
   historian.start(async (signal) => {
-    revisions ??= revisionsOf(key, await deletions(key, signal), signal);
+    // Another key may be opened during any wait, and then owns `revisions` and the list.
+    if (!revisions) {
+      const deleted = await deletions(key, signal);
+      if (signal.aborted) return;
+      revisions = revisionsOf(key, deleted);
+    }
     for (let shown = 0; shown < REVISIONS_MAX; shown += 1) {
       const { value, done } = await revisions.next();
+      if (signal.aborted) return;
       if (done) {
         text($('history-note'), value);
         return;
