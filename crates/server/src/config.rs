@@ -117,6 +117,17 @@ pub(crate) fn peer_urls_of(roles: Roles, flags: &Flags) -> Result<Vec<String>, S
     Ok(Urls::from_flags(roles, flags)?.peer_urls)
 }
 
+/// Checks the flags that also have a deprecated name, without opening any files.
+///
+/// # Errors
+/// One sentence that names the flag.
+pub(crate) fn check_renamed(flags: &Flags) -> Result<(), String> {
+    time("corrupt-check-time", &flags.corrupt_check_time)?;
+    time("warning-unary-request-duration", &flags.warning_unary_request_duration)?;
+    progress_interval(flags)?;
+    TraceConfig::from_flags(&flags.traces).map(drop)
+}
+
 impl Config {
     /// Checks the flags.
     ///
@@ -150,7 +161,8 @@ impl Config {
         let http_listens = listens("listen-client-http-urls", &flags.listen_client_http_urls)?;
         let metrics_listens = listens("listen-metrics-urls", &flags.listen_metrics_urls)?;
         let peer_listens = listens(PEER_FLAG, &listen_peers)?;
-        let listens = (client_listens.as_slice(), peer_listens.as_slice(), metrics_listens.as_slice());
+        let client_side = [client_listens.as_slice(), http_listens.as_slice()].concat();
+        let listens = (client_side.as_slice(), peer_listens.as_slice(), metrics_listens.as_slice());
         let tls = TlsSides::from_flags(&flags.tls, &data_dir, &upstream, listens)?;
         Ok(Self {
             name: flags.name.clone(),
@@ -347,7 +359,10 @@ impl Config {
 
     /// Returns the settings for connections to other nodes.
     pub(crate) fn link(&self) -> LinkConfig {
-        LinkConfig { tls: Some(self.tls.peer_dialer.clone()), ..LinkConfig::default() }
+        let link = LinkConfig::default();
+        // As in etcd, a long election timeout implies a slow network, where connecting also takes longer.
+        let connect_timeout = link.connect_timeout.max(self.election_timeout());
+        LinkConfig { tls: Some(self.tls.peer_dialer.clone()), connect_timeout, ..link }
     }
 
     /// Returns the settings for client connections.
@@ -405,7 +420,7 @@ fn ticks(flags: &Flags) -> Result<(Duration, usize), String> {
     if heartbeat == 0 {
         return Err("--heartbeat-interval must be at least 1 ms".into());
     }
-    if election < 5 * heartbeat {
+    if election / heartbeat < 5 {
         return Err(format!(
             "--election-timeout ({election} ms) must be at least five times --heartbeat-interval ({heartbeat} ms)"
         ));

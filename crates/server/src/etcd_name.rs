@@ -4,6 +4,7 @@
 pub(crate) mod config_file;
 mod table;
 mod value;
+pub(crate) mod variables;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use self::table::{Kind, Meaning, Row};
+pub(crate) use self::value::boolean;
 use crate::config::CLIENT_URL_DEFAULT;
 use crate::flags;
 use crate::telemetry::{self, LogConfig};
@@ -48,6 +50,7 @@ pub(crate) struct Refused {
 pub(crate) enum Note {
     Recognized { variable: String, value: String },
     Unrecognized { variable: String },
+    Ignored { variable: String, why: String },
     Unknown { key: String },
     Meaningless { flag: String, why: &'static str },
     Renamed { flag: String, to: &'static str },
@@ -64,6 +67,9 @@ impl Note {
             ),
             Self::Unrecognized { variable } => {
                 tracing::warn!(environment_variable = variable, "unrecognized environment variable");
+            }
+            Self::Ignored { variable, why } => {
+                tracing::warn!(environment_variable = variable, why, "ignoring an environment variable");
             }
             Self::Unknown { key } => tracing::warn!(key, "the configuration file has a key that is not known"),
             Self::Meaningless { flag, why } => tracing::warn!(flag, why, "this flag means nothing here"),
@@ -108,6 +114,16 @@ fn is_ours(name: &str) -> bool {
     flags::names().contains(&name.to_owned())
 }
 
+/// Converts the name of an `ETCD_*` variable to a flag name.
+fn flag_of(variable: &str) -> Option<String> {
+    Some(variable.strip_prefix(PREFIX)?.to_lowercase().replace('_', "-"))
+}
+
+/// Whether this is the `ETCD_*` variable of a known flag.
+pub(crate) fn sets_flag(variable: &str) -> bool {
+    flag_of(variable).is_some_and(|name| table::find(&name).is_some() || is_ours(&name))
+}
+
 /// Parses the arguments (without the program name) and the environment.
 pub(crate) fn read(
     arguments: &[String],
@@ -124,7 +140,7 @@ pub(crate) fn read(
         Ok(given) => given,
         Err(asked) => return asked,
     };
-    if given.get("version").is_some_and(|text| value::boolean(text) == Some(true)) {
+    if given.get("version").is_some_and(|text| boolean(text) == Some(true)) {
         return Asked::Print(version(given.get("reported-version")));
     }
     let variable = |name: &str| environment.iter().find(|(set, _)| set == name).map(|(_, value)| value.clone());
@@ -202,10 +218,9 @@ fn misspelt(reason: &str) -> Asked {
 fn from_line(given: &BTreeMap<String, String>, environment: &[(String, String)]) -> Result<Found, Refused> {
     let (mut flags, mut notes) = (given.clone(), Vec::new());
     for (variable, text) in environment {
-        let Some(suffix) = variable.strip_prefix(PREFIX) else { continue };
-        let name = suffix.to_lowercase().replace('_', "-");
+        let Some(name) = flag_of(variable) else { continue };
         let row = table::find(&name);
-        let is_known = row.is_some() || is_ours(&name);
+        let is_known = sets_flag(variable);
         if is_known && given.contains_key(&name) {
             return Err(Refused {
                 message: "conflicting environment variable is shadowed by corresponding command-line flag (either \
@@ -225,15 +240,19 @@ fn from_line(given: &BTreeMap<String, String>, environment: &[(String, String)])
             value::check(row.kind, text)
                 .map_err(|reason| Refused::flags(format!("invalid value {text:?} for {variable}: {reason}")))?;
         }
-        notes.push(Note::Recognized { variable: variable.clone(), value: told(&name, text) });
+        notes.push(Note::Recognized { variable: variable.clone(), value: redacted(&name, text) });
         flags.insert(name, text.clone());
     }
     Ok((flags, notes))
 }
 
 /// Returns the value to log, with passwords redacted.
-fn told(name: &str, text: &str) -> String {
-    if name.contains("password") { "<redacted>".into() } else { text.to_owned() }
+fn redacted(name: &str, text: &str) -> String {
+    match text.split_once(':') {
+        _ if name.contains("password") => "<redacted>".into(),
+        Some((user, _)) if name == "discovery-user" => format!("{user}:<redacted>"),
+        _ => text.to_owned(),
+    }
 }
 
 fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Result<Found, Refused> {
@@ -290,9 +309,9 @@ fn translate(flags: &BTreeMap<String, String>, mut notes: Vec<Note>) -> Result<(
     Ok((line, notes))
 }
 
-/// Normalizes a value for our own flags, which accept only `true` and `false` as booleans.
+/// Normalizes booleans to `true` or `false`, and leaves other values unchanged.
 fn plain(row: &Row, text: &str) -> String {
-    match (row.kind, value::boolean(text)) {
+    match (row.kind, boolean(text)) {
         (Kind::Bool, Some(is)) => is.to_string(),
         _ => text.to_owned(),
     }

@@ -2,6 +2,7 @@
 //! When the program runs as `etcd`, etcd's rules apply first (see `etcd_name`).
 
 mod discovery;
+mod environment;
 mod help;
 mod mistake;
 mod serve;
@@ -10,12 +11,14 @@ mod tls;
 mod traces;
 mod units;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use self::discovery::DiscoveryFlags;
+use self::environment::Environment;
 pub(crate) use self::mistake::nearest;
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
 pub(crate) use self::snapshot::{RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags};
@@ -25,7 +28,7 @@ use crate::commands::bench::BenchFlags;
 use crate::commands::dev::DevFlags;
 use crate::etcd_name::{self, Asked, Note};
 use crate::telemetry::{self, LogConfig};
-use crate::version;
+use crate::{config, version};
 
 /// The last section of the program's help, which lists the commands of `tailwater_ctl`.
 const CLIENTS: &str = "\
@@ -99,7 +102,7 @@ pub(crate) struct CellsFlags {
 /// The action that a command line asks for.
 pub(crate) enum Parsed {
     /// `tailwater serve`, or this program under etcd's name.
-    Serve(Box<Flags>, Option<Vec<Note>>),
+    Serve { flags: Box<Flags>, notes: Vec<Note>, as_etcd: bool },
     /// `tailwater status`.
     Status(StatusFlags),
     /// `tailwater dev`.
@@ -115,12 +118,30 @@ pub(crate) enum Parsed {
 }
 
 /// Parses the command line and the environment.
-pub(crate) fn parse(program: &str, arguments: Vec<String>) -> Parsed {
+pub(crate) fn parse(program: &str, arguments: impl Iterator<Item = OsString>) -> Parsed {
+    // Report only the position of a bad argument, which may be a password.
+    let arguments = arguments.enumerate().map(|(at, argument)| argument.into_string().map_err(|_| at + 1));
+    let arguments = match arguments.collect::<Result<Vec<_>, _>>() {
+        Ok(arguments) => arguments,
+        Err(position) => return Parsed::Exit(refuse(&format!("argument {position} is not UTF-8"))),
+    };
+    let environment = Environment::read();
     if etcd_name::is_meant_by(program) {
-        return parse_as_etcd(&arguments);
+        return parse_as_etcd(&arguments, &environment);
     }
-    match read(arguments, |name| std::env::var(name).ok()) {
-        Ok(Command::Serve(flags)) => Parsed::Serve(flags, None),
+    parse_as_tailwater(&arguments, &environment)
+}
+
+fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed {
+    let read_with = |renamed: &[String]| read(arguments.to_vec(), renamed, |name| environment.get(name));
+    let (renamed, mut notes) = etcd_name::variables::translate(&environment.variables, |line| match read_with(line) {
+        Ok(Command::Serve(flags)) => config::check_renamed(&flags),
+        Ok(_) => Ok(()),
+        Err(_) => Err("its value is invalid".into()),
+    });
+    notes.extend(environment.warnings());
+    match read_with(&renamed) {
+        Ok(Command::Serve(flags)) => Parsed::Serve { flags, notes, as_etcd: false },
         Ok(Command::Status(flags)) => Parsed::Status(flags),
         Ok(Command::Cells(flags)) => Parsed::Cells(flags),
         Ok(Command::Dev(flags)) => Parsed::Dev(flags),
@@ -142,9 +163,11 @@ pub(crate) fn serve_flags(arguments: &[String]) -> Result<Flags, String> {
 }
 
 #[expect(clippy::print_stdout, clippy::print_stderr, reason = "no log exists yet, and none is asked for")]
-fn parse_as_etcd(arguments: &[String]) -> Parsed {
-    let environment: Vec<_> = std::env::vars().collect();
-    match etcd_name::read(arguments, &environment, |path| std::fs::read(path)) {
+fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Parsed {
+    if let Some(variable) = environment.unreadable.iter().find(|variable| etcd_name::sets_flag(variable)) {
+        return Parsed::Exit(etcd_name::refuse(&format!("the value of {variable} is not UTF-8")));
+    }
+    match etcd_name::read(arguments, &environment.variables, |path| std::fs::read(path)) {
         Asked::Print(text) => {
             print!("{text}");
             Parsed::Exit(ExitCode::SUCCESS)
@@ -158,15 +181,16 @@ fn parse_as_etcd(arguments: &[String]) -> Parsed {
             refused.log();
             Parsed::Exit(ExitCode::FAILURE)
         }
-        Asked::Serve(line, notes) => {
+        Asked::Serve(line, mut notes) => {
+            notes.extend(environment.warnings());
             let line = std::iter::once("serve".to_owned()).chain(line).collect();
             // The `ETCD_*` variables have already been merged into the flags.
-            let own = |name: &str| std::env::var(name).ok().filter(|_| name.starts_with("TAILWATER_"));
-            match read(line, own) {
+            let own = |name: &str| environment.get(name).filter(|_| name.starts_with("TAILWATER_"));
+            match read(line, &[], own) {
                 Ok(Command::Serve(mut flags)) => {
                     // Tools that read etcd's log expect JSON, even on a terminal.
                     flags.log_format.get_or_insert_with(|| "json".to_owned());
-                    Parsed::Serve(flags, Some(notes))
+                    Parsed::Serve { flags, notes, as_etcd: true }
                 }
                 Ok(
                     Command::Status(_) | Command::Cells(_) | Command::Dev(_) | Command::Snapshot(_) | Command::Bench(_),
@@ -208,7 +232,12 @@ pub(crate) fn is_switch(name: &str) -> bool {
     arguments.any(|argument| argument.get_long() == Some(name) && argument.is_require_equals_set())
 }
 
-fn read(arguments: Vec<String>, environment: impl Fn(&str) -> Option<String>) -> Result<Command, clap::Error> {
+/// Parses a command line. `renamed` holds the flags that deprecated variables set, which have the lowest precedence.
+fn read(
+    arguments: Vec<String>,
+    renamed: &[String],
+    environment: impl Fn(&str) -> Option<String>,
+) -> Result<Command, clap::Error> {
     let mut line = vec!["tailwater".to_owned()];
     let given = arguments.clone();
     let mut arguments = arguments.into_iter();
@@ -217,19 +246,28 @@ fn read(arguments: Vec<String>, environment: impl Fn(&str) -> Option<String>) ->
         line.push(command);
         if is_serve {
             // Insert these before the explicit flags, because the last occurrence wins.
+            line.extend_from_slice(renamed);
             line.extend(from_environment(environment));
         }
     }
     line.extend(arguments);
     let mut root = Cli::command().mut_subcommand("serve", |serve| {
         let help = help::render(&serve);
-        serve.override_help(help)
+        serve.override_help(help).mut_args(with_go_booleans)
     });
     let matches = root.try_get_matches_from_mut(line).map_err(|mut error| {
         mistake::suggest(&mut error, &root, &given);
         error
     })?;
     Ok(Cli::from_arg_matches(&matches)?.command)
+}
+
+/// Makes a switch accept all of Go's spellings, such as `1` and `True`.
+fn with_go_booleans(argument: clap::Arg) -> clap::Arg {
+    match argument.is_require_equals_set() {
+        true => argument.value_parser(|text: &str| etcd_name::boolean(text).ok_or("give true or false")),
+        false => argument,
+    }
 }
 
 /// The flags that the environment sets. An empty variable counts as unset.
@@ -280,7 +318,7 @@ mod tests {
         let lookup =
             |name: &str| environment.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned());
         let arguments = std::iter::once("serve").chain(arguments.iter().copied()).map(str::to_owned).collect();
-        match read(arguments, lookup) {
+        match read(arguments, &[], lookup) {
             Ok(Command::Serve(flags)) => Ok(flags),
             Ok(other) => panic!("not serve: {other:?}"),
             Err(error) => Err(error.kind()),
@@ -307,5 +345,47 @@ mod tests {
         assert_eq!(flags(&["--max-txn-ops=x"], &[]).expect_err("bad"), ErrorKind::ValueValidation);
         assert_eq!(flags(&["--nope=1"], &[]).expect_err("unknown"), ErrorKind::UnknownArgument);
         assert_eq!(flags(&["positional"], &[]).expect_err("unknown"), ErrorKind::UnknownArgument);
+    }
+
+    #[test]
+    fn switches_accept_go_booleans() {
+        assert!(flags(&[], &[("ETCD_AUTO_TLS", "1")]).expect("valid").tls.auto_tls);
+        assert!(flags(&["--auto-tls=True"], &[]).expect("valid").tls.auto_tls);
+        assert!(!flags(&["--strict-reconfig-check=F"], &[]).expect("valid").strict_reconfig_check);
+        assert!(flags(&["--auto-tls=maybe"], &[]).is_err());
+    }
+
+    fn serve_with(variables: &[(&str, &str)]) -> (Box<Flags>, Vec<Note>) {
+        let variables = variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        match parse_as_tailwater(&["serve".into()], &Environment { variables, unreadable: Vec::new() }) {
+            Parsed::Serve { flags, notes, .. } => (flags, notes),
+            _ => panic!("the variables were refused"),
+        }
+    }
+
+    #[test]
+    fn renamed_variables_apply_unless_the_new_name_is_set() {
+        let old = ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "7");
+        assert_eq!(serve_with(&[old]).0.max_learners, 7);
+        assert_eq!(serve_with(&[old, ("ETCD_MAX_LEARNERS", "8")]).0.max_learners, 8);
+        assert!(!serve_with(&[("ETCD_FEATURE_GATES", "InitialCorruptCheck=false")]).0.initial_corrupt_check);
+    }
+
+    #[test]
+    fn unusable_variables_warn_and_do_not_prevent_a_start() {
+        for (name, value) in [
+            ("ETCD_CONFIG_FILE", "etcd.yaml"),
+            ("ETCD_ENABLE_V2", "true"),
+            ("ETCD_FEATURE_GATES", "Unknown=true"),
+            ("ETCD_EXPERIMENTAL_UNKNOWN", "1"),
+            ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "-1"),
+            ("ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME", "5"),
+            ("ETCD_EXPERIMENTAL_WARNING_UNARY_REQUEST_DURATION", "5"),
+            ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "50ms"),
+        ] {
+            let (flags, notes) = serve_with(&[(name, value)]);
+            assert!(matches!(&notes[..], [Note::Ignored { variable, .. }] if variable == name), "{name}: {notes:?}");
+            config::Config::from_flags(&flags).expect("valid");
+        }
     }
 }

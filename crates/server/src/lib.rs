@@ -41,10 +41,10 @@ pub fn run() -> ExitCode {
     if let Some(code) = run_client() {
         return code;
     }
-    let mut arguments = std::env::args();
+    let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
-    let (mut flags, as_etcd) = match flags::parse(&program, arguments.collect()) {
-        Parsed::Serve(flags, as_etcd) => (flags, as_etcd),
+    let (mut flags, notes, as_etcd) = match flags::parse(&program.to_string_lossy(), arguments) {
+        Parsed::Serve { flags, notes, as_etcd } => (flags, notes, as_etcd),
         Parsed::Status(flags) => return survey::run(&flags),
         Parsed::Cells(flags) => return cells::run(&flags),
         Parsed::Dev(flags) => return dev::run(&flags),
@@ -54,14 +54,14 @@ pub fn run() -> ExitCode {
     };
     let config = match bootstrap::find(&mut flags).and_then(|()| Config::from_flags(&flags)) {
         Ok(config) => config,
-        Err(reason) if as_etcd.is_some() => return etcd_name::refuse(&reason),
+        Err(reason) if as_etcd => return etcd_name::refuse(&reason),
         Err(reason) => return flags::refuse(&reason),
     };
     telemetry::start_log(&config.log);
-    as_etcd.iter().flatten().for_each(etcd_name::Note::log);
+    notes.iter().for_each(etcd_name::Note::log);
     match serve(config) {
         // As etcd: anyone who started this process sees which signal ended it.
-        Ok(Ending::Signal(signal)) if as_etcd.is_some() => host::end_by(signal),
+        Ok(Ending::Signal(signal)) if as_etcd => host::end_by(signal),
         Ok(Ending::Again) => {
             let error = host::begin_again();
             tracing::error!(%error, "this process can't start itself again");

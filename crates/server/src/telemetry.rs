@@ -125,7 +125,7 @@ fn output(text: &str, rotation: Option<&Settings>) -> Result<Output, String> {
         path => {
             let opened = match rotation {
                 Some(settings) => Rotated::open(path.as_ref(), settings.clone()).map(Output::Rotated),
-                None => File::options().append(true).create(true).open(path).map(|file| Output::File(Arc::new(file))),
+                None => rotation::open_log(path.as_ref()).map(|file| Output::File(Arc::new(file))),
             };
             opened.map_err(|error| format!("--log-outputs: {path:?}: {error}; give a file that can be written"))
         }

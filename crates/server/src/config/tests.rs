@@ -58,6 +58,8 @@ fn invalid_flags_are_rejected_with_a_fix() {
         (&["--initial-cluster=default=http://localhost:1"], "make them equal"),
         (&["--initial-cluster-state=existing"], "needs --initial-cluster"),
         (&["--election-timeout=400"], "at least five times --heartbeat-interval"),
+        (&["--heartbeat-interval=858993460"], "at least five times --heartbeat-interval"),
+        (&["--listen-client-http-urls=https://127.0.0.1:1"], "must be provided for client url https://127.0.0.1:1"),
         (&["--heartbeat-interval=0"], "at least 1 ms"),
         (&["--auto-compaction-mode=x"], "must be periodic or revision"),
         (&["--auto-compaction-retention=5x"], "not a duration"),
@@ -158,4 +160,11 @@ fn own_tools_respect_the_minimum_ping_interval() {
     let config = config(&[]).expect("valid");
     let link = LinkConfig::for_client_urls(config.tls.client_dialer.clone());
     assert!(link.keepalive_interval > config.keepalive.pings_apart);
+}
+
+#[test]
+fn connect_timeout_grows_with_the_election_timeout() {
+    for (flags, seconds) in [(&[][..], 1), (&["--election-timeout=500"], 1), (&["--election-timeout=5000"], 5)] {
+        assert_eq!(config(flags).expect("valid").link().connect_timeout, Duration::from_secs(seconds));
+    }
 }

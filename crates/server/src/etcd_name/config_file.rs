@@ -1,4 +1,4 @@
-//! `--config-file`: a YAML or JSON file that maps flag names to values and has two sections for TLS.
+//! `--config-file`: a YAML or JSON file that maps flag names to values and has sections for TLS and discovery.
 
 use super::table::{self, Kind};
 use super::yaml::{self, Value};
@@ -17,6 +17,23 @@ const SECURITY: &[(&str, &str, &str)] = &[
     ("allowed-hostname", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
     ("allowed-hostnames", "client-cert-allowed-hostname", "peer-cert-allowed-hostname"),
     ("skip-client-san-verification", "", "peer-skip-client-san-verification"),
+];
+
+/// The path of each key in the discovery section, with the matching flag.
+const DISCOVERY: &[(&str, &str)] = &[
+    ("discovery-config.token", "discovery-token"),
+    ("discovery-config.client.endpoints", "discovery-endpoints"),
+    ("discovery-config.client.dial-timeout", "discovery-dial-timeout"),
+    ("discovery-config.client.request-timeout", "discovery-request-timeout"),
+    ("discovery-config.client.keepalive-time", "discovery-keepalive-time"),
+    ("discovery-config.client.keepalive-timeout", "discovery-keepalive-timeout"),
+    ("discovery-config.client.secure.cert", "discovery-cert"),
+    ("discovery-config.client.secure.key", "discovery-key"),
+    ("discovery-config.client.secure.cacert", "discovery-cacert"),
+    ("discovery-config.client.secure.insecure-transport", "discovery-insecure-transport"),
+    ("discovery-config.client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+    ("discovery-config.client.auth.username", "discovery-user"),
+    ("discovery-config.client.auth.password", "discovery-password"),
 ];
 
 /// The contents of a file: flags and their values, and unknown keys.
@@ -41,6 +58,7 @@ pub(crate) fn read(file: &[u8]) -> Result<FileFlags, String> {
         match key.to_ascii_lowercase().as_str() {
             "client-transport-security" => security(&key, value, |row| row.1, &mut found)?,
             "peer-transport-security" => security(&key, value, |row| row.2, &mut found)?,
+            "discovery-config" => discovery(&key, value, &mut found)?,
             flag => add(&key, flag, &value, &mut found)?,
         }
     }
@@ -77,18 +95,32 @@ fn security(
     Ok(())
 }
 
+/// Reads the part of the discovery section at `path`.
+fn discovery(path: &str, value: Value, found: &mut FileFlags) -> Result<(), String> {
+    match (DISCOVERY.iter().find(|(known, _)| known.eq_ignore_ascii_case(path)), value) {
+        (Some((_, flag)), value) => add(path, flag, &value, found)?,
+        (None, Value::Map(entries)) => {
+            for (key, value) in sorted(entries) {
+                discovery(&format!("{path}.{key}"), value, found)?;
+            }
+        }
+        (None, Value::Nothing) => {}
+        (None, _) => found.unknown.push(path.to_owned()),
+    }
+    Ok(())
+}
+
 fn add(key: &str, flag: &str, value: &Value, found: &mut FileFlags) -> Result<(), String> {
     let row = table::find(flag);
     let text = match value {
         Value::Nothing => return Ok(()),
         value => text_of(value, row.map(|row| row.kind)),
     };
-    let text = text.ok_or_else(|| format!("{key} holds neither a value nor a list"))?;
-    match row {
-        _ if text.is_empty() => {}
-        Some(row) => found.flags.push((row.name.to_owned(), text)),
-        None if super::is_ours(flag) => found.flags.push((flag.to_owned(), text)),
-        None => found.unknown.push(key.to_owned()),
+    match text {
+        Some(text) if text.is_empty() => {}
+        _ if row.is_none() && !super::is_ours(flag) => found.unknown.push(key.to_owned()),
+        Some(text) => found.flags.push((flag.to_owned(), text)),
+        None => return Err(format!("{key} holds neither a value nor a list")),
     }
     Ok(())
 }
@@ -152,7 +184,7 @@ mod tests {
 
     #[test]
     fn invalid_configuration_is_rejected() {
-        for bad in ["[1, 2]", "a: {b: c}", "a: [", "client-transport-security:\n  allowed-cn: x\n"] {
+        for bad in ["[1, 2]", "name: {b: c}", "<<: 1", "a: [", "client-transport-security:\n  allowed-cn: x\n"] {
             assert!(read(bad.as_bytes()).is_err(), "{bad}");
         }
     }
@@ -172,5 +204,27 @@ mod tests {
             ("name", "b"),
         ]);
         assert_eq!(flags(text), expected);
+    }
+
+    #[test]
+    fn discovery_section_maps_to_flags() {
+        assert!(DISCOVERY.iter().all(|(_, flag)| table::find(flag).is_some()));
+        let text = "discovery-config: {token: t, client: {endpoints: [a, b], dial-timeout: 5, auth: {username: u}}}";
+        let expected = [
+            ("discovery-token", "t"),
+            ("discovery-endpoints", "a,b"),
+            ("discovery-dial-timeout", "5ns"),
+            ("discovery-user", "u"),
+        ];
+        assert_eq!(flags(text), pairs(&expected));
+    }
+
+    #[test]
+    fn unknown_sections_are_reported_and_can_be_merged() {
+        let expected = FileFlags { flags: pairs(&[("name", "a")]), unknown: vec!["common".into()] };
+        assert_eq!(read(b"common: &c {name: a}\n<<: *c"), Ok(expected));
+        for text in ["<<: {name: b}\nname: a", "name: b\n<<: {name: a}", "<<: [{name: a}, {name: b}]"] {
+            assert_eq!(flags(text), pairs(&[("name", "a")]), "{text}");
+        }
     }
 }

@@ -153,3 +153,10 @@ fn every_flag_is_documented() {
         assert!(says_so, "{:?} is told otherwise: {line}", row.meaning);
     }
 }
+
+#[test]
+fn discovery_passwords_are_not_logged() {
+    let (_, notes) = line(&[], &[("ETCD_DISCOVERY_USER", "name:secret:2"), ("ETCD_DISCOVERY_PASSWORD", "secret")]);
+    let notes = format!("{notes:?}");
+    assert!(notes.contains("name:<redacted>") && !notes.contains("secret"), "{notes}");
+}

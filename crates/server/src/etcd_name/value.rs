@@ -25,7 +25,7 @@ pub(super) fn check(kind: Kind, text: &str) -> Result<(), String> {
 }
 
 /// Parses a boolean as Go does.
-pub(super) fn boolean(text: &str) -> Option<bool> {
+pub(crate) fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),

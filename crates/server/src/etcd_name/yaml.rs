@@ -59,15 +59,34 @@ fn value(node: &Yaml<'_>) -> Result<Value, String> {
         Yaml::Representation(text, ..) => Value::Text(text.to_string()),
         Yaml::Sequence(nodes) => Value::List(nodes.iter().map(value).collect::<Result<_, _>>()?),
         Yaml::Mapping(entries) => {
-            let entry = |(key, node): (&Yaml<'_>, &Yaml<'_>)| match key {
-                Yaml::Representation(text, ..) => Ok((text.to_string(), value(node)?)),
-                _ => Err("a key is not a string".to_owned()),
-            };
-            Value::Map(entries.iter().map(entry).collect::<Result<_, _>>()?)
+            let mut map = Vec::new();
+            for (key, node) in entries {
+                match key {
+                    Yaml::Representation(text, ScalarStyle::Plain, _) if text == "<<" => merge(&mut map, value(node)?)?,
+                    Yaml::Representation(text, ..) => set(&mut map, text.to_string(), value(node)?),
+                    _ => return Err("a key is not a string".into()),
+                }
+            }
+            Value::Map(map)
         }
         Yaml::Tagged(_, node) => value(node)?,
         Yaml::Value(_) | Yaml::Alias(_) | Yaml::BadValue => Value::Nothing,
     })
+}
+
+/// Applies a `<<` key. As in etcd, merged entries replace those above them, and the first mapping of a list wins.
+fn merge(map: &mut Vec<(String, Value)>, merged: Value) -> Result<(), String> {
+    match merged {
+        Value::Map(entries) => entries.into_iter().for_each(|(key, value)| set(map, key, value)),
+        Value::List(parts) => parts.into_iter().rev().try_for_each(|part| merge(map, part))?,
+        _ => return Err("<< needs a mapping or a list of mappings".into()),
+    }
+    Ok(())
+}
+
+fn set(map: &mut Vec<(String, Value)>, key: String, value: Value) {
+    map.retain(|(other, _)| *other != key);
+    map.push((key, value));
 }
 
 /// Interprets an unquoted scalar.
@@ -78,6 +97,8 @@ fn plain(text: &str) -> Value {
         "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" | "false" | "False" | "FALSE" => {
             return Value::Bool(false);
         }
+        // Underscores may separate digits, but can't start a number.
+        _ if text.starts_with('_') => return Value::Text(text.to_owned()),
         _ => {}
     }
     let digits = text.replace('_', "");
@@ -129,6 +150,7 @@ mod tests {
             ("0", Value::Integer(0)),
             ("08", Value::Number(8.0)),
             ("1.50", Value::Number(1.5)),
+            ("_1", text("_1")),
             ("1e", text("1e")),
             ("1.2.3.4", text("1.2.3.4")),
             ("5s", text("5s")),

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ struct Current {
 impl Rotated {
     /// Opens the log file, appending to it if it exists.
     pub(super) fn open(path: &Path, settings: Settings) -> io::Result<Arc<Self>> {
-        let file = File::options().append(true).create(true).open(path)?;
+        let file = open_log(path)?;
         let bytes = file.metadata()?.len();
         let rotated = Arc::new(Self { path: path.to_owned(), settings, current: Mutex::new(Current { file, bytes }) });
         rotated.tidy();
@@ -97,8 +97,8 @@ impl Rotated {
         let mode = fs::metadata(&self.path)?.permissions().mode();
         let (stem, end) = self.name();
         fs::rename(&self.path, self.path.with_file_name(format!("{stem}{}{end}", stamp(now))))?;
-        let file = File::options().append(true).create(true).open(&self.path)?;
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        let file = open_log(&self.path)?;
+        file.set_permissions(without_world_write(mode))?;
         Ok(file)
     }
 
@@ -156,11 +156,28 @@ impl Rotated {
     }
 }
 
+/// Opens a log file for appending. The umask decides who can read it, but never makes it world-writable.
+pub(super) fn open_log(path: &Path) -> io::Result<File> {
+    let file = File::options().append(true).create(true).mode(0o664).open(path)?;
+    let metadata = file.metadata()?;
+    let permissions = without_world_write(metadata.permissions().mode());
+    if metadata.is_file() && permissions != metadata.permissions() {
+        // This fails if another user owns the file, which is no reason to stop logging.
+        file.set_permissions(permissions).ok();
+    }
+    Ok(file)
+}
+
+fn without_world_write(mode: u32) -> fs::Permissions {
+    fs::Permissions::from_mode(mode & !0o002)
+}
+
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
-    let (mut from, to) = (File::open(path)?, File::create(&name)?);
-    to.set_permissions(from.metadata()?.permissions())?;
+    let (mut from, to) = (File::open(path)?, open_log(name.as_ref())?);
+    to.set_len(0)?;
+    to.set_permissions(without_world_write(from.metadata()?.permissions().mode()))?;
     let mut to = GzEncoder::new(to, Compression::default());
     io::copy(&mut from, &mut to)?;
     to.finish()?;

@@ -1,5 +1,7 @@
 //! Running the program under the name `etcd`.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::symlink;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
@@ -123,4 +125,17 @@ fn serves_from_flags_variables_or_a_file_and_exits_by_signal() {
         assert!(sent.success());
         assert_eq!(wait(&mut running.child).signal(), Some(15), "{}", running.log());
     }
+}
+
+#[test]
+fn arguments_and_variables_that_are_not_utf8_do_not_panic() {
+    let (dir, latin1) = (tempfile::tempdir().unwrap(), OsStr::from_bytes(b"zo\xeb"));
+    let [mut unrelated, mut variable, mut argument] = [(); 3].map(|()| etcd(dir.path(), &["--version"]));
+    unrelated.env("UNRELATED", latin1).env(latin1, "1");
+    assert_eq!(outcome(unrelated), (Some(0), String::new()));
+    variable.env("ETCD_DATA_DIR", latin1);
+    let (code, text) = outcome(variable);
+    assert!(code == Some(1) && text.contains("the value of ETCD_DATA_DIR is not UTF-8"), "{text}");
+    argument.arg(latin1);
+    assert_eq!(outcome(argument), (Some(1), "error: argument 2 is not UTF-8\n".into()));
 }

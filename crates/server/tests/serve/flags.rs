@@ -1,8 +1,9 @@
 //! Flags and environment variables: validation, error messages and precedence.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
-use crate::support::{free_port, outcome, serve_flags, tailwater};
+use crate::support::{Server, free_port, outcome, serve_flags, tailwater};
 
 fn run(arguments: &[&str]) -> (Option<i32>, String) {
     outcome(tailwater(arguments))
@@ -111,4 +112,17 @@ fn a_flag_wins_over_our_variable_which_wins_over_etcds() {
     assert_eq!(read(None, &[etcds]), sentence("etcds"));
     assert_eq!(read(None, &[etcds, ours]), sentence("ours"));
     assert_eq!(read(Some("--log-level=flags"), &[etcds, ours]), sentence("flags"));
+}
+
+#[test]
+fn log_files_are_readable_but_never_world_writable() {
+    for (umask, rotates, mode) in [("umask 0", false, 0o664), ("umask 0", true, 0o664), ("umask 022", false, 0o644)] {
+        let (home, port) = (tempfile::tempdir().unwrap(), free_port());
+        let file = home.path().join("own.log");
+        let mut arguments = serve_flags(port, &home.path().join("data"));
+        arguments.push(format!("--log-outputs=stderr,{}", file.display()));
+        arguments.push(format!("--enable-log-rotation={rotates}"));
+        Server::spawn_limited(umask, port, home.path().join("log"), &arguments).wait_ready();
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode, "{umask}");
+    }
 }
