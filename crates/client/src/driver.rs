@@ -123,8 +123,9 @@ impl<T: Send + Sync + 'static> Driver<T> {
                 Ok(())
             }
             Err(error) => {
-                // A paged list can continue on another endpoint. A streamed or invalid list must restart.
-                if is_streamed || matches!(error, Error::BadList { .. }) {
+                // A paged list can continue on another endpoint. A streamed or invalid list must restart, and so must
+                // one whose revision no longer exists because a backup was restored.
+                if is_streamed || error.is_future_revision() || matches!(error, Error::BadList { .. }) {
                     self.core.restart_list();
                 }
                 Err(error)

@@ -154,4 +154,9 @@ impl Error {
     pub(crate) fn is_compacted(&self) -> bool {
         matches!(self, Self::Call { status, .. } if status.message() == errors::COMPACTED)
     }
+
+    /// Whether the requested revision is newer than the server's.
+    pub(crate) fn is_future_revision(&self) -> bool {
+        matches!(self, Self::Call { status, .. } if status.message() == errors::FUTURE_REVISION)
+    }
 }

@@ -23,6 +23,10 @@ pub struct Watch {
     client: Client,
     /// The create request. Its start revision is kept at the next revision needed.
     request: pb::WatchCreateRequest,
+    /// Number of events of the start revision that were already returned, because a fragment ended within it.
+    returned: usize,
+    /// Number of those events that the current stream has yet to repeat.
+    repeats: usize,
     stream: Option<Stream>,
     backoff: Backoff,
     is_ended: bool,
@@ -40,7 +44,7 @@ impl Client {
     pub fn watch(&self, request: pb::WatchCreateRequest) -> Watch {
         let config = self.config();
         let backoff = Backoff::new(config.endpoints.len(), config.backoff_max);
-        Watch { client: self.clone(), request, stream: None, backoff, is_ended: false }
+        Watch { client: self.clone(), request, returned: 0, repeats: 0, stream: None, backoff, is_ended: false }
     }
 }
 
@@ -62,7 +66,7 @@ impl Watch {
                     Err(error) => return Err(error),
                 },
             };
-            let Ok(Some(answer)) = stream.answers.message().await else {
+            let Ok(Some(mut answer)) = stream.answers.message().await else {
                 self.stream = None;
                 self.backoff.pause().await;
                 continue;
@@ -73,8 +77,7 @@ impl Watch {
                 continue;
             }
             self.backoff.reset();
-            self.note(&answer);
-            if answer.canceled || !answer.created {
+            if self.accept(&mut answer) {
                 return Ok(Some(answer));
             }
         }
@@ -90,19 +93,40 @@ impl Watch {
         }
     }
 
+    /// Removes the events that a resumed stream repeats. Returns whether the response should go to the caller.
+    fn accept(&mut self, answer: &mut pb::WatchResponse) -> bool {
+        self.is_ended = answer.canceled;
+        if answer.created {
+            self.repeats = self.returned;
+        }
+        let repeated = events_at(answer, self.request.start_revision).min(self.repeats);
+        self.repeats -= repeated;
+        answer.events.drain(..repeated);
+        if repeated > 0 && answer.events.is_empty() {
+            // Without its events, this response would look like a progress notification.
+            return answer.canceled;
+        }
+        self.note(answer);
+        answer.canceled || !answer.created
+    }
+
     /// Records the revision to resume from.
     fn note(&mut self, answer: &pb::WatchResponse) {
-        self.is_ended = answer.canceled;
+        let start = self.request.start_revision;
         let revision = answer.header.as_ref().map_or(0, |header| header.revision);
         let newest = answer.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
-        match newest {
-            Some(newest) => self.request.start_revision = newest + 1,
+        let next = match newest {
+            // The next fragment may hold more events of the same revision.
+            Some(newest) if answer.fragment => newest,
+            Some(newest) => newest + 1,
             // Either a progress notification, or the creation of a watch that starts at the current revision.
-            None if !answer.created || self.request.start_revision == 0 => {
-                self.request.start_revision = self.request.start_revision.max(revision + 1);
-            }
-            None => {}
+            None if !answer.created || start == 0 => start.max(revision + 1),
+            None => start,
+        };
+        if next != start {
+            (self.request.start_revision, self.returned, self.repeats) = (next, 0, 0);
         }
+        self.returned += events_at(answer, next);
     }
 }
 
@@ -130,5 +154,51 @@ impl Client {
             Ok(Response::new(Stream { requests, answers }))
         };
         self.call(request.encoded_len(), Again::Always, call).await
+    }
+}
+
+/// Counts a response's events of one revision.
+fn events_at(answer: &pb::WatchResponse, revision: i64) -> usize {
+    answer.events.iter().filter_map(|event| event.kv.as_ref()).filter(|kv| kv.mod_revision == revision).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_api::mvccpb::{Event, KeyValue};
+
+    use super::*;
+
+    /// Passes events to the watch, and returns the keys that its caller gets.
+    fn receive(watch: &mut Watch, events: &[(i64, u8)], fragment: bool) -> Option<Vec<u8>> {
+        let kvs = events.iter().map(|&(mod_revision, key)| KeyValue {
+            mod_revision,
+            key: vec![key].into(),
+            ..Default::default()
+        });
+        let events = kvs.map(|kv| Event { kv: Some(kv), ..Default::default() }).collect();
+        let mut answer = pb::WatchResponse { events, fragment, ..Default::default() };
+        watch
+            .accept(&mut answer)
+            .then(|| answer.events.into_iter().filter_map(|event| Some(event.kv?.key[0])).collect())
+    }
+
+    /// Simulates a new stream, and returns its start revision.
+    fn resume(watch: &mut Watch) -> i64 {
+        assert!(!watch.accept(&mut pb::WatchResponse { created: true, ..Default::default() }));
+        watch.request.start_revision
+    }
+
+    #[tokio::test]
+    async fn resuming_between_fragments_neither_loses_nor_repeats_events() {
+        let client = Client::builder(["http://127.0.0.1:1".to_owned()]).build().expect("a valid URL");
+        let watch = &mut client.watch(pb::WatchCreateRequest::default());
+        assert_eq!(receive(watch, &[(4, 0), (5, 1), (5, 2)], true), Some(vec![0, 1, 2]));
+        assert_eq!(resume(watch), 5);
+        assert_eq!(receive(watch, &[(5, 1)], true), None);
+        assert_eq!(receive(watch, &[(5, 2), (5, 3)], true), Some(vec![3]));
+        assert_eq!(resume(watch), 5);
+        assert_eq!(receive(watch, &[(5, 1), (5, 2), (5, 3), (5, 4)], false), Some(vec![4]));
+        assert_eq!(resume(watch), 6);
+        assert_eq!(receive(watch, &[(6, 1)], false), Some(vec![1]));
     }
 }

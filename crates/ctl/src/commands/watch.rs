@@ -184,8 +184,9 @@ async fn interact(mut call: Call, variables: &Variables) -> Result<(), Failure> 
                         watches.borrow_mut().push(sender);
                         let (settings, failed) = (settings.clone(), failed.clone());
                         tokio::task::spawn_local(async move {
-                            let outcome = follow(watch, &settings, &command, Some(questions)).await;
-                            *failed.borrow_mut() = outcome.err();
+                            if let Err(failure) = follow(watch, &settings, &command, Some(questions)).await {
+                                failed.borrow_mut().get_or_insert(failure);
+                            }
                         });
                     }
                     Err(reason) => complain(&format!("Invalid command {line} ({reason})")),
