@@ -11,6 +11,8 @@ use time::{Duration, OffsetDateTime};
 use crate::files::TlsError;
 
 const DAYS_IN_YEAR: i64 = 365;
+/// The latest Unix time that a certificate can express: the end of the year 9999 (RFC 5280, 4.1.2.5).
+const EXPIRY_SECONDS_MAX: i64 = 253_402_300_799;
 
 /// Returns the paths of the certificate and key in `dir`, and generates them if they are missing. A new certificate is
 /// valid from now for `years` years, for the given host names or addresses, and for both client and server use.
@@ -26,7 +28,8 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u32) -> Result<(PathBuf,
     let mut params = CertificateParams::new(hosts.to_vec()).map_err(library)?;
     let now = OffsetDateTime::now_utc();
     params.not_before = now;
-    params.not_after = now + Duration::days(DAYS_IN_YEAR) * i32::try_from(years).unwrap_or(i32::MAX / 1000);
+    let validity_max = Duration::seconds(EXPIRY_SECONDS_MAX - now.unix_timestamp());
+    params.not_after = now + Duration::days(DAYS_IN_YEAR * i64::from(years)).min(validity_max);
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
     params.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature];
@@ -60,5 +63,13 @@ mod tests {
         assert_eq!(fs::read(&cert).expect("still there"), first);
         let config = TlsConfig { cert_file: Some(cert), key_file: Some(key), ..TlsConfig::default() };
         ServerTls::new(&config).expect("usable");
+    }
+
+    #[test]
+    fn validity_beyond_the_year_9999_is_capped() {
+        for years in [8000, u32::MAX] {
+            let dir = tempfile::tempdir().expect("a directory");
+            self_signed(dir.path(), &["localhost".to_owned()], years).expect("made");
+        }
     }
 }

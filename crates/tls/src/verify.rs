@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -111,11 +111,11 @@ impl ClientCertVerifier for Clients {
 /// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct Servers {
-    library: Arc<WebPkiServerVerifier>,
-    trusted: Trusted,
+    /// `None` if any certificate is accepted, as among nodes with self-signed certificates.
+    authorities: Option<(Arc<WebPkiServerVerifier>, Trusted)>,
     names: Names,
-    /// Skips verification, because the nodes use self-signed certificates that no CA vouches for.
-    is_unverified: bool,
+    /// Algorithms for handshake signatures, which are always checked.
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Servers {
@@ -124,13 +124,14 @@ impl Servers {
     /// # Errors
     /// The CA file can't be used, or the name rules conflict.
     pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let is_unverified = config.is_self_signed;
-        // Handshake signatures are always checked, and the rustls verifier that does so requires at least one CA.
-        let ca_file = if is_unverified { config.cert_file.as_ref() } else { config.trusted_ca_file.as_ref() };
-        let (store, own) = roots(ca_file)?;
+        let (names, algorithms) = (Names::of(config)?, provider.signature_verification_algorithms);
+        if config.is_self_signed {
+            return Ok(Self { authorities: None, names, algorithms });
+        }
+        let (store, own) = roots(config.trusted_ca_file.as_ref())?;
         let builder = WebPkiServerVerifier::builder_with_provider(store.into(), provider.clone());
         let library = builder.build().map_err(|error| TlsError::Library(error.to_string()))?;
-        Ok(Self { library, trusted: Trusted::new(own), names: Names::of(config)?, is_unverified })
+        Ok(Self { authorities: Some((library, Trusted::new(own))), names, algorithms })
     }
 }
 
@@ -143,12 +144,10 @@ impl ServerCertVerifier for Servers {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.is_unverified {
-            return Ok(ServerCertVerified::assertion());
-        }
-        let judged = self.library.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let Some((library, trusted)) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
+        let judged = library.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         if let Err(refusal) = judged {
-            self.trusted.judge_again(refusal, (end_entity, intermediates), now, Use::Server)?;
+            trusted.judge_again(refusal, (end_entity, intermediates), now, Use::Server)?;
             let read = PeerCertificate::read(end_entity).ok_or(CertificateError::BadEncoding)?;
             if !read.is_valid_for(&server_name.to_str()) {
                 return Err(CertificateError::NotValidForName.into());
@@ -164,7 +163,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.library.verify_tls12_signature(message, cert, dss)
+        crypto::verify_tls12_signature(message, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -173,10 +172,21 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.library.verify_tls13_signature(message, cert, dss)
+        crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.library.supported_verify_schemes()
+        self.algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipping_verification_loads_no_authorities() {
+        let config = TlsConfig { is_self_signed: true, ..TlsConfig::default() };
+        assert!(Servers::new(&config, &config.provider()).expect("no files are needed").authorities.is_none());
     }
 }
