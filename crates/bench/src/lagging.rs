@@ -12,7 +12,7 @@ use tailwater_api::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::load::{connect, kv, open_watch, value};
-use crate::server::{Program, Running};
+use crate::server::{Program, Running, pin_self};
 use crate::stalled::{Phase, current_revision, follow, millis, phase};
 
 /// The experiment's arguments.
@@ -48,6 +48,9 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         (None, Some(path)) => (Program::etcd(path.clone()), Vec::new()),
         (None, None) => anyhow::bail!("name a server: --tailwater PATH or --etcd PATH"),
     };
+    if arguments.pin {
+        pin_self()?;
+    }
     let mut server = Running::start(&program, &std::env::temp_dir(), arguments.pin, &extra).await?;
     let first = current_revision(&server.endpoint).await? + 1;
     fill(&server.endpoint, arguments.revisions).await?;

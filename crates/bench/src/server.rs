@@ -236,7 +236,13 @@ impl Running {
 
     /// Returns the leader's current resident memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> anyhow::Result<u64> {
-        let id = self.children[0].id().context("the server has ended")?;
+        self.memory_bytes_of(&self.endpoint)
+    }
+
+    /// Returns the current resident memory of the member at `endpoint`, in bytes.
+    pub(crate) fn memory_bytes_of(&self, endpoint: &str) -> anyhow::Result<u64> {
+        let at = self.endpoints.iter().position(|url| url == endpoint).context("no member has this endpoint")?;
+        let id = self.children[at].id().context("the server has ended")?;
         Ok(field(&format!("/proc/{id}/status"), "VmRSS:")? * 1024)
     }
 

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use crate::connection::Connection;
 use crate::load::{connect, histogram, kv, micros, open_watch, value};
 use crate::messages::Messages;
-use crate::server::{Program, Running};
+use crate::server::{Program, Running, pin_self};
 
 const KEYS: u64 = 1000;
 /// The server's window size, and its memory limit for watch streams. Resident memory may grow by that limit.
@@ -91,6 +91,9 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let bounds = [("--window-bytes", WINDOW_BYTES), ("--watch-memory-bytes", WATCH_MEMORY_BYTES)];
     let bounds = bounds.into_iter().flat_map(|(flag, bytes)| [flag.to_owned(), bytes.to_string()]);
     let extra: Vec<String> = if arguments.tailwater.is_some() { bounds.collect() } else { Vec::new() };
+    if arguments.pin {
+        pin_self()?;
+    }
     let mut server = Running::start(&program, &std::env::temp_dir(), arguments.pin, &extra).await?;
     let rate = match arguments.rate {
         0 => greatest_rate(&server.endpoint).await? / 2,

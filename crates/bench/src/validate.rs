@@ -1,5 +1,5 @@
 //! Checks a server's responses during a benchmark. Events must arrive once, in order, atomically and with the correct
-//! previous version. Reads must be linearizable, as judged by their revisions.
+//! previous version. Reads and puts must be linearizable, as judged by their revisions.
 //!
 //! Every write carries a unique number in its value. The first watcher of a range to receive an event records it. That
 //! record is compared with what the other watchers receive, and with the responses to the writers. Events that all
@@ -226,6 +226,19 @@ impl Validator {
                 }
                 None => drop(group.awaited.insert(place, number)),
             }
+        }
+    }
+
+    /// Returns the latest acknowledged revision. Call it before sending a put.
+    pub(crate) fn begin_put(&self) -> i64 {
+        self.state.lock().revision
+    }
+
+    /// Checks that a put got a higher revision than every write that was acknowledged before it began.
+    pub(crate) fn end_put(&self, begin: i64, revision: i64) {
+        if revision <= begin {
+            let text = || format!("linearizable: a put that began after revision {begin} got revision {revision}");
+            self.state.lock().violations.add(text);
         }
     }
 

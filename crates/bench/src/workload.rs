@@ -44,7 +44,7 @@ pub(crate) struct Common {
     /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
-    /// Check every event and every linearizable read.
+    /// Check every event, every linearizable read, and the order of put revisions.
     #[arg(long, global = true)]
     validate: bool,
     #[command(flatten)]

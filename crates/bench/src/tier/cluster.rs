@@ -118,12 +118,11 @@ impl Cluster {
         Ok((self.members.usage()?.cpu_seconds, fanouts))
     }
 
-    /// Returns the resident memory of the fanout at `endpoint` (or of the leader, if it isn't a fanout), plus the
-    /// endpoint's socket buffers.
+    /// Returns the resident memory of the fanout or member at `endpoint`, plus its socket buffers.
     pub(crate) fn bytes_of(&self, endpoint: &str) -> anyhow::Result<u64> {
         let bytes = match self.fanouts.iter().find(|fanout| fanout.endpoint == endpoint) {
             Some(fanout) => fanout.resident_bytes()?,
-            None => self.members.memory_bytes()?,
+            None => self.members.memory_bytes_of(endpoint)?,
         };
         Ok(bytes + socket_bytes(&[endpoint.to_owned()])?)
     }

@@ -152,3 +152,13 @@ fn a_stale_read_is_found() {
     validator.end_read(begin, &key(4), &read(5, vec![kv(1)]));
     assert_eq!(validator.finish().0, 2, "an older version");
 }
+
+#[test]
+fn put_must_advance_the_revision_even_without_watchers() {
+    for (revision, violations) in [(6, 0), (5, 1), (0, 1)] {
+        let validator = Validator::default();
+        validator.acknowledged(&key(1), 5, 1);
+        validator.end_put(validator.begin_put(), revision);
+        assert_eq!(validator.finish().0, violations);
+    }
+}

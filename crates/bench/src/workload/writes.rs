@@ -80,11 +80,13 @@ impl Client for Writer {
         let mark = Mark { number: number + 1, sent: micros(self.begin) };
         let value = mark.value(self.put.val_size);
         let bytes = (key.len() + value.len()) as u64;
+        let begun = self.validator.as_ref().map(|validator| (validator, validator.begin_put()));
         let answer = self.kv.put(pb::PutRequest { key: key.clone(), value, ..Default::default() }).await;
-        if let Some(validator) = &self.validator {
+        if let Some((validator, begin)) = begun {
             match &answer {
                 Ok(answer) => {
                     let revision = answer.get_ref().header.as_ref().map_or(0, |header| header.revision);
+                    validator.end_put(begin, revision);
                     validator.acknowledged(&key, revision, mark.number);
                 }
                 Err(_) => validator.unknown(mark.number),
