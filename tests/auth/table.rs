@@ -189,7 +189,6 @@ async fn check(server: usize, who: Who, client: &RawClient) -> Vec<String> {
         let expected = expected(who, needs, path);
         let is_right = match found {
             Verdict::Closed => expected != Verdict::Passes,
-            Verdict::Unserved => needs != Needs::Nothing,
             _ => found == expected,
         };
         if !is_right {

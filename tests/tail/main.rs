@@ -1,7 +1,7 @@
 //! A fanout that follows over the network must behave like one inside a member's process. These tests reuse the fanout
 //! crate's random worlds and oracles, while sources are restarted, stalled and switched.
 //!
-//! `SEEDS=n` sets the number of worlds. `SEED=n` replays one world of the remote-source test.
+//! `SEEDS=n` sets the number of worlds. `SEED=n` replays one world.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 #[path = "../../crates/fanout/tests/support/mod.rs"]
@@ -128,13 +128,17 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
+/// Returns the seeds that `SEED` or `SEEDS` selects, or else the first `count`.
+fn seeds(count: u64) -> std::ops::Range<u64> {
+    match number("SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("SEEDS").unwrap_or(count),
+    }
+}
+
 #[test]
 fn watchers_behind_a_remote_source_get_what_etcd_guarantees() {
-    let seeds = match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(SEEDS),
-    };
-    for seed in seeds {
+    for seed in seeds(SEEDS) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, &attach))) {
             eprintln!("SEED={seed}: replay with SEED={seed} cargo test -p tailwater-tests --test tail");
             std::panic::resume_unwind(panic);

@@ -105,7 +105,7 @@ fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
 
 #[test]
 fn watchers_behind_relays_get_what_etcd_guarantees() {
-    for seed in 0..super::number("SEEDS").unwrap_or(12) {
+    for seed in super::seeds(12) {
         eprintln!("seed {seed}");
         run(seed, &|world: &Arc<World>, config| attach(world, config, seed % 2 == 1));
     }
