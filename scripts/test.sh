@@ -46,6 +46,7 @@ export TAILWATER_BIN=$TAILWATER ETCD_BIN=${ETCD:-} TARGET_DIR=$target
 suite tests/clients/run.sh
 suite tests/deploy/run.sh
 if [ "${ACCEPTANCE:-}" = 1 ]; then
+  suite cargo test --release -p tailwater --test serve -- --ignored
   suite tests/ui/run.sh
   suite env FULL=1 tests/kubernetes/run.sh
   suite tests/integrations/run.sh

@@ -24,6 +24,8 @@ use crate::{FanoutConfig, ReadSnapshot, StreamEnd};
 
 /// Maximum bytes of frames per read of the tail, and of rows per step of a transfer.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// Events evicted per turn, beyond the number just added. A large eviction thus never holds up new frames for long.
+const EVICTED_EVENTS_MAX: usize = 8192;
 /// Timeout of one wait for frames. Limits how long the thread takes to notice a stop.
 const FOLLOW_TIMEOUT: Duration = Duration::from_millis(100);
 /// Minimum delay between attempts to reach an unavailable source. The source may add its own backoff.
@@ -54,6 +56,8 @@ pub(crate) struct Follower {
     store: Store,
     recent: RecentChunks,
     phase: Phase,
+    /// Whether the last turn left events to evict.
+    is_evicting: bool,
     /// A position that reads are waiting for, and when the wait began.
     awaited: Option<(Position, Instant)>,
     /// The history ID of the most recently discarded state.
@@ -79,6 +83,7 @@ impl Follower {
             store: Store::default(),
             recent: RecentChunks::default(),
             phase: Phase::Begin,
+            is_evicting: false,
             awaited: None,
             lost: None,
         }
@@ -242,6 +247,7 @@ impl Follower {
         drop(registry);
         if !hub.published.load().serves {
             hub.reads.forget();
+            hub.times.clear();
         }
         hub.published.store(Arc::new(self.store.publish()));
         self.start_ring();
@@ -286,11 +292,15 @@ impl Follower {
     }
 
     fn follow(&mut self, timeout: Duration) -> Result<(), Ended> {
-        let frames = self.frames(timeout)?;
+        let frames = self.frames(if self.is_evicting { Duration::ZERO } else { timeout })?;
         let now = self.hub.now();
         self.look_behind(now);
         if !frames.is_empty() {
             self.batch(&frames, now);
+        } else if self.is_evicting {
+            self.evict(0);
+            // The published tree would keep the removed keys alive, and the next batch would free them all at once.
+            self.hub.published.store(Arc::new(self.store.publish()));
         }
         self.recent.shrink(self.hub.config.watch_memory_bytes_max / 8, now);
         self.hub.memory.shared.store(self.recent.bytes, Ordering::Relaxed);
@@ -314,7 +324,8 @@ impl Follower {
         hub.times.note(revision, committed);
         let batch = Batch { events: &events, last: revision, compacted: self.store.compacted(), committed };
         let (matched, pairs) = hub.registry.lock().match_batch(batch, bounds);
-        metrics::batch(events.len(), pairs);
+        let added = events.len();
+        metrics::batch(added, pairs);
         hub.window.append(events, segment_bytes(window_bytes_max));
         let groups = self.recent.keep(matched, now);
         hub.memory.shared.store(self.recent.bytes, Ordering::Relaxed);
@@ -326,8 +337,15 @@ impl Follower {
         }
         self.reached.send_modify(|reached| reached.position = position);
         hub.wakeups.published(groups);
-        self.store.evict(&hub.window, window_bytes_max);
-        metrics::window(hub.window.bytes(), revision.0);
+        self.evict(added);
+    }
+
+    /// Does one turn's share of eviction, after `added` events have entered the window.
+    fn evict(&mut self, added: usize) {
+        // Keep pace with ordinary batches. Only a huge revision exceeds this cap.
+        let events_max = EVICTED_EVENTS_MAX + added.min(8 * EVICTED_EVENTS_MAX);
+        self.is_evicting = self.store.evict(&self.hub.window, self.hub.config.window_bytes_max, events_max);
+        metrics::window(self.hub.window.bytes(), self.store.cursor().revision.0);
     }
 
     /// Applies a frame's facts and advances the cursor.

@@ -1,7 +1,7 @@
 //! The in-memory store: the tail thread's mutable state, and the snapshots that it publishes.
 //!
-//! Invariants: `window floor <= snapshot revision`; a key is in the tree while it is live or its newest version is
-//! above the floor; the tree's counts reflect the newest revision.
+//! Invariants: `window floor <= snapshot revision`; a key is in the tree at least while it is live or its newest
+//! version is above the floor; the tree's counts reflect the newest revision.
 
 pub(crate) mod commit_times;
 pub(crate) mod keys;
@@ -46,6 +46,8 @@ pub(crate) struct Store {
     /// The highest position of this history that readers have seen. The store must reach it before it is published.
     least: Position,
     unread: UnreadValues,
+    /// Events that have left the window, but whose older versions are not freed yet.
+    evicted: std::vec::IntoIter<WindowEvent>,
 }
 
 impl Store {
@@ -182,16 +184,21 @@ impl Store {
     }
 
     /// Shrinks the window to `bytes_max`, and removes deleted keys whose tombstone has left the window.
-    pub(crate) fn evict(&mut self, window: &Window, bytes_max: usize) {
-        while let Some(segment) = window.evict(bytes_max, self.snapshot.compacted) {
-            for event in &segment.events {
-                if event.version.is_put() {
-                    event.node.collapse(&event.version, self.unread);
-                } else if event.node.is_newest(&event.version) {
-                    self.keys.remove(event.version.event().key());
-                }
+    /// Handles at most `events_max` events, and returns `true` if it stopped at that limit.
+    pub(crate) fn evict(&mut self, window: &Window, bytes_max: usize, events_max: usize) -> bool {
+        for _ in 0..events_max {
+            if self.evicted.len() == 0 {
+                self.evicted = window.evict(bytes_max, self.snapshot.compacted).unwrap_or_default().into_iter();
+            }
+            let Some(WindowEvent { version, node, .. }) = self.evicted.next() else { return false };
+            version.cut();
+            if version.is_put() {
+                node.collapse(&version, self.unread);
+            } else if node.is_newest(&version) {
+                self.keys.remove(version.event().key());
             }
         }
+        true
     }
 }
 

@@ -12,7 +12,7 @@ use prost::Message;
 use support::choice::Choice;
 use support::{World, config, wait_until, watch};
 use tailwater_api::etcdserverpb::WatchResponse;
-use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery, WatchStream};
+use tailwater_fanout::{Fanout, FanoutConfig, ListQuery, RangeQuery, ReadError, WatchStream};
 use tailwater_model::{KeyRange, Revision};
 
 /// Builds a world with one write common to all worlds, followed by `writes` writes in `term`.
@@ -144,4 +144,20 @@ fn a_reader_of_a_relay_takes_the_new_state_too() {
         assert_eq!(reader.snapshot().cursor.revision, Revision(new.revision()));
         [reader, relay].iter().for_each(Fanout::stop);
     }
+}
+
+/// The list's revision exists in both states, but names different keys.
+#[test]
+fn a_streamed_list_ends_at_a_rollback() {
+    let (old, new) = (world(6, 20), world(7, 20));
+    let choice = Choice::new(vec![old.clone(), new]);
+    let fanout = Fanout::start(config(), choice.clone());
+    old.settle(&fanout);
+    let query = ListQuery { range: KeyRange::all(), revision: None, limit: 0, keys_only: false, count_only: false };
+    let mut list = fanout.list(query).unwrap();
+    choice.go(1);
+    wait_until("the fanout shows what the members have", || keys(&fanout) == expected(7, 20));
+    let polled = list.poll_chunk(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(polled, Poll::Ready(Err(ReadError::Stopped))));
+    fanout.stop();
 }

@@ -96,6 +96,11 @@ impl Engine {
         self.db.cf_handle(family.name()).expect("the column families were opened by name")
     }
 
+    /// Returns `false` if `family` certainly lacks `key`. Never reads the disk.
+    pub(super) fn may_contain(&self, family: Family, key: &[u8]) -> bool {
+        self.db.key_may_exist_cf(self.family(family), key)
+    }
+
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let found = self.unreadable.note(self.db.get_cf(self.family(family), key))?;
         Ok(found.map(Bytes::from))

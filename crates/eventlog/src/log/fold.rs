@@ -1,7 +1,8 @@
 //! Folding: moving the log's oldest records into base, after the compaction that made them unreadable.
 //!
-//! Invariant: `fold_point < compacted`. Each step is one batch that updates base, stores the new fold point and deletes
-//! the folded rows. So a crash leaves the state before or after a step, and the next step continues from there.
+//! Invariant: `fold_point < compacted`. Each step first removes unreadable rows from base. Then one batch adds the new
+//! rows, stores the new fold point and deletes the folded records. After a crash, the next step continues from the
+//! stored fold point.
 //!
 //! The record at the compacted revision stays in the log, because a watch may start there. The versions that it
 //! supersedes are unreadable, so the last step removes them from base. Otherwise, values deleted exactly at the
@@ -27,6 +28,8 @@ use crate::{Event, EventKind, Revision};
 
 /// Maximum bytes in a step's batch, not counting the last record. The batch stays in memory until it is written.
 const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Maximum number of rows removed in one write. The apply thread has to wait for that write.
+const REMOVED_ROWS_MAX: usize = 4096;
 /// Events per step when a caller is waiting for the fold.
 const EVENTS_PER_STEP: usize = 1000;
 /// How often to check whether folding may continue.
@@ -45,16 +48,16 @@ pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result
     }
     *folding = target;
     let mut batch = WriteBatch::default();
+    let mut removals = Removals { log, compacted: state.compacted, batch: WriteBatch::default() };
     let (mut folded, mut reached) = (0, state.fold_point);
     if state.fold_point < target {
-        (folded, reached) = fold(log, &state, events_max, &mut batch)?;
+        (folded, reached) = fold(log, &state, events_max, &mut batch, &mut removals)?;
     }
     let is_done = reached >= target;
     if is_done {
-        clear_superseded(log, &state, &mut batch)?;
-        // Set before the rows are deleted, so that a copy that misses them sees the new value.
-        log.cleared.store(state.compacted.0, Ordering::SeqCst);
+        clear_superseded(log, &state, &mut removals)?;
     }
+    removals.write()?;
     log.engine.write(batch)?;
     log.state.lock().fold_point = reached;
     metrics::counter!(crate::metrics::ROWS_FOLDED).increment(folded as u64);
@@ -69,6 +72,7 @@ fn fold(
     state: &LogState,
     events_max: usize,
     batch: &mut WriteBatch,
+    removals: &mut Removals<'_>,
 ) -> Result<(usize, Revision), StorageError> {
     let (engine, target) = (&log.engine, Revision(state.compacted.0 - 1));
     // The index is complete up to the compacted revision, which is already written. Use a snapshot, because this thread
@@ -93,7 +97,7 @@ fn fold(
         } else if event.kind() == EventKind::Put && newest(&event, state.compacted) == Some(place) {
             base::put(engine, batch, &event, &event.to_row());
         } else {
-            base::delete(engine, batch, event.key());
+            removals.add(event.key())?;
         }
         // Count the superseded version and, for a delete, the tombstone.
         dropped += u64::from(event.prev().is_some()) + u64::from(event.kind() == EventKind::Delete);
@@ -108,16 +112,42 @@ fn fold(
 }
 
 /// Removes the base rows that the record at the compacted revision supersedes.
-fn clear_superseded(log: &Generation, state: &LogState, batch: &mut WriteBatch) -> Result<(), StorageError> {
+fn clear_superseded(log: &Generation, state: &LogState, removals: &mut Removals<'_>) -> Result<(), StorageError> {
     if state.fold_point >= state.compacted {
         // In a restored store, that record is itself in base.
         return Ok(());
     }
     let mut scan = log.scan((state.compacted, 0), state.compacted);
     while let Some(event) = scan.next_event()? {
-        base::delete(&log.engine, batch, event.key());
+        removals.add(event.key())?;
     }
     Ok(())
+}
+
+/// Removes unreadable rows from base in small batches, since one record may delete millions of keys.
+///
+/// A step writes only a key's last event, so it never both removes and adds the same key.
+struct Removals<'a> {
+    log: &'a Generation,
+    compacted: Revision,
+    batch: WriteBatch,
+}
+
+impl Removals<'_> {
+    fn add(&mut self, key: &[u8]) -> Result<(), StorageError> {
+        // Many keys are deleted before they reach base, and those need no tombstone.
+        if self.log.engine.may_contain(Family::Base, key) {
+            base::delete(&self.log.engine, &mut self.batch, key);
+        }
+        let is_full = self.batch.len() >= REMOVED_ROWS_MAX || self.batch.size_in_bytes() >= BATCH_BYTES_MAX;
+        if is_full { self.write() } else { Ok(()) }
+    }
+
+    fn write(&mut self) -> Result<(), StorageError> {
+        // Set before the rows are deleted, so that a copy that misses them sees the new value.
+        self.log.cleared.store(self.compacted.0, Ordering::SeqCst);
+        self.log.engine.write(std::mem::take(&mut self.batch))
+    }
 }
 
 /// Folds all compacted events, for a caller that needs the space now. Stops early if a copy of the state is reading

@@ -22,7 +22,7 @@ pub(crate) struct Generation {
     /// Held during a fold step, so that the fold point has one writer. The value is the last step's target. Once the
     /// fold point reaches it, no key has a gap in its versions across base and log.
     pub(super) folding: Mutex<Revision>,
-    /// The compacted revision at which all unreadable rows were last removed from base; see [`Generation::cleared`].
+    /// The compacted revision at which unreadable rows were last removed from base; see [`Generation::cleared`].
     pub(super) cleared: AtomicI64,
     /// Held while all files are merged.
     pub(super) defragmenting: Mutex<()>,
@@ -43,7 +43,8 @@ impl Generation {
         *self.state.lock()
     }
 
-    /// Base holds no version that was superseded at or below this revision. 0 (unknown) after startup.
+    /// Base may lack versions that were superseded at or below this revision, and holds none of them once the fold is
+    /// done. 0 (unknown) after startup.
     pub(super) fn cleared(&self) -> Revision {
         Revision(self.cleared.load(Ordering::SeqCst))
     }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tailwater_model::{Event, HistoryId, KeyRange, Revision, StateQuery};
+use tailwater_model::{Event, KeyRange, Revision, StateQuery};
 use tokio::task::JoinHandle;
 
 use crate::ReadError;
@@ -65,8 +65,8 @@ pub struct ListStream {
     query: ListQuery,
     at: Revision,
     header_revision: Revision,
-    /// The history that these revisions belong to.
-    history: HistoryId,
+    /// The [`crate::ReadSnapshot::past`] that these revisions belong to.
+    past: u64,
     /// The last key visited.
     after: Option<Bytes>,
     /// Number of keys returned so far.
@@ -98,7 +98,7 @@ enum Rest {
 impl ListStream {
     pub(crate) fn new(hub: Arc<Hub>, query: ListQuery) -> Result<Self, ReadError> {
         let published = hub.published.load();
-        let history = published.snapshot.cursor.history;
+        let past = published.snapshot.past;
         let header_revision = published.revision();
         let at = query.revision.filter(|revision| revision.0 > 0).unwrap_or(header_revision);
         if at > header_revision {
@@ -109,7 +109,7 @@ impl ListStream {
         }
         drop(published);
         hub.memory.lists.fetch_add(1, Ordering::Relaxed);
-        Ok(Self { hub, query, at, header_revision, history, after: None, sent: 0, held: 0, job: None, is_done: false })
+        Ok(Self { hub, query, at, header_revision, past, after: None, sent: 0, held: 0, job: None, is_done: false })
     }
 
     /// Returns the next chunk, or `None` after the last. Chunks have the same size limit as a watch stream's, unless a
@@ -164,7 +164,7 @@ impl ListStream {
     /// counting the remaining keys is too much work for one poll.
     fn find(&self) -> Result<Option<Found>, ReadError> {
         let published = self.hub.published.load_full();
-        if !self.hub.is_serving() || published.snapshot.cursor.history != self.history {
+        if !self.hub.is_serving() || published.snapshot.past != self.past {
             return Err(ReadError::Stopped);
         }
         if self.at < published.snapshot.compacted {

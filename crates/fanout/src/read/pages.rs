@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use tailwater_model::{HistoryId, KeyRange, Revision};
+use tailwater_model::{KeyRange, Revision};
 
 /// Maximum number of cached counts. The oldest is evicted, and its list has to count again.
 const LISTS_MAX: usize = 256;
@@ -24,7 +24,8 @@ pub(crate) struct Pages {
 
 /// The key count of one range at one revision.
 struct Left {
-    history: HistoryId,
+    /// See [`crate::ReadSnapshot::past`].
+    past: u64,
     at: Revision,
     /// Copied, so that it doesn't keep the request's buffer alive.
     range: KeyRange,
@@ -33,7 +34,7 @@ struct Left {
 
 impl Pages {
     /// Remembers how many keys of `range` were live at `at`.
-    pub(crate) fn note(&self, history: HistoryId, at: Revision, range: &KeyRange, keys: usize) {
+    pub(crate) fn note(&self, past: u64, at: Revision, range: &KeyRange, keys: usize) {
         let (start, end) = range.to_etcd();
         if start.len() + end.len() > RANGE_BYTES_MAX {
             return;
@@ -43,14 +44,14 @@ impl Pages {
         if left.len() == LISTS_MAX {
             left.pop_front();
         }
-        left.push_back(Left { history, at, range, keys });
+        left.push_back(Left { past, at, range, keys });
     }
 
     /// Removes and returns the number of keys of `range` that were live at `at`, if the previous page cached it. The
     /// caller then caches the count for the next page.
-    pub(crate) fn take(&self, history: HistoryId, at: Revision, range: &KeyRange) -> Option<usize> {
+    pub(crate) fn take(&self, past: u64, at: Revision, range: &KeyRange) -> Option<usize> {
         let mut left = self.left.lock();
-        let place = left.iter().rposition(|left| (left.history, left.at) == (history, at) && left.range == *range)?;
+        let place = left.iter().rposition(|left| (left.past, left.at) == (past, at) && left.range == *range)?;
         left.remove(place).map(|left| left.keys)
     }
 }
@@ -64,28 +65,28 @@ mod tests {
     }
 
     #[test]
-    fn count_is_returned_once_for_the_same_range_revision_and_history() {
+    fn count_is_returned_once_for_the_same_range_revision_and_past() {
         let pages = Pages::default();
-        let (history, at) = (HistoryId(1), Revision(7));
-        pages.note(history, at, &behind("k"), 5);
-        assert_eq!(pages.take(HistoryId(2), at, &behind("k")), None);
-        assert_eq!(pages.take(history, Revision(8), &behind("k")), None);
-        assert_eq!(pages.take(history, at, &behind("l")), None);
-        assert_eq!(pages.take(history, at, &behind("k")), Some(5));
-        assert_eq!(pages.take(history, at, &behind("k")), None);
+        let (past, at) = (1, Revision(7));
+        pages.note(past, at, &behind("k"), 5);
+        assert_eq!(pages.take(2, at, &behind("k")), None);
+        assert_eq!(pages.take(past, Revision(8), &behind("k")), None);
+        assert_eq!(pages.take(past, at, &behind("l")), None);
+        assert_eq!(pages.take(past, at, &behind("k")), Some(5));
+        assert_eq!(pages.take(past, at, &behind("k")), None);
     }
 
     #[test]
     fn cache_is_bounded() {
         let pages = Pages::default();
-        let (history, long) = (HistoryId(1), "k".repeat(RANGE_BYTES_MAX));
-        pages.note(history, Revision(1), &KeyRange::Span(long.into(), "z".into()), 5);
+        let (past, long) = (1, "k".repeat(RANGE_BYTES_MAX));
+        pages.note(past, Revision(1), &KeyRange::Span(long.into(), "z".into()), 5);
         assert!(pages.left.lock().is_empty());
         for at in 0..1000 {
-            pages.note(history, Revision(at), &behind("k"), 5);
+            pages.note(past, Revision(at), &behind("k"), 5);
         }
         assert_eq!(pages.left.lock().len(), LISTS_MAX);
-        assert_eq!(pages.take(history, Revision(999), &behind("k")), Some(5));
-        assert_eq!(pages.take(history, Revision(1), &behind("k")), None);
+        assert_eq!(pages.take(past, Revision(999), &behind("k")), Some(5));
+        assert_eq!(pages.take(past, Revision(1), &behind("k")), None);
     }
 }

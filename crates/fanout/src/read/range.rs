@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tailwater_model::{Event, HistoryError, HistoryId, KeyRange, Revision, StateQuery};
+use tailwater_model::{Event, HistoryError, KeyRange, Revision, StateQuery};
 
 use crate::hub::Hub;
 use crate::read::admission::ListPermit;
@@ -152,18 +152,13 @@ impl Plan {
     fn count(&self, hub: &Hub) -> Option<usize> {
         let (range, at) = (&self.query.range, self.at);
         let is_page = self.is_page() && at != self.published.revision();
-        let told = if is_page { hub.pages.take(self.history(), at, range) } else { None };
+        let told = if is_page { hub.pages.take(self.published.snapshot.past, at, range) } else { None };
         told.or_else(|| count_rest(hub, &self.published, range, None, at))
     }
 
     /// Whether this read looks like one page of a paginated list.
     fn is_page(&self) -> bool {
         !self.query.count_only && self.query.limit >= PAGE_KEYS_MIN && self.fetch_limit() != usize::MAX
-    }
-
-    /// The history that these revisions belong to.
-    fn history(&self) -> HistoryId {
-        self.published.snapshot.cursor.history
     }
 
     /// Bytes that `event` adds to the memory of lists.
@@ -224,7 +219,7 @@ impl Plan {
             if self.is_page()
                 && let Some(rest) = rest_of(&query.range, events.last().map(|last| last.key()))
             {
-                hub.pages.note(self.history(), self.at, &rest, count - events.len());
+                hub.pages.note(self.published.snapshot.past, self.at, &rest, count - events.len());
             }
         }
         // Single-key reads are exempt from the list memory limit, however large the value.
@@ -308,20 +303,15 @@ impl From<HistoryError> for ReadError {
 
 /// Sorts stably, so that ties stay in key order.
 fn sort(events: &mut [Arc<Event>], by: SortBy, descending: bool) {
-    let order = |a: &Arc<Event>, b: &Arc<Event>| {
-        let (x, y) = (a.envelope(), b.envelope());
-        match by {
-            SortBy::Key => a.key().cmp(b.key()),
-            SortBy::Version => x.version.cmp(&y.version),
-            SortBy::Create => x.create_revision.cmp(&y.create_revision),
-            SortBy::Mod => x.revision.cmp(&y.revision),
-            SortBy::Value => a.value().cmp(b.value()),
-        }
-    };
-    if descending {
-        events.sort_by(|a, b| order(b, a));
-    } else {
-        events.sort_by(order);
+    let order = |a: &[u8], b: &[u8]| if descending { b.cmp(a) } else { a.cmp(b) };
+    let sign = if descending { -1 } else { 1 };
+    // Reading an envelope decodes the event, so do that once per event rather than once per comparison.
+    match by {
+        SortBy::Key => events.sort_by(|a, b| order(a.key(), b.key())),
+        SortBy::Value => events.sort_by(|a, b| order(a.value(), b.value())),
+        SortBy::Version => events.sort_by_cached_key(|event| sign * event.envelope().version),
+        SortBy::Create => events.sort_by_cached_key(|event| sign * event.envelope().create_revision.0),
+        SortBy::Mod => events.sort_by_cached_key(|event| sign * event.revision().0),
     }
 }
 

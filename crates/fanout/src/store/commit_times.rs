@@ -31,6 +31,11 @@ impl CommitTimes {
         moments.push_back((revision, at));
     }
 
+    /// Forgets all samples, because revisions may now repeat.
+    pub(crate) fn clear(&self) {
+        self.moments.lock().clear();
+    }
+
     /// Returns roughly how long ago `revision` was applied, or zero if unknown.
     pub(crate) fn since(&self, revision: Revision, now: Instant) -> Duration {
         let moments = self.moments.lock();

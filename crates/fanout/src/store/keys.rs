@@ -21,8 +21,9 @@ impl KeyTree {
         self.tree.insert(key, node, live);
     }
 
+    /// Sets whether `key` is live. The key must be in the tree.
     pub(crate) fn set_live(&mut self, key: &[u8], live: bool) {
-        self.tree.set_live(key, live);
+        self.tree.upsert(key, |_| (None, live));
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) {

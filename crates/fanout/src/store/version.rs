@@ -1,13 +1,15 @@
 //! The versions of one key: a chain from the newest to the oldest that memory still holds.
 //!
-//! Only the tail thread writes; readers walk the chain without a lock. A reader at revision R takes the first version
-//! at or below R. The chain has no gaps, so any version found is correct. Finding none proves that the key didn't exist
-//! only if the window's floor is still at or below R *after* the walk.
+//! Only the tail thread changes the chain. A reader at revision R takes the first version at or below R. The chain has
+//! no gaps, so any version found is correct. Finding none proves that the key didn't exist only if the window's floor is
+//! still at or below R *after* the walk.
+//!
+//! Each link has its own lock, which is held only to copy or swap one pointer. `ArcSwap` would need no lock, but each of
+//! its writes and drops visits every thread of the process. That would be the tail thread's largest cost.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
-use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use tailwater_model::{Event, EventKind, HistoryPoint, Revision};
 
 use crate::store::window::point;
@@ -16,10 +18,23 @@ use crate::store::window::point;
 #[derive(Debug)]
 pub(crate) struct Version {
     event: Arc<Event>,
-    older: ArcSwapOption<Version>,
+    older: Mutex<Option<Arc<Version>>>,
+    /// The version's index in its chain, modulo 256. Each run of 256 versions forms a block.
+    index: u8,
+    /// The last version of the previous block, so that a read far back skips whole blocks.
+    skip: Weak<Version>,
 }
 
 impl Version {
+    fn new(event: Arc<Event>, older: Option<Arc<Self>>) -> Arc<Self> {
+        let (index, skip) = match &older {
+            None => (0, Weak::new()),
+            Some(older) if older.index == u8::MAX => (0, Arc::downgrade(older)),
+            Some(older) => (older.index + 1, older.skip.clone()),
+        };
+        Arc::new(Self { event, older: Mutex::new(older), index, skip })
+    }
+
     pub(crate) fn event(&self) -> &Arc<Event> {
         &self.event
     }
@@ -40,30 +55,43 @@ impl Version {
         if self.is_put() && self.event.envelope().create_revision == revision {
             return None;
         }
-        let mut older = self.older.load_full();
+        let mut older = self.older();
         while let Some(version) = older {
             if version.revision() < revision {
                 return version.is_put().then(|| version.event.clone());
             }
-            older = version.older.load_full();
+            older = version.older();
         }
         None
     }
 
     /// Drops all older versions.
     pub(crate) fn cut(&self) {
-        self.older.store(None);
+        let older = self.older.lock().take();
+        drop(older);
+    }
+
+    fn older(&self) -> Option<Arc<Self>> {
+        self.older.lock().clone()
+    }
+
+    /// Follows skip links for as long as they lead to versions above `at`.
+    fn skip_towards(mut self: Arc<Self>, at: Revision) -> Arc<Self> {
+        while self.revision() > at
+            && let Some(older) = self.skip.upgrade().filter(|older| older.revision() > at)
+        {
+            self = older;
+        }
+        self
     }
 }
 
 impl Drop for Version {
     /// Unlinks a long chain in a loop: dropping it link by link would recurse once per version.
     fn drop(&mut self) {
-        let mut next = self.older.swap(None);
+        let mut next = self.older.get_mut().take();
         while let Some(mut version) = next.and_then(Arc::into_inner) {
-            next = version.older.swap(None);
-            debug_assert!(version.older.load().is_none());
-            version.older = ArcSwapOption::empty();
+            next = version.older.get_mut().take();
         }
     }
 }
@@ -72,109 +100,104 @@ impl Drop for Version {
 ///
 /// A key that has never been read may be stored without its value ([`crate::FanoutConfig::unread_value_bytes_min`]). A
 /// reader that needs the value then gets it from the source.
-///
-/// Invariant: exactly one of `single` and `head` is set, except that both are while the writer switches between them.
 #[derive(Debug)]
-pub(crate) struct KeyNode {
-    /// The only version, if the key has no chain.
-    single: ArcSwapOption<Event>,
-    /// The newest version, if the key has several or its only version is in the window.
-    head: ArcSwapOption<Version>,
-    /// Set once a reader needed a value that had been dropped. From then on, this key's values stay in memory.
-    asked: AtomicBool,
+pub(crate) struct KeyNode(Mutex<Newest>);
+
+/// The newest version of a key.
+///
+/// `is_asked` is set once a reader needed a value that had been dropped. From then on, the key's values stay in memory.
+/// The flag sits in each variant because it fits into the padding there.
+#[derive(Clone, Debug)]
+enum Newest {
+    /// The only version, which is older than the window.
+    Single { event: Arc<Event>, is_asked: bool },
+    /// The head of a chain.
+    Chain { head: Arc<Version>, is_asked: bool },
 }
 
-/// The form in which a reader found a key's versions.
-enum Found {
-    Single(Arc<Event>),
-    Chain(Arc<Version>),
+impl Newest {
+    fn is_asked(&mut self) -> &mut bool {
+        let (Self::Single { is_asked, .. } | Self::Chain { is_asked, .. }) = self;
+        is_asked
+    }
 }
 
 impl KeyNode {
     /// Creates a node with one version and no chain.
     pub(crate) fn single(event: Arc<Event>) -> Self {
-        Self { single: ArcSwapOption::new(Some(event)), head: ArcSwapOption::empty(), asked: AtomicBool::new(false) }
+        Self(Mutex::new(Newest::Single { event, is_asked: false }))
     }
 
     /// Creates a node with a chain of one version, and also returns that version.
     pub(crate) fn new(event: Arc<Event>) -> (Self, Arc<Version>) {
-        let version = Arc::new(Version { event, older: ArcSwapOption::empty() });
-        let head = ArcSwapOption::new(Some(version.clone()));
-        (Self { single: ArcSwapOption::empty(), head, asked: AtomicBool::new(false) }, version)
+        let version = Version::new(event, None);
+        (Self(Mutex::new(Newest::Chain { head: version.clone(), is_asked: false })), version)
     }
 
-    fn load(&self) -> Found {
-        loop {
-            if let Some(head) = self.head.load_full() {
-                return Found::Chain(head);
-            }
-            if let Some(single) = self.single.load_full() {
-                return Found::Single(single);
-            }
-            // The writer replaced the single version with a chain between the two loads. Retry.
-        }
+    fn load(&self) -> Newest {
+        self.0.lock().clone()
+    }
+
+    /// Replaces the newest version, and frees the old one outside of the lock.
+    fn store(&self, mut new: Newest) {
+        let mut newest = self.0.lock();
+        *new.is_asked() = *newest.is_asked();
+        std::mem::swap(&mut *newest, &mut new);
     }
 
     /// Adds a new version at the head of the chain, and returns it.
     pub(crate) fn push(&self, event: Arc<Event>) -> Arc<Version> {
         let older = match self.load() {
-            Found::Chain(head) => head,
-            Found::Single(event) => Arc::new(Version { event, older: ArcSwapOption::empty() }),
+            Newest::Chain { head, .. } => head,
+            Newest::Single { event, .. } => Version::new(event, None),
         };
-        let version = Arc::new(Version { event, older: ArcSwapOption::new(Some(older)) });
-        // Set `head` first, so that a reader that finds neither field succeeds on retry.
-        self.head.store(Some(version.clone()));
-        self.single.store(None);
+        let version = Version::new(event, Some(older));
+        self.store(Newest::Chain { head: version.clone(), is_asked: false });
         version
     }
 
     /// Replaces all versions with a single one that has no history.
     pub(crate) fn replace(&self, event: Arc<Event>) {
-        self.single.store(Some(event));
-        self.head.store(None);
+        self.store(Newest::Single { event, is_asked: false });
     }
 
     /// Drops the chain if `version` is its head. Call this once no older version is needed. Also drops the value if it
     /// is large enough and has never been requested.
     pub(crate) fn collapse(&self, version: &Arc<Version>, unread: UnreadValues) {
         if self.is_newest(version) {
-            self.replace(if self.is_asked() { version.event.clone() } else { unread.held(version.event.clone()) });
+            let is_asked = *self.0.lock().is_asked();
+            self.replace(if is_asked { version.event.clone() } else { unread.held(version.event.clone()) });
         }
     }
 
     /// Keeps this key's values in memory from now on.
     pub(crate) fn ask(&self) {
-        // Avoid redundant stores, because readers share this cache line.
-        if !self.is_asked() {
-            self.asked.store(true, Ordering::Relaxed);
-        }
-    }
-
-    fn is_asked(&self) -> bool {
-        self.asked.load(Ordering::Relaxed)
+        *self.0.lock().is_asked() = true;
     }
 
     /// Restores a dropped value that was read from the source. Safe to call from any thread.
-    pub(crate) fn restore(&self, event: &Arc<Event>) {
-        self.ask();
-        let held = self.single.load();
-        let place = |event: &Event| (event.revision(), event.sub());
-        if held.as_ref().is_some_and(|held| !held.is_whole() && place(held) == place(event)) {
-            // The writer may have replaced the version meanwhile.
-            self.single.compare_and_swap(&held, Some(event.clone()));
+    pub(crate) fn restore(&self, whole: &Arc<Event>) {
+        let (mut whole, place) = (whole.clone(), (whole.revision(), whole.sub()));
+        let mut newest = self.0.lock();
+        *newest.is_asked() = true;
+        if let Newest::Single { event, .. } = &mut *newest
+            && !event.is_whole()
+            && (event.revision(), event.sub()) == place
+        {
+            std::mem::swap(event, &mut whole);
         }
     }
 
     /// Whether `version` is the head of the chain.
     pub(crate) fn is_newest(&self, version: &Arc<Version>) -> bool {
-        self.head.load().as_ref().is_some_and(|head| Arc::ptr_eq(head, version))
+        matches!(&*self.0.lock(), Newest::Chain { head, .. } if Arc::ptr_eq(head, version))
     }
 
     /// The newest event.
     pub(crate) fn newest(&self) -> Arc<Event> {
-        match self.load() {
-            Found::Chain(head) => head.event.clone(),
-            Found::Single(event) => event,
+        match &*self.0.lock() {
+            Newest::Chain { head, .. } => head.event.clone(),
+            Newest::Single { event, .. } => event.clone(),
         }
     }
 
@@ -187,10 +210,11 @@ impl KeyNode {
         left: &mut usize,
         versions: &mut Vec<Arc<Version>>,
     ) -> Option<()> {
-        let mut version = self.head.load_full();
+        let Newest::Chain { head, .. } = self.load() else { return Some(()) };
+        let mut version = Some(head);
         while let Some(current) = version.filter(|current| point(current) >= from) {
             *left = left.checked_sub(1)?;
-            version = current.older.load_full();
+            version = current.older();
             if current.revision() <= to {
                 versions.push(current);
             }
@@ -202,14 +226,14 @@ impl KeyNode {
     pub(crate) fn live_at(&self, at: Revision) -> Option<Arc<Event>> {
         let is_put = |event: &Event| event.kind() == EventKind::Put;
         let mut version = match self.load() {
-            Found::Single(event) => return (event.revision() <= at && is_put(&event)).then_some(event),
-            Found::Chain(head) => Some(head),
+            Newest::Single { event, .. } => return (event.revision() <= at && is_put(&event)).then_some(event),
+            Newest::Chain { head, .. } => Some(head.skip_towards(at)),
         };
         while let Some(current) = version {
             if current.revision() <= at {
                 return current.is_put().then(|| current.event.clone());
             }
-            version = current.older.load_full();
+            version = current.older();
         }
         None
     }
@@ -273,7 +297,7 @@ mod tests {
         version.cut();
         node.collapse(&version, UnreadValues::default());
         assert_eq!((found(&node, 4), found(&node, 5), node.newest().revision()), (None, Some(5), Revision(5)));
-        assert!(!node.is_newest(&version) && node.head.load().is_none());
+        assert!(!node.is_newest(&version) && matches!(node.load(), Newest::Single { .. }));
         // A version that is not the newest changes nothing.
         node.push(put(6, 0, 2));
         node.collapse(&version, UnreadValues::default());
@@ -333,5 +357,19 @@ mod tests {
             node.collapse(&version, UnreadValues::default());
         }
         reader.join().expect("the reader finds what it looks for");
+    }
+
+    #[test]
+    fn a_read_far_back_skips_most_versions() {
+        let node = KeyNode::single(put(2, 0, 2));
+        let versions: Vec<_> = (3..2000).map(|revision| node.push(put(revision, 0, 2))).collect();
+        for at in 2..2000 {
+            assert_eq!(node.live_at(Revision(at)).map(|event| event.revision().0), Some(at));
+            let head = versions.last().expect("there are versions").clone();
+            assert!(head.skip_towards(Revision(at)).revision().0 - at <= 256, "{at}");
+        }
+        versions[997].cut();
+        drop(versions);
+        assert!(node.live_at(Revision(1000)).is_some() && node.live_at(Revision(500)).is_none());
     }
 }

@@ -21,14 +21,14 @@ use crate::store::version::{KeyNode, Version};
 use crate::watch::encode::event_field_len;
 
 /// Approximate memory overhead per event, for its version, window entry and tree node.
-const ENTRY_BYTES: usize = 192;
+const ENTRY_BYTES: usize = 208;
 /// Visiting one key or version costs about as much as scanning this many events.
 const EVENTS_PER_KEY: usize = 8;
 /// Maximum number of events visited in one step of a scan, matching or not.
 const SCAN_EVENTS_MAX: usize = 8192;
 
 /// An event in the window.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct WindowEvent {
     pub(crate) version: Arc<Version>,
     /// The node of the event's key.
@@ -38,7 +38,7 @@ pub(crate) struct WindowEvent {
 }
 
 /// The events of one or more whole revisions.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Segment {
     pub(crate) events: Vec<WindowEvent>,
     last: Revision,
@@ -111,10 +111,9 @@ impl Window {
         self.segments.write().extend(segments);
     }
 
-    /// Evicts the oldest segment if the window exceeds `bytes_max` or the segment ends before revision `below`. Also
-    /// drops the versions that are visible only below the new floor. The caller removes keys whose newest version is a
-    /// tombstone in the segment.
-    pub(crate) fn evict(&self, bytes_max: usize, below: Revision) -> Option<Arc<Segment>> {
+    /// Evicts the oldest segment if the window exceeds `bytes_max` or the segment ends before revision `below`. Returns
+    /// its events, so that the caller can free what is visible only below the new floor.
+    pub(crate) fn evict(&self, bytes_max: usize, below: Revision) -> Option<Vec<WindowEvent>> {
         let segment = {
             let segments = self.segments.read();
             let oldest = segments.front()?;
@@ -126,10 +125,8 @@ impl Window {
         self.floor.store(segment.last.0, Ordering::SeqCst);
         self.segments.write().pop_front();
         self.bytes.fetch_sub(segment.bytes, Ordering::Relaxed);
-        for event in &segment.events {
-            event.version.cut();
-        }
-        Some(segment)
+        // Copies the events only if a reader still holds the segment.
+        Some(Arc::unwrap_or_clone(segment).events)
     }
 
     /// Empties the window and restarts it at `floor`.
@@ -317,7 +314,7 @@ mod tests {
             }
             let events = events.into_iter().map(|event| store.apply(event)).collect();
             window.append(events, 4000);
-            store.evict(&window, window_bytes);
+            store.evict(&window, window_bytes, usize::MAX);
         }
         (store, window)
     }
@@ -397,5 +394,19 @@ mod tests {
             (found, next) = (found + piece.events.len(), piece.next);
         }
         assert_eq!(found, 1249);
+    }
+
+    #[test]
+    fn a_large_revision_is_evicted_over_several_turns() {
+        let (mut store, window) = (Store::default(), Window::default());
+        let delete = |revision, key: u32| Arc::new(Event::delete(Revision(revision), key, &key.to_be_bytes(), None));
+        let keys = |store: &Store| store.publish().keys.range_after(&KeyRange::all(), None).count();
+        window.append((0..100).map(|key| store.apply(delete(2, key))).collect(), 1);
+        assert!(store.evict(&window, 0, 30));
+        assert_eq!((window.floor(), keys(&store)), (Revision(2), 70));
+        // A key that changes again between two turns must stay.
+        window.append(vec![store.apply(delete(3, 99))], 1);
+        assert!(!store.evict(&window, usize::MAX, 71));
+        assert_eq!((window.floor(), keys(&store)), (Revision(2), 1));
     }
 }

@@ -172,7 +172,16 @@ impl<V: Clone> Child<V> {
     pub(super) fn upsert(&mut self, key: &[u8], change: &mut Change<'_, V>) -> Option<(Key, Self)> {
         let split = match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => upsert_leaf(leaf, key, change),
-            Node::Branch(branch) => upsert_branch(branch, key, change),
+            Node::Branch(branch) => {
+                let place = branch.child_of(key);
+                let child = &mut branch.children[place];
+                let (other_len, other_live) = (self.len - child.len, self.live - child.live);
+                let Some(split) = child.upsert(key, change) else {
+                    (self.len, self.live) = (other_len + child.len, other_live + child.live);
+                    return None;
+                };
+                add_child(branch, place, split)
+            }
         };
         self.recount();
         split
@@ -242,9 +251,8 @@ fn upsert_leaf<V>(leaf: &mut Leaf<V>, key: &[u8], change: &mut Change<'_, V>) ->
     Some((right.keys.get(0).to_vec(), Child::leaf(right)))
 }
 
-fn upsert_branch<V: Clone>(branch: &mut Branch<V>, key: &[u8], change: &mut Change<'_, V>) -> Option<(Key, Child<V>)> {
-    let place = branch.child_of(key);
-    let (separator, child) = branch.children[place].upsert(key, change)?;
+/// Adds the new right sibling of the child at `place`. Splits the branch if it becomes too wide.
+fn add_child<V>(branch: &mut Branch<V>, place: usize, (separator, child): (Key, Child<V>)) -> Option<(Key, Child<V>)> {
     branch.separators.insert(place, &separator);
     branch.children.insert(place + 1, child);
     if branch.children.len() <= WIDTH_MAX {

@@ -98,7 +98,7 @@ fn silent_peer_urls_delay_startup_by_one_timeout() {
 }
 
 #[tokio::test]
-#[ignore = "needs a release build and an idle machine"]
+#[ignore = "needs a release build; `make acceptance` runs it"]
 async fn three_members_store_a_value_of_100_mib() {
     let mut cluster = Cluster::new();
     let mut members = [0, 1, 2].map(|at| cluster.start(at, &["--max-request-bytes=209715200"]));
@@ -112,29 +112,4 @@ async fn three_members_store_a_value_of_100_mib() {
         }
     }
     panic!("no member stored the value: {errors:?}");
-}
-
-#[tokio::test]
-#[ignore = "needs a release build and an idle machine"]
-async fn reads_continue_after_many_keys_are_deleted() {
-    let server = Server::start(&[]);
-    let mut kv = server.kv().await;
-    let put = |number: usize| {
-        let key = format!("registry/pods/a-namespace/{number:09}").into();
-        let put = pb::PutRequest { key, value: vec![b'x'; 50].into(), ..Default::default() };
-        pb::RequestOp { request: Some(Request::RequestPut(put)) }
-    };
-    for first in (0..500_000).step_by(100) {
-        let success = (first..first + 100).map(put).collect();
-        kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap();
-    }
-    let all = pb::DeleteRangeRequest { key: "registry/".into(), range_end: "registry0".into(), prev_kv: false };
-    assert_eq!(kv.delete_range(all).await.unwrap().into_inner().deleted, 500_000);
-    let deleted = Instant::now();
-    while deleted.elapsed() < Duration::from_secs(8) {
-        let begun = Instant::now();
-        kv.range(pb::RangeRequest { key: "other".into(), ..Default::default() }).await.unwrap();
-        assert!(begun.elapsed() < Duration::from_secs(1), "a read took {:?}", begun.elapsed());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }

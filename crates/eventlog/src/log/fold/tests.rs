@@ -83,3 +83,27 @@ fn defragmentation_removes_all_unreadable_data() {
     assert!(bytes < 2 * one_value && in_use < 2 * one_value, "{bytes} bytes, {in_use} in use");
     check(&writer.log, &writer.index, &writer);
 }
+
+#[test]
+fn a_crash_between_removals_and_the_new_fold_point_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::open(dir.path());
+    writer.record(&[("gone", Some("1")), ("changed", Some("1")), ("kept", Some("1"))], None);
+    writer.record(&[("changed", Some("2"))], Some(3));
+    assert_eq!(writer.log.fold_step(1000).unwrap(), FoldProgress::Done);
+    writer.record(&[("gone", None)], None);
+    writer.record(&[("changed", Some("3"))], Some(5));
+    let current = writer.log.current();
+    let mut removals = Removals { log: &current, compacted: Revision(5), batch: WriteBatch::default() };
+    removals.add(b"never in base").unwrap();
+    assert!(removals.batch.is_empty());
+    fold(&current, &current.state(), 1000, &mut WriteBatch::default(), &mut removals).unwrap();
+    removals.write().unwrap();
+    writer.log.flush().unwrap();
+    let copy = crash_copy(dir.path());
+    let (log, index) = EventLog::open(&config(copy.path())).unwrap();
+    assert_eq!((based(&log), log.state().fold_point), (vec!["kept".into()], Revision(2)));
+    check(&log, &index, &writer);
+    assert_eq!(log.fold_step(1000).unwrap(), FoldProgress::Done);
+    check(&log, &index, &writer);
+}

@@ -51,9 +51,11 @@ pub(super) fn serve(
             Err(error @ TailError::Storage(_)) => return Err(sink.fail(Status::internal(error.to_string()))),
         };
         let frames = inner.frames_for(needs, frames);
-        for frames in Pieces::new(&frames, &ranges, PIECE_BYTES) {
+        for (index, frames) in Pieces::new(&frames, &ranges, PIECE_BYTES).enumerate() {
+            // A huge record takes seconds to send, and the reader must not consider its tail dead meanwhile.
+            let heartbeat = (index > 0).then(|| word(inner, cursor));
             let bytes = frames.iter().map(|frame| bytes_of(&frame.rows)).sum();
-            sink.send_rows(wire::FollowResponse { frames, ..Default::default() }, bytes)?;
+            sink.send_rows(wire::FollowResponse { frames, heartbeat, resync: None }, bytes)?;
         }
         cursor = behind(cursor, &frames);
         reader.reached(cursor);
