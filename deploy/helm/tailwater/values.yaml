@@ -1,4 +1,4 @@
-# What each part is for, and how large to make it, is in docs/operating/running.md. Each value is checked by values.schema.json.
+# docs/operating/running.md explains each part, and docs/SIZING.md its size. values.schema.json checks each value.
 
 nameOverride: ""
 # What all objects are called; at most 40 characters.
