@@ -319,6 +319,7 @@ impl EventLog {
         fold::all(self)?;
         self.flush()?;
         current.engine.merge_all_files();
+        self.request_purge();
         // The caller is likely to write next, and must not be rejected because of an outdated size.
         self.measure_disk();
         Ok(())

@@ -54,7 +54,7 @@ fn roles_cover_a_range_together() {
 
 /// GHSA-xg4h-6gfc-h4m8: an open-ended range must not be treated as a single key.
 #[test]
-fn a_right_to_one_key_is_none_to_what_follows() {
+fn a_permission_for_one_key_does_not_cover_later_keys() {
     let auth = auth(&[permission(Type::Readwrite, b"a", b"")]);
     let check = |end: &[u8]| auth.check_range(&caller("u"), Right::Read, b"a", end);
     assert_eq!(check(b""), Ok(()));

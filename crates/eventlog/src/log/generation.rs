@@ -98,7 +98,7 @@ impl Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         if self.is_replaced.load(Ordering::Acquire)
-            && let Err(error) = std::fs::remove_dir_all(&self.path)
+            && let Err(error) = super::generations::remove_if_disposable(&self.path)
         {
             // The next startup retries.
             tracing::warn!(path = %self.path.display(), %error, "a replaced state can't be removed");

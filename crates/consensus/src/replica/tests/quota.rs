@@ -59,7 +59,6 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
         consensus.propose(Command::Compact(compact)).await.unwrap();
         assert!(raft_log_holds(dir.path(), &value[..32]));
         source.log.defragment().unwrap();
-        source.log.request_purge();
         let began = Instant::now();
         while raft_log_holds(dir.path(), &value[..32]) {
             assert!(began.elapsed() < Duration::from_secs(30), "the raft log still holds deleted values");
