@@ -174,6 +174,17 @@ impl Fanout {
         }
     }
 
+    /// Reserves `bytes` of list memory for a response whose lists already hold `beside` bytes. Small amounts are not
+    /// counted.
+    ///
+    /// # Errors
+    /// [`ReadError::TooManyRequests`] if other responses hold too much.
+    pub fn reserve_list(&self, bytes: usize, beside: usize) -> Result<crate::ListPermit, ReadError> {
+        let mut permit = self.hub.lists.begin(beside);
+        self.hub.lists.grow(&mut permit, bytes)?;
+        Ok(permit)
+    }
+
     /// Like [`Fanout::range`], but on this thread, even if it has to read storage.
     ///
     /// # Errors

@@ -5,6 +5,9 @@
 //!
 //! So the node that received the request checks beforehand. It reads the lists at the current revision, and reserves
 //! their share of `--list-memory-bytes` until the response has been sent.
+//!
+//! Single values are counted together, and only if a txn may return several. Kubernetes' txns return at most one, so
+//! they skip the check.
 
 use std::sync::Arc;
 
@@ -22,7 +25,11 @@ use crate::status::{Code, Fault};
 
 /// The memory reserved for the lists of one response. Released on drop.
 #[derive(Default)]
-pub(crate) struct WriteLists(Vec<Arc<ListPermit>>);
+pub(crate) struct WriteLists {
+    permits: Vec<Arc<ListPermit>>,
+    /// Bytes of single values and small lists, which hold no memory of their own.
+    loose_bytes: usize,
+}
 
 /// An encoded response together with its memory reservation.
 struct Counted {
@@ -39,11 +46,11 @@ impl AsRef<[u8]> for Counted {
 impl WriteLists {
     /// Attaches the reservation to `answer`, so that it is released once the response has been sent.
     pub(crate) fn keep_for(self, answer: Bytes) -> Bytes {
-        if self.0.is_empty() { answer } else { Bytes::from_owner(Counted { answer, _lists: self }) }
+        if self.permits.is_empty() { answer } else { Bytes::from_owner(Counted { answer, _lists: self }) }
     }
 
     fn bytes(&self) -> usize {
-        self.0.iter().map(|permit| permit.bytes()).sum()
+        self.permits.iter().map(|permit| permit.bytes()).sum()
     }
 }
 
@@ -56,8 +63,8 @@ impl Gateway {
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
         let mut lists = WriteLists::default();
         let has_lists = match command {
-            Command::Txn(request) => has_lists(request),
-            Command::DeleteRange(request) => deleted(request).is_some(),
+            Command::Txn(request) => values_max(request) > 1,
+            Command::DeleteRange(request) => request.prev_kv && !request.range_end.is_empty(),
             _ => false,
         };
         if !has_lists {
@@ -70,6 +77,9 @@ impl Gateway {
             Command::DeleteRange(request) => self.admit_list(deleted(request), now, &mut lists).await?,
             _ => {}
         }
+        let permit = self.fanout().reserve_list(lists.loose_bytes, lists.bytes())?;
+        lists.permits.push(Arc::new(permit));
+        check_len(lists.bytes())?;
         Ok(lists)
     }
 
@@ -94,7 +104,12 @@ impl Gateway {
         let Some(request) = request else { return Ok(()) };
         let at = if request.revision > 0 { Revision(request.revision) } else { now };
         match self.read(&request, Some(at), lists.bytes()).await {
-            Ok(answer) => lists.0.push(answer.permit),
+            Ok(answer) if answer.permit.bytes() > 0 => lists.permits.push(answer.permit),
+            Ok(answer) => {
+                for event in &answer.events {
+                    lists.loose_bytes += if request.keys_only { event.key().len() } else { event.bytes().len() };
+                }
+            }
             Err(fault) if fault.status().0 == Code::ResourceExhausted => return Err(fault),
             // Either the members will report this error, or this node simply doesn't hold these keys.
             Err(_) => {}
@@ -103,27 +118,31 @@ impl Gateway {
     }
 }
 
-/// Whether any branch of the txn, or of a nested txn, may return a list.
-fn has_lists(request: &pb::TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).any(|op| match &op.request {
-        Some(Request::RequestTxn(request)) => has_lists(request),
-        Some(request) => list(request).is_some(),
-        None => false,
-    })
+/// Returns the maximum number of values in the txn's response, or `usize::MAX` if it may contain a list.
+fn values_max(request: &pb::TxnRequest) -> usize {
+    let of_op = |op: &pb::RequestOp| match &op.request {
+        Some(Request::RequestTxn(request)) => values_max(request),
+        Some(request) => list(request).map_or(0, |read| if read.range_end.is_empty() { 1 } else { usize::MAX }),
+        None => 0,
+    };
+    let of_branch = |ops: &[pb::RequestOp]| ops.iter().map(of_op).fold(0, usize::saturating_add);
+    of_branch(&request.success).max(of_branch(&request.failure))
 }
 
-/// If the operation returns a list, returns the range request that reads that list.
+/// If the operation returns values, returns the range request that reads them.
 fn list(request: &Request) -> Option<pb::RangeRequest> {
     match request {
-        Request::RequestRange(range) if !range.range_end.is_empty() && !range.count_only => Some(range.clone()),
+        Request::RequestRange(range) if !range.count_only => Some(range.clone()),
+        Request::RequestPut(put) if put.prev_kv => {
+            Some(pb::RangeRequest { key: put.key.clone(), ..Default::default() })
+        }
         Request::RequestDeleteRange(request) => deleted(request),
         _ => None,
     }
 }
 
-/// If the delete returns a list of previous values, returns the range request that reads them.
+/// If the delete returns previous values, returns the range request that reads them.
 fn deleted(request: &pb::DeleteRangeRequest) -> Option<pb::RangeRequest> {
     let pb::DeleteRangeRequest { key, range_end, prev_kv } = request;
-    let returns_list = *prev_kv && !range_end.is_empty();
-    returns_list.then(|| pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })
+    prev_kv.then(|| pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })
 }

@@ -98,7 +98,7 @@ pub(crate) struct Config {
     pub(crate) drain_grace: Duration,
     list_memory_bytes: usize,
     slow_request: Duration,
-    access: AccessControl,
+    pub(crate) access: AccessControl,
     json_gateway: bool,
     extensive_metrics: bool,
     pub(crate) auth: AuthConfig,

@@ -16,7 +16,6 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
 use crate::status::{self, Status};
 use crate::survey::{Asking, Door, Doors, Lately, ask_all};
@@ -84,7 +83,7 @@ impl Front {
         Self {
             gateway,
             forwarder: Arc::default(),
-            access: Arc::new(config.gateway(Identity { cluster_id: 0, member_id: 0 }).access),
+            access: Arc::new(config.access.clone()),
             plain,
             is_shut: Arc::default(),
             description,

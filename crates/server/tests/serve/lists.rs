@@ -131,7 +131,15 @@ async fn list_memory_limit_rejects_only_large_lists() {
     let put = pb::PutRequest { key: "written".into(), ..Default::default() };
     let put = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) };
     let mut writes = txn.clone();
-    writes.success.push(put);
+    writes.success.push(put.clone());
+    // Single values count if there are several. One, as in Kubernetes' txns, is always allowed.
+    let get = pb::RangeRequest { key: "k0000".into(), ..Default::default() };
+    let get = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(get)) };
+    for (reads, expected) in [(1, None), (100, Some(Code::ResourceExhausted))] {
+        let success = [vec![get.clone(); reads], vec![put.clone()]].concat();
+        let answer = kv.txn(pb::TxnRequest { success, ..Default::default() }).await;
+        assert_eq!(answer.err().map(|status| status.code()), expected);
+    }
     assert_eq!(kv.txn(writes.clone()).await.unwrap_err().code(), Code::ResourceExhausted);
     let pb::RangeRequest { key, range_end, .. } = everything();
     let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: true };
