@@ -1,4 +1,5 @@
-//! Measures a write and its delivery in the cores, without IO, threads or clients: apply, index, match, encode.
+//! Measures the core logic of a write and its delivery (applying, indexing, matching and encoding), without IO, threads
+//! or clients.
 //!
 //! `cargo bench -p tailwater-micro` measures times; `tailwater-micro NAME ROUNDS` does the same work for an instruction
 //! counter, whose result does not depend on how busy a machine is (`scripts/instructions.sh`).
@@ -21,7 +22,7 @@ pub type Work = Box<dyn FnMut(u64)>;
 /// A benchmark's name and setup function.
 pub type Core = (&'static str, fn() -> Work);
 
-/// The cores to measure.
+/// All benchmarks.
 pub const CORES: [Core; 8] = [
     ("apply", apply),
     ("index-insert", index_insert),

@@ -1,4 +1,4 @@
-//! A deterministic simulator that runs a whole cluster of production cores on one thread, from one seed.
+//! A deterministic simulator that runs the production logic of a whole cluster on one thread, from one seed.
 //!
 //! A *world* contains the members of a cell, their disks, the network, clients that write, read and watch, and an
 //! oracle that checks every response. Nothing depends on real time. Every step of every thread comes from one queue,
@@ -7,8 +7,8 @@
 //!
 //! # What is real and what is not
 //!
-//! Real: raft-rs and the replica's core, the first-start logic, the comparison of members' pasts, the raft log (its
-//! format and recovery), the apply machine, the event log with RocksDB, the tail, the fanout (store, registry and
+//! Real: raft-rs and the replica's core, the first-start logic, the comparison of members' log histories, the raft log
+//! (its format and recovery), the apply machine, the event log with RocksDB, the tail, the fanout (store, registry and
 //! delivery), and the gateways' handle to the write plane. Their threads are not started. Instead, the world runs one
 //! *turn* of a thread at a time through [`tailwater_consensus::Parts`] and [`tailwater_fanout::FanoutParts`]. Tokio
 //! timers use a clock that the world advances.
@@ -44,7 +44,7 @@ pub use world::Report;
 /// A panic in the production code is reported as a violation.
 ///
 /// # Errors
-/// The temporary directory could not be created.
+/// Fails if the temporary directory can't be created.
 pub fn run(config: WorldConfig, sink: Option<Sink>) -> std::io::Result<Report> {
     let world = world::World::new(config, sink)?;
     let run = std::panic::AssertUnwindSafe(|| world.run());

@@ -37,7 +37,7 @@ pub(crate) struct Link {
 struct State {
     /// The connected source. Each connection gets a new instance.
     upstream: Option<Arc<dyn Source>>,
-    /// Incremented on each new connection, and whenever else the frames in flight become invalid.
+    /// Incremented whenever the frames in flight become invalid, which includes each new connection.
     epoch: u64,
     arrived: VecDeque<Parcel>,
     /// The reader's cursor after the last frames that it received.
@@ -193,7 +193,7 @@ impl Source for Link {
         self.state.lock().transfer.as_ref().map_or(Revision(0), |transfer| transfer.reached)
     }
 
-    /// A transfer resumes on a new connection only if the source has reached its starting cursor.
+    /// A transfer resumes on a new connection only if the source has reached the transfer's starting cursor.
     fn transfer(
         &self,
         range: &KeyRange,

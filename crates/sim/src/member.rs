@@ -118,13 +118,14 @@ pub(crate) struct Member {
     /// The first-start files in the data directory: what the member promised its peers, and how it started.
     pub(crate) told: Told,
     pub(crate) begun: Option<Beginning>,
-    /// Whether the member's past has diverged from that of the active members.
+    /// Whether the member's log history has diverged from that of the active members.
     pub(crate) strayed: bool,
     /// Whether an operator is replacing the member because its disk was lost.
     pub(crate) is_replaced: bool,
     /// A copy of the member's disks from an earlier crash.
     pub(crate) saved: Option<SavedDisk>,
-    /// After a disk rollback, the index of the last entry that the member had before. Cleared once it has caught up.
+    /// The index of the last entry that the member had before its disk was rolled back. Cleared once the member has
+    /// caught up.
     pub(crate) lacks: Option<u64>,
     /// An earlier copy of the disk, for a planted bug.
     old_disk: Option<(u64, SimDisk)>,
@@ -152,8 +153,8 @@ pub(crate) struct Running {
 }
 
 impl Member {
-    /// Creates a member and gives it client URLs. The member list starts without them, for founders as for added
-    /// members.
+    /// Creates a member and gives it client URLs. The cell's member list doesn't contain these URLs at first, whether
+    /// the member founds the cell or is added later.
     pub(crate) fn new(index: usize, root: &Path, listed: Listed, joins: bool) -> Self {
         Self {
             id: listed.id,
@@ -288,7 +289,7 @@ impl Running {
         }
     }
 
-    /// Builds the fanout once there is a history.
+    /// Builds the member's fanout once its source is ready. Returns whether this call built it.
     pub(crate) fn look_for_source(&mut self, plan: &Plan, member_id: MemberId, clock: &Clock) -> bool {
         let Some(source) = self.waiting_source.as_ref().and_then(SourceReady::poll) else { return false };
         let clock = clock.clone();
@@ -301,8 +302,8 @@ impl Running {
         true
     }
 
-    /// Returns the frames that the oracle has not seen. It checks after every turn, and the newest frame is always in
-    /// memory.
+    /// Returns the frames that the oracle has not seen. The oracle checks after every turn, and the newest frame is
+    /// always in memory.
     pub(crate) fn new_frames(&self) -> Result<Vec<Arc<tailwater_model::Frame>>, TailError> {
         self.source.as_ref().map_or(Ok(Vec::new()), |source| source.tail.read(self.observed, usize::MAX))
     }

@@ -41,7 +41,8 @@ pub(crate) fn hands_over(message: &[u8]) -> bool {
     parsed.merge_from_bytes(message).is_ok() && parsed.msg_type() == MessageType::MsgTimeoutNow
 }
 
-/// Planted bug: clears a heartbeat's commit index, which would remind the receiver of what it had acknowledged.
+/// Planted bug: clears a heartbeat's commit index, so that the receiver can't notice that it has lost acknowledged
+/// entries.
 pub(crate) fn without_commit(message: Bytes) -> Bytes {
     let mut heartbeat = Message::default();
     let is_heartbeat =
@@ -89,7 +90,8 @@ impl Network {
         }
     }
 
-    /// Returns the delay in microseconds for each copy of a message that arrives. There can be zero, one or two.
+    /// Returns the delay in microseconds for each delivery of a message. A message is delivered once, twice or not at
+    /// all.
     pub(crate) fn route(&self, from: usize, to: usize, random: &mut Random) -> Vec<u64> {
         if self.is_cut(from, to) || random.chance(self.lost) {
             return Vec::new();
@@ -103,9 +105,9 @@ impl Network {
         self.cut.iter_mut().for_each(|row| row.fill(false));
     }
 
-    /// Returns the message to deliver, or `None` for an append that lacks the previous entry's term, which no member
-    /// may send. Leaders of an earlier release did send those if the log was trimmed during a read, so this also
-    /// injects some.
+    /// Returns the message to deliver. Returns `None` if it is an append without the previous entry's term, because no
+    /// member may send such an append. Leaders of an earlier release did so if the log was trimmed during a read. To
+    /// simulate them, this function also clears the term in some valid appends.
     pub(crate) fn sent(&self, message: Bytes, random: &mut Random) -> Option<Bytes> {
         let mut append = Message::default();
         let is_append = append.merge_from_bytes(&message).is_ok() && append.msg_type() == MessageType::MsgAppend;

@@ -18,7 +18,7 @@ pub(crate) enum Kind {
         range: KeyRange,
         prev_kv: bool,
     },
-    /// Puts the key if it still has this mod revision, and otherwise reads it.
+    /// Puts the key if its mod revision still has the expected value, and otherwise reads the key.
     Swap {
         key: Bytes,
         seen: Revision,

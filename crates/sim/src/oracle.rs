@@ -13,9 +13,9 @@
 //! 3. No operation appears twice, and none appears after failing with an error that guarantees no effect. An operation
 //!    without a response may or may not appear.
 //!
-//! A lost acknowledged write violates 1, because its record differs or is missing once the world has settled. A stale
-//! read violates 2. There are no false positives, because any linearization satisfies 1 to 3: an acknowledged operation
-//! takes effect before its response, so it precedes every operation that starts later.
+//! A lost acknowledged write violates rule 1, because its record differs or is missing once the world has settled. A
+//! stale read violates rule 2. There are no false positives, because any linearization satisfies all three rules: an
+//! acknowledged operation takes effect before its response, so it precedes every operation that starts later.
 
 pub(crate) mod answers;
 pub(crate) mod leases;
@@ -67,7 +67,7 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// An uncompacted history that ends at this revision.
+    /// Returns the end of an uncompacted history whose last revision is `revision`.
     pub(crate) fn whole(revision: Revision) -> Self {
         Self { revision, compacted: Revision(0) }
     }
@@ -78,7 +78,7 @@ impl Moment {
 }
 
 impl Oracle {
-    /// Captures the current moment. All members must have settled.
+    /// Returns the current end of the true history. All members must have settled.
     pub(crate) fn moment(&self) -> Moment {
         Moment { revision: self.truth.revision(), compacted: self.truth.compacted() }
     }

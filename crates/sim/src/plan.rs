@@ -45,11 +45,12 @@ pub enum Bug {
     TermUsedTwice,
     /// A tail reader omits the term from its cursor.
     CursorWithoutTerm,
-    /// The leader doesn't remind a member of what it had acknowledged, so the member votes after a disk rollback.
+    /// The leader doesn't remind a member which entries the member had acknowledged, so the member votes after a disk
+    /// rollback.
     LossUntold,
     /// A member whose disk was wiped restarts immediately under its old ID.
     EmptiedVotes,
-    /// Members exchange messages without comparing their pasts.
+    /// Members exchange messages without comparing their log histories.
     NotCompared,
     /// Rolled-back members are not told which entries are committed, so they elect a leader that lacks those entries.
     Outvoted,
@@ -103,7 +104,7 @@ pub(crate) enum Undone {
     Forgotten,
     /// A majority is restored from one backup, and the other members return with their old data.
     Restored,
-    /// All members are wiped and form a new cluster. Then one gets its old disk back.
+    /// All members are wiped and form a new cluster. Then one member gets its old disk back.
     Anew,
 }
 
@@ -146,8 +147,8 @@ pub(crate) struct Plan {
     pub(crate) admin_gap: Option<(u64, u64)>,
     /// Whether a member's other threads run while its replica thread is reading raft log files.
     pub(crate) busy: bool,
-    /// Appends per thousand that lack the previous entry's term, as sent by an earlier release just after trimming its
-    /// log.
+    /// How many appends per thousand lack the previous entry's term. An earlier release sent such appends just after
+    /// trimming its log.
     pub(crate) termless: u32,
     /// Number of standalone fanouts.
     pub(crate) nodes: usize,

@@ -19,7 +19,7 @@ pub enum Guarantee {
     Resumable,
     /// A progress notification for revision R follows all events up to R and precedes all later events.
     Bookmarkable,
-    /// The previous version is the newest one below the event's revision.
+    /// An event's previous key-value pair is the key's newest version below the event's revision.
     PrevKv,
     /// Members hold the same bytes at and above the compacted revision.
     Identical,

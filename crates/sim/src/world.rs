@@ -95,12 +95,12 @@ enum Event {
         member: usize,
         since: u64,
     },
-    /// A member asks another whether they have the same past.
+    /// A member asks another member whether their log histories match.
     Compare {
         from: usize,
         to: usize,
     },
-    /// A member with a diverged past tries to return.
+    /// A member whose log history has diverged tries to rejoin the cell.
     Return(usize),
     /// A member is paused.
     Pause(usize),
@@ -214,7 +214,8 @@ pub(crate) struct World {
     seq: u64,
     network: Network,
     outbox: Outbox,
-    /// Open raft connections by sender and receiver. The value holds the two runs that compared their pasts.
+    /// Open raft connections by sender and receiver. The value holds the run numbers of the two processes that compared
+    /// their log histories.
     connected: BTreeMap<(usize, usize), (u64, u64)>,
     /// Pairs of members whose comparison is already scheduled.
     comparing: BTreeSet<(usize, usize)>,

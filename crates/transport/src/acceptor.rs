@@ -83,10 +83,10 @@ pub struct Acceptor<L = TcpListener> {
 }
 
 impl Acceptor {
-    /// Must be called inside a tokio runtime.
+    /// Creates an acceptor for a TCP socket. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// The listener can't be used with this runtime; it must be in non-blocking mode.
+    /// Fails if the listener can't be used with this runtime. The listener must be in non-blocking mode.
     pub fn new(listener: std::net::TcpListener, caller: Caller) -> io::Result<Self> {
         Ok(Self::of(TcpListener::from_std(listener)?, caller))
     }

@@ -20,7 +20,7 @@ const URL_BYTES_MAX: usize = 1024;
 pub struct Directory {
     cluster_id: u64,
     members: RwLock<Vec<Member>>,
-    /// The URLs that each member has announced itself.
+    /// The URLs that each member has announced as its own.
     heard: RwLock<HashMap<MemberId, Vec<String>>>,
     /// Open connections to members, each with a sequence number.
     open: RwLock<HashMap<MemberId, (u64, Channel)>>,

@@ -21,8 +21,8 @@ pub struct LinkConfig {
     pub connect_timeout: Duration,
     /// Idle time before a keepalive ping is sent. Default 1 s.
     pub keepalive_interval: Duration,
-    /// The connection fails if a ping is unanswered for this long. Default 4 s, which adds up to etcd's 5 s with the
-    /// interval.
+    /// The connection fails if a ping is unanswered for this long. Default 4 s, so that the interval and the timeout
+    /// add up to 5 s, as in etcd.
     pub keepalive_timeout: Duration,
     /// Bytes that the other side may send on one stream before they are read. Default 1 MiB.
     pub stream_window_bytes: u32,
@@ -156,7 +156,7 @@ async fn open(
 /// Parses a URL into a target to connect to.
 ///
 /// # Errors
-/// The URL is invalid, or it requires TLS and TLS is not configured.
+/// Fails if the URL is invalid, or if it requires TLS and TLS is not configured.
 pub(crate) fn target_of(url: &str, config: &LinkConfig) -> Result<Target, &'static str> {
     match Target::of(url) {
         Some(target) if target.is_secure() && config.tls.is_none() => Err("nothing is known about TLS here"),
@@ -175,7 +175,8 @@ async fn dial(
     Ok(TokioIo::new(Cuttable { stream, cut: Box::pin(cut.cancelled_owned()), received }))
 }
 
-/// A connection that can be aborted at any time. Only reads check for this, because HTTP/2 always has a read pending.
+/// A connection that can be aborted at any time. Only reads check for an abort, which is enough because HTTP/2 always
+/// has a read pending.
 struct Cuttable {
     stream: Stream,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,

@@ -1,4 +1,5 @@
-//! The first message of a stream between nodes. It names the sender and the receiver, and the receiver validates it.
+//! The *hello*, which is the first message of a stream between nodes. It names the sender and the receiver, and the
+//! receiver validates it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ pub const PROTOCOL_VERSION: u32 = 1;
 pub enum RefusalReason {
     /// The stream does not begin with a hello.
     NoHello,
-    /// The receiver uses a different protocol version, given here.
+    /// The receiver uses a different protocol version. Holds the receiver's version.
     ProtocolVersion(u32),
-    /// The receiver belongs to a different cluster, given here.
+    /// The receiver belongs to a different cluster. Holds the receiver's cluster ID.
     ClusterId(u64),
     /// The receiver is not the intended member. Holds its actual ID.
     WrongMember(MemberId),
@@ -107,7 +108,7 @@ impl Greeter {
     /// Validates a hello and returns the sender's ID.
     ///
     /// # Errors
-    /// FAILED_PRECONDITION with the reason in its details.
+    /// Fails with FAILED_PRECONDITION if the hello is missing or is rejected. The status details contain the reason.
     pub fn check(&self, hello: Option<&Hello>) -> Result<MemberId, Status> {
         let Some(hello) = hello else {
             return Err(self.refuse(Reason::NoHello, "the stream does not begin with a hello"));

@@ -19,7 +19,7 @@ pub(crate) const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 /// Maximum response size. Large enough for a thousand members with the longest URLs.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// A member in the JSON format of etcd's peer URLs.
+/// A member, in the JSON format that etcd serves on its peer URLs.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MemberView {
     id: u64,

@@ -17,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns a member other than `own` that responds and has a leader, together with that leader. Members keep reporting
-/// a dead leader for a while, so they only count if they still have a leader after `patience`. Members listed in the
-/// responses are queried too.
+/// a dead leader for a while, so a member only counts if it still reports a leader after `patience` has elapsed. Any
+/// further members that the responses list are queried too.
 pub(crate) async fn find_led(
     members: &[Member],
     own: MemberId,

@@ -21,7 +21,7 @@ impl Listener {
     /// Returns another handle to the same socket.
     ///
     /// # Errors
-    /// The process has too many files open.
+    /// Fails if the process has too many files open.
     pub fn try_clone(&self) -> io::Result<Self> {
         Ok(match self {
             Self::Port(listener) => Self::Port(listener.try_clone()?),
@@ -32,7 +32,7 @@ impl Listener {
     /// Returns the address or path, for display.
     ///
     /// # Errors
-    /// The operating system can't report the socket's address.
+    /// Fails if the operating system can't report the socket's address.
     pub fn address(&self) -> io::Result<String> {
         Ok(match self {
             Self::Port(listener) => listener.local_addr()?.to_string(),

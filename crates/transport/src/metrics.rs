@@ -1,4 +1,4 @@
-//! Metric names for traffic between nodes. Names and labels match etcd's where it has them. IDs are in hex.
+//! Metric names for traffic between nodes. Metrics that etcd also has use etcd's names and labels. IDs are in hex.
 
 /// Counter, label To: bytes of raft messages sent to a peer.
 pub const SENT_BYTES: &str = "etcd_network_peer_sent_bytes_total";

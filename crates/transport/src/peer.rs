@@ -41,7 +41,7 @@ const REFUSALS_MAX: usize = 64;
 const STRANGERS_MAX: usize = 16;
 /// How long members may keep reporting a leader that has just died.
 const DEAD_LEADER_PATIENCE: Duration = Duration::from_secs(5);
-/// How often to check whether a link to a non-member belongs to a removed member.
+/// How often to check links to nodes outside the member list, to find those that lead to removed members.
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
 /// Receives incoming raft messages and reports of lost outgoing messages.
@@ -64,13 +64,13 @@ pub trait PeerSink: Send + Sync {
         false
     }
 
-    /// Returns a summary of the local member's past, to send to a peer.
+    /// Returns a summary of the local member's log history (its *past*), to send to a peer.
     fn past(&self) -> Past {
         Past::default()
     }
 
-    /// Compares a peer's past with the local one and returns `false` if they differ. `is_refused` means that the peer
-    /// has already found a difference.
+    /// Compares a peer's log history with the local member's and returns `false` if they have diverged. `is_refused`
+    /// means that the peer has already found a difference.
     fn compare(&self, _from: MemberId, _past: &Past, is_refused: bool) -> bool {
         !is_refused
     }
@@ -128,11 +128,11 @@ pub struct PeersConfig {
     pub urgent_bytes_max: usize,
     /// Maximum batch size in bytes. A larger message is sent alone. Default 1 MiB.
     pub batch_bytes_max: usize,
-    /// Maximum size of a sent or received message. Must exceed the largest raft entry, which is a batch of commands or
-    /// the largest request. Default 256 MiB.
+    /// Maximum size of a sent or received message. Must exceed the largest raft entry, which holds either a batch of
+    /// commands or one request of the maximum size. Default 256 MiB.
     pub message_bytes_max: usize,
-    /// A peer that acknowledges no outstanding data for this long is disconnected, even if its connection is alive.
-    /// Default 20 s.
+    /// A peer is disconnected if it has data outstanding and acknowledges none of it for this long, even if its
+    /// connection is alive. Default 20 s.
     pub ack_timeout: Duration,
 }
 
@@ -222,7 +222,7 @@ impl Peers {
         PeerService::new(self.clone())
     }
 
-    /// Returns the service that other members call to compare their past with this member's.
+    /// Returns the service that other members call to compare their log history with this member's.
     #[must_use]
     pub fn comparison(&self) -> ComparisonService {
         ComparisonService::new(self.clone())

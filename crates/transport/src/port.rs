@@ -67,8 +67,8 @@ impl PeerPort {
         Self { router }
     }
 
-    /// Creates the port of a member whose cluster doesn't exist yet. Requests fail with `reason` unless their service
-    /// is added.
+    /// Creates the port of a member whose cluster doesn't exist yet. All requests fail with `reason`, except for
+    /// requests to services that are added afterwards.
     #[must_use]
     pub fn without_group(reason: &'static str) -> Self {
         let refuse = move |request: Request<Body>| {
@@ -116,7 +116,7 @@ impl PortServer {
     /// Accepts connections until the server stops.
     ///
     /// # Errors
-    /// The listener can't be used with this runtime; it must be in non-blocking mode.
+    /// Fails if the listener can't be used with this runtime. The listener must be in non-blocking mode.
     pub async fn serve(self, listener: impl Into<Listener>, door: Door) -> std::io::Result<()> {
         match listener.into() {
             Listener::Port(listener) => self.accept(Acceptor::new(listener, Caller::Node)?, door).await,

@@ -107,7 +107,7 @@ impl StandingService {
         Self { standing: Arc::new(standing), heard: Arc::new(|_: Asker| {}) }
     }
 
-    /// Calls `heard` with the sender of each request.
+    /// Sets a callback, `heard`, that receives the sender of each request.
     #[must_use]
     pub fn on_question(self, heard: impl Fn(Asker) + Send + Sync + 'static) -> Self {
         Self { heard: Arc::new(heard), ..self }

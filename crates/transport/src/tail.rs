@@ -1,5 +1,5 @@
-//! The tail between processes: a gRPC service for any [`Source`](tailwater_model::Source), and a client that is
-//! itself a source.
+//! Carries the tail (the stream of changes) between processes. Provides a gRPC service for any
+//! [`Source`](tailwater_model::Source), and a client that is itself a source.
 //!
 //! [`TailService`] serves followers, transfers, history reads and member copies. [`RemoteSource`] is the client for the
 //! first three, and [`copy_member_state`] for the last. `proto/tailwater/tail.proto` describes the messages. Rows are

@@ -1,4 +1,4 @@
-//! Three members in one process, with real replicas, real sockets and one router each.
+//! Tests three members in one process, with real replicas, real sockets and one router each.
 
 use std::net::TcpListener;
 use std::path::Path;

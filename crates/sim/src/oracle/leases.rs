@@ -35,7 +35,7 @@ impl Leases {
         self.leases.insert(id, Lease { ttl_ticks, since: None, revoked: false });
     }
 
-    /// Records an acknowledged grant or renewal that was requested at these tick counts.
+    /// Records an acknowledged grant or renewal. `asked_at` holds each member's tick count at the time of the request.
     pub(crate) fn renewed(&mut self, id: LeaseId, asked_at: Vec<u64>) {
         let lease = self.leases.get_mut(&id).expect("only what was asked for is acknowledged");
         let newer = lease.since.as_ref().is_none_or(|since| since.iter().sum::<u64>() < asked_at.iter().sum());
@@ -53,7 +53,7 @@ impl Leases {
         self.expired
     }
 
-    /// Checks that a record that deletes one key of a lease deletes them all. Clients never delete leased keys
+    /// Checks that a record deletes either all of a lease's keys or none of them. Clients never delete leased keys
     /// directly.
     pub(crate) fn before(&mut self, truth: &Truth, events: &[Arc<Event>]) -> Checked {
         self.ending.clear();
@@ -79,7 +79,7 @@ impl Leases {
         Ok(())
     }
 
-    /// Checks that each lease ended by a new record was revoked or had reached its TTL.
+    /// For each lease that a new record ends, checks that the lease was revoked or had reached its TTL.
     pub(crate) fn ended(&mut self, events: &[Arc<Event>], ticks: &[u64]) -> Checked {
         for id in std::mem::take(&mut self.ending) {
             let Some(lease) = self.leases.get(&id) else { continue };

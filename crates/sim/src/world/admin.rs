@@ -43,7 +43,7 @@ impl Admin {
         &self.cell
     }
 
-    /// Resets the position and client URLs when the members start a new history.
+    /// Resets the member list's position and clears its client URLs. Called when the members start a new history.
     pub(super) fn begin_anew(&mut self) {
         self.at = Position(0);
         self.cell.iter_mut().for_each(|member| member.client_urls.clear());
@@ -169,7 +169,8 @@ impl World {
         Some(Command::MemberAdd(write::MemberAdd { member: Some(member), ..Default::default() }))
     }
 
-    /// May hang the disk of the last voter, which can elect itself whether or not its log is synced.
+    /// Sometimes makes the disk of the only remaining voter hang. That voter can elect itself whether or not its log is
+    /// synced.
     pub(super) fn hang_when_alone(&mut self, member: usize, cell: &[Listed]) {
         let mut voters = cell.iter().filter(|listed| !listed.is_learner);
         let is_alone =

@@ -300,7 +300,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks a response whose client has already given up. It must still be correct.
+    /// Checks a response whose client has already given up. The response must still be correct.
     fn late(&mut self, operation: u64, reply: &Reply) -> Checked {
         match reply {
             Reply::Proposed(Err(error)) if has_no_effect(error) => self.oracle.refused(operation, &error.to_string()),

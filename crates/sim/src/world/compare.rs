@@ -1,4 +1,5 @@
-//! Members compare their pasts before they exchange raft messages, as the real transport does on each new connection.
+//! Members compare their log histories (their *pasts*) before they exchange raft messages, as the real transport does
+//! on each new connection.
 //!
 //! A comparison completes instantly. Messages are dropped while their sender isn't connected.
 
@@ -9,7 +10,7 @@ use super::{Event, World};
 use crate::member::{At, Member, Thread};
 use crate::plan::Bug;
 
-/// Retry interval for a member with a different past, in microseconds.
+/// Retry interval for a member whose log history has diverged, in microseconds.
 const STRANGER_PAUSE: u64 = 1_000_000;
 
 impl World {
@@ -44,7 +45,7 @@ impl World {
         self.connected.get(&(from, to)) == Some(&(self.members[from].run, self.members[to].run))
     }
 
-    /// Compares two members' pasts and connects them if they match.
+    /// Compares two members' log histories, and connects the members if the histories match.
     pub(super) fn compare_pasts(&mut self, from: usize, to: usize) {
         self.comparing.remove(&(from, to));
         let (one, other) = (&self.members[from], &self.members[to]);
@@ -80,7 +81,7 @@ impl World {
         ats.into_iter().for_each(|at| self.wake_soon(at, Thread::Replica));
     }
 
-    /// Returns the past that `from` reports to `to`. Some planted bugs hide the commits that `to` lacks.
+    /// Returns the log summary that `from` reports to `to`. Some planted bugs hide the commits that `to` lacks.
     fn told_past(&self, from: &Consensus, to: &Consensus) -> Past {
         let (past, known) = (from.past(), to.past());
         let is_untold = matches!(self.config.bug, Some(Bug::Outvoted | Bug::LossUntold));
@@ -90,7 +91,7 @@ impl World {
         past
     }
 
-    /// Whether a member rejects clients and fanouts because a cell with a different past is active.
+    /// Whether a member rejects clients and fanouts because the active cell has a different log history.
     pub(super) fn stands_aside(&self, member: usize) -> bool {
         self.members[member].running.as_ref().is_some_and(|running| running.consensus.rival().is_some())
     }

@@ -12,8 +12,8 @@ use crate::member::{At, Thread};
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, broken};
 
-/// Lifetime of the source's fold hold. It is measured in real time, so it must never expire. Ending the copy releases
-/// it.
+/// How long the source retains the rows that a copy needs. This limit is measured in real time, so it must be long
+/// enough never to expire. Ending the copy releases the rows.
 const HOLD: Duration = Duration::from_secs(3600);
 
 /// A copy in progress.
@@ -29,7 +29,7 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
-    /// Whether the copy reads from this member, and so keeps its files open.
+    /// Whether the copy reads from `member`, and so keeps that member's files open.
     pub(super) fn comes_from(&self, member: usize) -> bool {
         self.from.member == member
     }
@@ -163,8 +163,8 @@ fn begin(from: At, source: EventLog, own: &EventLog, bug: Option<Bug>) -> Result
     Ok(Copy { from, source, staging, hold, state: None, early })
 }
 
-/// Copies one chunk. The order is the base, the log to its end, the state machine's own rows, and then the log up to
-/// the revision of those rows.
+/// Copies one chunk. A copy reads the `base` column family first, then the log to its end, then the state machine's own
+/// rows, and finally the log up to the revision of those rows.
 fn step(copy: &mut Copy, bytes_max: usize, early: bool) -> Result<Step, StorageError> {
     let moved = |error| match error {
         CopyError::Moved(_) => Ok(Step::Moved),

@@ -81,7 +81,7 @@ impl World {
         self.members[member].hung_until = end;
     }
 
-    /// Writes a member's state to its files, as upkeep does from time to time.
+    /// Writes a member's state to its files, as background maintenance does from time to time.
     fn flush(&mut self, member: usize) {
         if self.config.bug == Some(Bug::AnswerBeforeQuorum) {
             // The state would get ahead of the surviving log, and the member would fail to start.
@@ -111,8 +111,9 @@ impl World {
         self.wake_soon(at, Thread::Replica);
     }
 
-    /// Whether all members have their disks, which makes it safe to lose unsynced data. Without a leader, a member that
-    /// doubts its log waits for all voters, and a voter that has lost its disk never responds.
+    /// Whether all members have their disks, which makes it safe to lose unsynced data. While there is no leader, a
+    /// member that suspects that it has lost log entries waits for all voters, and a voter that has lost its disk never
+    /// responds.
     pub(super) fn all_have_disks(&self) -> bool {
         !self.members.iter().any(|member| member.is_replaced || member.begun.is_none())
     }

@@ -358,8 +358,8 @@ impl World {
         }
     }
 
-    /// Sends a barrier to the leader named in the tail. The response takes the same path as for the leader's own
-    /// clients.
+    /// Sends a read barrier to the leader that the node learned of from the tail. The response takes the same path as
+    /// responses to the leader's own clients.
     fn ask_leader(&mut self, node: usize, leader: Option<MemberId>, id: u64) -> bool {
         let to = leader.and_then(|leader| self.index_of(leader)).filter(|_| self.nodes[node].cut_until <= self.now);
         let Some(to) = to else { return false };

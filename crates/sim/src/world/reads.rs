@@ -12,8 +12,8 @@ use crate::operation::{Kind, Operation};
 use crate::violation::{Checked, Guarantee, broken};
 
 impl World {
-    /// Whether a read might block until the fanout catches up. That happens if the fanout lacks values and its revision
-    /// has since been compacted. Such a read would block the simulator's only thread.
+    /// Whether a read might block until the fanout catches up. That happens if the fanout loads values on demand and
+    /// its current revision has already been compacted. Such a read would block the simulator's only thread.
     pub(super) fn is_overtaken(&self, fanout: &Fanout) -> bool {
         self.plan.lacks_values() && fanout.snapshot().cursor.revision < self.oracle.truth.compacted()
     }

@@ -3,11 +3,11 @@
 //! A rolled-back member has forgotten its vote and some entries that it had acknowledged. In two cases, this must not
 //! lose any acknowledged write:
 //!
-//! * *The leader remembers.* It reminds the member of what it had acknowledged, and the member doesn't vote until it
-//!   has those entries again. To test this, only the leader and this member get the newest writes, and the leader
-//!   crashes right after the reminder.
-//! * *The other members have advanced.* They have committed an entry beyond the member's old log, so a quorum without
-//!   it has everything. Later events don't matter.
+//! * *The leader remembers.* It reminds the member which entries the member had acknowledged, and the member doesn't
+//!   vote until it has those entries again. To test this, only the leader and this member get the newest writes, and
+//!   the leader crashes right after the reminder.
+//! * *The other members have advanced.* They have committed an entry beyond the end of the member's old log, so a
+//!   quorum that excludes the member has every entry, whatever happens later.
 //!
 //! A wiped member never returns under its old ID. So entries that it shared only with the leader are safe on the
 //! leader's disk, even if the leader crashes at the same time.
@@ -45,7 +45,7 @@ impl Setback {
         matches!(self, Self::Swapped(..))
     }
 
-    /// Whether other faults have to wait.
+    /// Whether the scenario is at a stage during which no other fault may be injected.
     pub(super) fn is_delicate(self) -> bool {
         matches!(self, Self::Ahead { .. } | Self::Apart { .. } | Self::Untold { .. })
     }
@@ -83,8 +83,8 @@ impl World {
         }
     }
 
-    /// May keep a crashed member down until the others have advanced, then restart it with an older disk. Returns
-    /// whether it does.
+    /// Sometimes keeps a crashed member down until the other members have advanced, then restarts it with an older
+    /// disk. Returns `true` if the member is kept down.
     pub(super) fn stay_away(&mut self, member: usize) -> bool {
         let is_free = matches!(self.setback, Setback::None) && self.members[member].saved.is_some();
         if !is_free || self.config.bug.is_some() || self.members[member].is_doubtful() || !self.random.chance(500) {
@@ -140,7 +140,8 @@ impl World {
     }
 
     /// Temporarily swaps two members' disks. Each then runs with the other's identity, at an unexpected address. A
-    /// third member learns the new addresses when they connect to it, but the two can't find each other.
+    /// third member learns the new addresses when the swapped members connect to it, but the swapped members can't find
+    /// each other.
     pub(super) fn swap_disks(&mut self, member: usize) {
         let other = self.random.index(self.members.len());
         let is_well = self.others_are_sure(member) && self.members[member].is_sure();
@@ -251,7 +252,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether the member has learned of its loss, so that the leader may crash.
+    /// Whether the member has learned that it lost entries. From then on, the leader may crash.
     fn was_told(&self, member: usize, leader: usize) -> bool {
         let this = &self.members[member];
         if self.config.bug == Some(Bug::LossUntold) {

@@ -216,8 +216,8 @@ impl World {
         Ok(())
     }
 
-    /// Passes a member's stored history to the oracle. A new tail only starts after the commands that are already
-    /// applied.
+    /// Passes a member's stored history to the oracle. This is needed because a new tail doesn't include the commands
+    /// that were already applied.
     fn first_sight(&mut self, at: At) -> Checked {
         let Some(source) = self.running(at).and_then(|running| running.source.clone()) else { return Ok(()) };
         if self.members[at.member].strayed {

@@ -2,9 +2,9 @@
 //! recreating the cluster.
 //!
 //! These scenarios run last, after the world has settled, because they may deliberately lose acknowledged writes. The
-//! oracle must then know which past is the true one. The members that continue are a majority, and the fanouts must
-//! converge on their data. Watches and reads on standalone fanouts are disabled meanwhile, because a fanout that hasn't
-//! noticed the change would serve the discarded past.
+//! oracle must then know which version of the history is the true one. The members that continue are a majority, and
+//! the fanouts must converge on their data. Watches and reads on standalone fanouts are disabled meanwhile, because a
+//! fanout that hasn't noticed the change would serve the discarded history.
 //!
 //! The remaining members return with their old data. Until they are replaced, they must neither participate nor lose
 //! that data.
@@ -36,7 +36,7 @@ pub(super) enum Undo {
     Anew(Vec<SavedDisk>, Truth),
     /// Some members have diverged from the majority. Holds their history.
     Parted(Truth),
-    /// All members have the same past again.
+    /// All members have the same log history again.
     Done,
 }
 
@@ -158,7 +158,7 @@ impl World {
         members.iter().for_each(|member| self.schedule(AWAY, Event::Start(*member)));
     }
 
-    /// Marks these members as having the old past. They return once the other members have advanced.
+    /// Marks `members` as still having the old history. They restart once the other members have advanced.
     fn stray(&mut self, members: &[usize], old: Truth) {
         for member in members {
             self.members[*member].strayed = true;

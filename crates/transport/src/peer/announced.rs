@@ -1,5 +1,5 @@
-//! Tracks the format levels that members announce. A level is only valid while its stream is open, because a member may
-//! restart with a different release.
+//! Tracks the format levels that members announce. A level is only valid while the stream that announced it is open,
+//! because a member may restart with a different release.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(super) struct Announcement {
 }
 
 impl Announced {
-    /// Records that a member that supports `level` has opened a stream.
+    /// Records a new stream from a member, together with the format level that the member supports.
     pub(super) fn begin(&self, from: MemberId, level: u32) -> Announcement {
         let mut streams = self.streams.lock();
         let number = streams.next;

@@ -140,8 +140,8 @@ impl Lane {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Records that the peer has received this many bytes in the session. Returns the round-trip time of the newest
-    /// probe batch that this acknowledges, if any.
+    /// Records that the peer has received `received_bytes` in this session. If the acknowledgement covers any probe
+    /// batches, returns the round-trip time of the newest one.
     pub(crate) fn acknowledge(&self, received_bytes: u64, now: Instant) -> Option<Duration> {
         let mut state = self.state.lock();
         let mut round_trip = None;

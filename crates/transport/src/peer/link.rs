@@ -21,7 +21,7 @@ use crate::metrics as names;
 
 /// How long a peer may take to accept a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Retry interval for a peer with a different past.
+/// Retry interval for a peer whose log history has diverged from the local member's.
 const STRANGER_PAUSE: Duration = Duration::from_secs(1);
 
 /// A link to one peer. Dropping it ends its sessions.
@@ -40,7 +40,7 @@ pub(super) struct LinkShared {
     append: Arc<Lane>,
     /// Number of open sessions.
     sessions: AtomicUsize,
-    /// Start of the current period in which at least one session has always been open.
+    /// The time since which at least one session has been open without interruption.
     up_since: Mutex<Option<Instant>>,
     /// The last refusal that was logged.
     refused: Mutex<Option<RefusalReason>>,
@@ -225,8 +225,8 @@ impl LinkShared {
 /// Maintains one lane's session for the lifetime of the link. Reuses a URL that worked, and otherwise tries the next
 /// one.
 ///
-/// Sessions open even if there is nothing to send. That way members compare their pasts before any of them campaigns,
-/// and a new leader has open connections even if certificates have since expired.
+/// Sessions open even if there is nothing to send. That way, members compare their log histories before any of them
+/// starts an election, and a new leader has open connections even if certificates have since expired.
 async fn run(link: Arc<LinkShared>, kind: LaneKind) {
     let lane = link.lane(kind).clone();
     let (first, longest) = link.inner.config.link.backoff;

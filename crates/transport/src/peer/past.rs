@@ -1,4 +1,4 @@
-//! Compares two members' pasts before they exchange raft messages.
+//! Compares two members' log histories (their *pasts*) before they exchange raft messages.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ const QUESTION_BYTES_MAX: usize = 64 << 10;
 /// Polling interval while waiting for the replica to be attached.
 const SINK_PAUSE: Duration = Duration::from_millis(5);
 
-/// Compares pasts with a peer and returns `false` if they differ. Older releases can't compare and are assumed to
-/// match.
+/// Compares log histories with a peer and returns `false` if they have diverged. A peer whose release is too old to
+/// support the comparison is assumed to match.
 pub(super) async fn ask(inner: &Inner, channel: Channel, to: MemberId) -> Result<bool, Status> {
     // Links start while the replica is still being created.
     let sink = loop {

@@ -1,4 +1,4 @@
-//! Members on loopback, with real sockets.
+//! Tests the raft transport between members, with real sockets on loopback.
 
 use std::io::Read as _;
 use std::net::TcpListener;
@@ -26,11 +26,11 @@ const PATIENCE: Duration = Duration::from_secs(20);
 struct Recorder {
     received: Mutex<Vec<Bytes>>,
     unreachable: Mutex<Vec<MemberId>>,
-    /// Members that were removed before this one started.
+    /// Members that were removed before the local member started.
     gone: Mutex<Vec<MemberId>>,
     left_behind: Mutex<Vec<MemberId>>,
     is_told_removed: AtomicBool,
-    /// Whether this member's past differs from the others'.
+    /// Whether this member's log history has diverged from that of the other members.
     is_strange: AtomicBool,
     /// The cell's format level.
     level: AtomicU32,

@@ -10,8 +10,9 @@ use tailwater_model::{
 
 /// The version of the messages in `tail.proto`.
 pub(super) const PROTOCOL_VERSION: u32 = 1;
-/// Maximum response size, which is the limit of gRPC's framing. A row is never split, and neither is the set of users
-/// and roles, but their own limits are far lower. Sources are trusted: a reader accepts whatever they send.
+/// Maximum response size, which is the limit of gRPC's framing. A row is never split across messages, and neither is
+/// the set of users and roles, but both have far lower size limits. Sources are trusted: a reader accepts whatever they
+/// send.
 pub(super) const ANSWER_BYTES_MAX: usize = u32::MAX as usize;
 /// Maximum request size. A request may contain the reader's last key, which can be as large as a client request.
 pub(super) const QUESTION_BYTES_MAX: usize = 256 << 20;

@@ -1,4 +1,5 @@
-//! A node's description of itself: for gateways, which route by it, and for operators, who look at the tree.
+//! A node's description of itself. Gateways use it to route requests, and operators use it to inspect the tree of
+//! nodes.
 
 use std::time::Duration;
 
@@ -7,10 +8,10 @@ use tailwater_model::{Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Pr
 
 use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range_out};
 
-/// A node as it describes itself, or as its source knows it.
+/// The description of a node, provided either by the node itself or by the source that it follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeDescription {
-    /// The node's ID: a member's own, or a random one.
+    /// The node's ID: its member ID if it is a member, and otherwise a random ID.
     pub id: MemberId,
     /// The node's `--name`.
     pub name: String,
@@ -22,11 +23,12 @@ pub struct NodeDescription {
     pub peer_urls: Vec<String>,
     /// The key ranges that the node holds; empty for every key.
     pub ranges: Vec<KeyRange>,
-    /// How far the node has applied the tail. When a source describes a reader, this is how far it has sent.
+    /// How far the node has applied the tail. When a source describes a reader, this is how much of the tail the source
+    /// has sent to that reader.
     pub reached: Cursor,
     /// The IDs of the nodes that the tail passes through, from the cell to this node.
     pub path: Vec<u64>,
-    /// The time since the last contact with the cell along that path.
+    /// The time since the last contact with the cell along `path`.
     pub core_age: Duration,
     /// The program's version, "major.minor.patch".
     pub version: String,
@@ -34,7 +36,7 @@ pub struct NodeDescription {
     pub cluster_id: u64,
     /// Whether the node serves reads: it has caught up and is in contact with the cell.
     pub ready: bool,
-    /// The load of its read plane.
+    /// The load on the node's read plane, which serves reads and watches.
     pub load: NodeLoad,
     /// The format level that this member has applied, or 0 if not reported.
     pub format_level: u32,
@@ -43,7 +45,7 @@ pub struct NodeDescription {
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TurnedAway {
-    /// Its ID; 0 if not known.
+    /// The node's ID, or 0 if unknown.
     pub id: MemberId,
     /// The node's `--name`.
     pub name: String,
@@ -55,11 +57,11 @@ pub struct TurnedAway {
     pub position: Position,
     /// A node with the conflicting data, or 0 if none is known.
     pub other_id: MemberId,
-    /// That node's name.
+    /// The name of the node that `other_id` identifies.
     pub other_name: String,
     /// The last position in the conflicting data, or 0 if unknown.
     pub other_position: Position,
-    /// Whether the side with the conflicting data keeps serving. If not, neither side does yet.
+    /// Whether the nodes with the conflicting data keep serving. If false, neither side of the conflict is serving yet.
     pub other_goes_on: bool,
     /// When the conflict was detected, in seconds since 1970.
     pub since: u64,
@@ -70,15 +72,15 @@ pub struct TurnedAway {
 pub struct Description {
     /// The node.
     pub node: NodeDescription,
-    /// The nodes that follow it now.
+    /// The nodes that currently follow this node.
     pub readers: Vec<NodeDescription>,
-    /// The members of the cell that the node knows.
+    /// The cell's members, as known to the node.
     pub members: Vec<Member>,
-    /// The leader, if it knows one.
+    /// The leader, if the node knows of one.
     pub leader: Option<MemberId>,
-    /// The term.
+    /// The raft term.
     pub term: Term,
-    /// The nodes that this node knows to be turned away, possibly including itself.
+    /// The nodes known to be excluded because their data is missing or differs. May include this node itself.
     pub turned_away: Vec<TurnedAway>,
     /// The peer URLs of the members when the node's data directory was created. These members may have left since. A
     /// relay reports its upstream's list.

@@ -88,7 +88,7 @@ pub fn description(data: &[u8]) -> bool {
     true
 }
 
-/// Decodes a fact.
+/// Decodes a fact, which is a change without a revision, such as a new leader.
 ///
 /// # Panics
 /// If the fact changes in an encode/decode round trip.

@@ -32,8 +32,8 @@ pub enum HashFailed {
     Silent,
 }
 
-/// Fetches the hash that members compare from a peer URL. It covers the data up to `revision`, where 0 means the
-/// latest.
+/// Fetches a hash from the member at a peer URL, for comparing data between members. The hash covers the data up to
+/// `revision`, where 0 means the latest revision.
 ///
 /// # Errors
 /// See [`HashFailed`].
@@ -89,7 +89,7 @@ async fn fetch(
 /// Starts streaming a snapshot from the node at a peer URL, which may be forwarding it from another node.
 ///
 /// # Errors
-/// The node is unreachable or rejects the request.
+/// Fails if the node is unreachable or rejects the request.
 pub async fn fetch_snapshot(
     url: &str,
     cluster_id: u64,

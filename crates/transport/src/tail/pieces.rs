@@ -12,7 +12,7 @@ use super::codec::{CodecError, event_in, fact_in, fact_out, frame_checksum, seal
 
 /// Target size of the rows in one message, in bytes. A large row may exceed it.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
-/// Bytes that a row adds to its event.
+/// Overhead of encoding an event as a row, in bytes.
 const ROW_OVERHEAD_BYTES: usize = 32;
 /// Approximate overhead of a frame in a message, in bytes.
 const FRAME_OVERHEAD_BYTES: usize = 64;
@@ -117,7 +117,7 @@ impl Assembly {
     /// Adds the pieces from one message and returns the frames that are now complete.
     ///
     /// # Errors
-    /// A row is damaged or out of order. The stream can no longer be trusted.
+    /// Fails if a row is damaged or out of order. The stream can't be trusted after that.
     pub(super) fn add(&mut self, frames: Vec<wire::Frame>) -> Result<Vec<Arc<Frame>>, CodecError> {
         let mut whole = Vec::new();
         for frame in frames {

@@ -39,8 +39,8 @@ pub struct RemoteSourceConfig {
     pub ranges: Vec<KeyRange>,
     /// The name, roles and URLs that this node announces to its sources. The ID and ranges come from the fields above.
     pub announced: NodeDescription,
-    /// Whether to request marks instead of the auth secrets ([`tailwater_consensus::Auth::without_secrets`]). Default
-    /// false.
+    /// Whether to request placeholders instead of the auth secrets ([`tailwater_consensus::Auth::without_secrets`]).
+    /// Default false.
     pub without_secrets: bool,
     /// Disconnect from a source that sends nothing for this long. Also how long a history read is retried. Default 3 s.
     pub silence_max: Duration,
@@ -48,7 +48,7 @@ pub struct RemoteSourceConfig {
     /// Default 3 s.
     pub core_age_max: Duration,
     /// A transfer or history read fails after this long without a message. Default 60 s, because the source may queue
-    /// them.
+    /// these requests.
     pub bulk_silence_max: Duration,
     /// Connection settings.
     pub link: LinkConfig,
@@ -118,10 +118,10 @@ impl RemoteSource {
     /// client traffic can't delay the tail.
     ///
     /// # Errors
-    /// The thread can't be started.
+    /// Fails if the thread can't be started.
     ///
     /// # Panics
-    /// When no source is given.
+    /// If no source URL is given.
     pub fn new(config: RemoteSourceConfig) -> std::io::Result<Self> {
         assert!(!config.urls.is_empty(), "a remote source needs the URL of one");
         metrics::register_reader();
@@ -162,8 +162,8 @@ impl RemoteSource {
         self.shared.uplink.format_level()
     }
 
-    /// Called when a read has waited a long time for `position`. Switches to another source, if there is one, when the
-    /// current source has shown that it has not reached that position.
+    /// Switches to another source if one is configured and the current source is known not to have reached `position`.
+    /// Called when a read has waited a long time for that position.
     pub fn leave_if_behind(&self, position: Position) {
         if self.shared.uplink.has_others() {
             self.following.lock().leave_if_behind(&self.shared, position);

@@ -53,7 +53,8 @@ pub struct TailServiceConfig {
     pub history_bytes_per_second: u64,
     /// A transfer, copy or history read is aborted if its reader stalls for this long. Default 60 s.
     pub stall_max: Duration,
-    /// Maximum time that the log and base are retained for a transfer or copy. Default 1 h.
+    /// Maximum time for which rows in the `log` and `base` column families are retained for a transfer or copy. Default
+    /// 1 h.
     pub hold_max: Duration,
 }
 
@@ -92,7 +93,7 @@ pub type CoreWordTeller = Box<dyn Fn() -> CoreWord + Send + Sync>;
 /// Returns this node's current description, without its readers.
 pub type DescriptionTeller = Box<dyn Fn() -> Description + Send + Sync>;
 
-/// Fetches the client-facing hash up to a revision from another node. Revision 0 means the latest.
+/// Asks another node for the client-facing hash of the data up to a revision. Revision 0 means the latest.
 pub type HashForwarder =
     Box<dyn Fn(Revision) -> Pin<Box<dyn Future<Output = Result<StoreHash, HashFailed>> + Send>> + Send + Sync>;
 
@@ -115,7 +116,7 @@ const ANNOUNCED_BYTES_MAX: usize = 64 << 10;
 struct Inner {
     config: TailServiceConfig,
     source: SourceFactory,
-    /// The log that members copy and that is retained during transfers. `None` on a relay.
+    /// The event log, which other members copy and whose rows are retained during transfers. `None` on a relay.
     log: Option<EventLog>,
     word: CoreWordTeller,
     description: OnceLock<DescriptionTeller>,
@@ -124,7 +125,7 @@ struct Inner {
     vouches: OnceLock<VouchAnswerer>,
     marked: Marked,
     topology: Topology,
-    /// Holds from finished transfers, kept until their readers start following.
+    /// Guards that retain the log after a transfer has finished, until the transfer's reader starts following.
     holds: Handovers,
     followers: Arc<Semaphore>,
     transfers: Arc<Semaphore>,

@@ -15,7 +15,7 @@ use super::rate::ByteRate;
 /// Capacity of the channel between a stream's thread and its connection.
 const MESSAGES_MAX: usize = 1;
 
-/// The stream has ended. Either the reader is gone, or the reason has already been sent to it.
+/// The stream has ended. Either the reader has disconnected, or it has already been sent the reason for the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gone;
 

@@ -148,7 +148,7 @@ pub(super) struct Wishes {
     pub(super) ranges: Vec<KeyRange>,
     /// A source that has had no contact with the cell for this long is only used as a last resort.
     pub(super) core_age_max: Duration,
-    /// Timeout for a source's description. A source that misses it is only used as a last resort.
+    /// Timeout for fetching a source's description. A source that times out is only used as a last resort.
     pub(super) answer_max: Duration,
 }
 
@@ -162,8 +162,8 @@ enum Worth {
 }
 
 impl Wishes {
-    /// Rates a source and returns its format level. This comes first, because a transfer is long and the leader is
-    /// busy.
+    /// Returns a source's rating and format level. A source is rated before it is used, because a transfer takes a long
+    /// time and should not burden the leader, which is already busy.
     async fn judge(&self, mut client: TailClient<Channel>) -> (Worth, u32) {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id: self.cluster_id };
         match tokio::time::timeout(self.answer_max, client.describe(request)).await {

@@ -16,7 +16,7 @@ use crate::{LinkConfig, connect};
 /// is unknown or the credentials are wrong.
 ///
 /// # Errors
-/// The node is unreachable, can't check the credentials, or doesn't respond in time.
+/// Fails if the node is unreachable, can't check the credentials, or doesn't respond in time.
 pub async fn fetch_vouched(
     url: &str,
     cluster_id: u64,

@@ -1,5 +1,6 @@
-//! Lets a node's barriers share requests to a remote leader. One request is in flight at a time. Barriers that arrive
-//! meanwhile wait for the next one, because a read may only use a confirmation that started after the read arrived.
+//! Combines a node's read barriers into shared requests to a remote leader. One request is in flight at a time.
+//! Barriers that arrive meanwhile wait for the next request, because a read may only use a confirmation that started
+//! after the read arrived.
 
 use parking_lot::Mutex;
 use tailwater_consensus::ProposeError;
@@ -30,7 +31,7 @@ impl Barriers {
     /// Joins the next request. Returns a receiver for the result, and whether the caller must start the request loop.
     ///
     /// # Errors
-    /// `TooManyRequests`.
+    /// Fails with `TooManyRequests` if too many barriers are already waiting.
     pub(super) fn join(&self) -> Result<(oneshot::Receiver<Result<Position, ProposeError>>, bool), ProposeError> {
         let (waiter, answer) = oneshot::channel();
         let mut state = self.state.lock();

@@ -55,8 +55,9 @@ impl LeaderWatch {
         drop(self.leader.subscribe().wait_for(|now| *now != leader).await);
     }
 
-    /// Resolves when the known leader is neither `known` (its value when the request was made) nor `asked`. So a
-    /// request made without a known leader keeps waiting while there is still none.
+    /// Resolves when the current leader is neither `asked` (the member that got the request) nor `known` (the leader
+    /// known when the request was made). If no leader was known then, the wait continues while there is still no
+    /// leader.
     pub(super) async fn is_elsewhere(&self, asked: MemberId, known: MemberId) {
         drop(self.leader.subscribe().wait_for(|now| *now != known && *now != asked).await);
     }

@@ -1,4 +1,4 @@
-//! Limits the requests of a node that may wait for a remote leader.
+//! Limits how many of a node's requests may wait for a remote leader, and their total size.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -26,7 +26,8 @@ use crate::{Greeter, LinkConfig};
 
 /// Delay before retrying after a "not leader" response, unless a new leader becomes known first.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
-/// How long to wait for a former leader once its successor is known. It may be partitioned and never respond.
+/// How long to wait for a former leader's response once its successor is known. The former leader may be partitioned
+/// and never respond.
 const FAREWELL: Duration = Duration::from_secs(1);
 /// Maximum lease renewals in flight per client stream, because many streams share [`RouterConfig::requests_max`].
 const RENEWALS_MAX: usize = 32;
@@ -108,8 +109,9 @@ struct Question<'a, T> {
 }
 
 impl Router {
-    /// Creates a router that uses `replica` while it leads, and otherwise the members in the directory of `greeter`.
-    /// Streams run on `handle`. Without a replica, it tries the members in turn until one knows the leader.
+    /// Creates a router. It sends requests to `replica` while that replica is the leader, and otherwise to a member
+    /// from the directory of `greeter`. Streams run on `handle`. Without a replica, the router tries the members in
+    /// turn until one knows the leader.
     #[must_use]
     pub fn new(replica: Option<Arc<dyn WritePlane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
         for name in [ROUTED_REQUESTS, ROUTED_BATCHES, ROUTED_BREAKS] {
@@ -129,7 +131,7 @@ impl Router {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Sets the leader on a node without a replica, which learns it from the tail.
+    /// Sets the current leader. For nodes without a replica, which learn of the leader from the tail.
     pub fn set_leader(&self, leader: MemberId) {
         self.inner.leader.hint(leader);
     }

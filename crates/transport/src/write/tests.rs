@@ -1,4 +1,4 @@
-//! Routers and leaders on loopback, with real sockets.
+//! Tests routers against leaders, with real sockets on loopback.
 
 mod codec;
 
@@ -436,8 +436,8 @@ async fn a_non_leader_rejects_requests_without_effect() {
     }
 }
 
-/// The router must wait for each member's response before trying the next. On one thread, nothing is sent until it
-/// waits.
+/// The router must wait for each member's response before trying the next member. The test runs on one thread, so
+/// nothing is sent until the router waits.
 #[tokio::test]
 async fn members_are_tried_in_turn_while_no_leader_is_known() {
     let (two, three) = (Replica::with_leader(0), Replica::with_leader(3));

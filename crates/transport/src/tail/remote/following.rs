@@ -53,7 +53,7 @@ struct Open {
     stream: Streaming<wire::FollowResponse>,
     assembly: Assembly,
     heard: Instant,
-    /// Bytes received on the connection as of `heard`.
+    /// Bytes that the connection had received at the time stored in `heard`.
     received: u64,
     /// When the reader last polled.
     asked: Instant,

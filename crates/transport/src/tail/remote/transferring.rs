@@ -23,7 +23,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Transferring {
     stream: Option<Stream>,
-    /// The transfer's starting cursor (B), once it has started.
+    /// The transfer's starting cursor, once the transfer has started.
     begin: Option<Cursor>,
     /// The highest revision that any source had reached when it sent rows.
     reached: Revision,

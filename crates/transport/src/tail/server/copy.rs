@@ -1,4 +1,5 @@
-//! Serves a member copy: the base at the fold point, then the log after it, and finally the state machine's own rows.
+//! Serves a copy of this member's state. Sends the `base` column family (the keys that are live at the fold point),
+//! then the log after that point, and finally the state machine's own rows.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -77,7 +78,7 @@ struct Copy<'a> {
 }
 
 impl Copy<'_> {
-    /// Sends the base and returns the point at which the log starts.
+    /// Sends the rows of the `base` column family. Returns the revision and sub-revision after which the log starts.
     fn base(&mut self, mut after: Option<Bytes>) -> Result<(Revision, u32), Gone> {
         loop {
             let rows =
@@ -98,7 +99,8 @@ impl Copy<'_> {
         }
     }
 
-    /// Sends the log until `is_enough` returns true for the last complete revision. Returns the last point sent.
+    /// Sends the log until `is_enough` returns true for the last complete revision. Returns the revision and
+    /// sub-revision up to which the log was sent.
     fn log(
         &mut self,
         mut after: (Revision, u32),

@@ -74,9 +74,9 @@ pub(super) fn serve(
     }
 }
 
-/// Builds the first message to a reader, with a heartbeat and the leader known to this source. It is sent again once a
-/// lagging source has caught up with the reader. The reader needs it because its leader may have come from another
-/// source, at a position that it has already passed.
+/// Builds the first message to a reader, with a heartbeat and the leader known to this source. The message is sent
+/// again once a lagging source has caught up with the reader. It names the leader because the reader's view may come
+/// from another source, and this source may have recorded the leader at a position that the reader has already passed.
 fn greeting(inner: &Inner, (at, facts): (Cursor, Vec<Fact>), cursor: Cursor) -> wire::FollowResponse {
     let facts = if at.history == cursor.history { facts } else { Vec::new() };
     let facts: Vec<_> = facts.iter().filter(|fact| matches!(fact, Fact::Leader(..))).map(fact_out).collect();

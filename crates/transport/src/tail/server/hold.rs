@@ -1,5 +1,6 @@
-//! Retains the log and base for readers during a copy or transfer, and after a transfer until its reader has caught up
-//! with the tail. This delays compactions that wait for history to be physically removed.
+//! Retains the rows of the `log` and `base` column families during a copy or transfer. After a transfer, the rows stay
+//! until its reader has caught up with the tail. This delays compactions that wait for history to be physically
+//! removed.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,8 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// Takes a hold. Its lifetime allows for one stalled message between renewals.
+    /// Starts retaining the data. The hold expires unless it is renewed, but lasts long enough to survive one stalled
+    /// message.
     pub(super) fn take(log: &EventLog, config: &TailServiceConfig) -> Self {
         let lifetime = config.stall_max * 2;
         Self { hold: log.copy_begin(lifetime), until: Instant::now() + config.hold_max, lifetime }
@@ -34,7 +36,7 @@ impl Hold {
     }
 }
 
-/// Holds from finished transfers whose readers have not started following yet.
+/// Keeps retaining the data of finished transfers whose readers have not started following yet.
 #[derive(Default)]
 pub(super) struct Handovers {
     waiting: Mutex<Vec<Waiting>>,
@@ -57,7 +59,7 @@ impl Handovers {
         waiting.push(Waiting { at, until: now + hold.lifetime, hold });
     }
 
-    /// Removes and returns the hold for a reader that starts following at `at`.
+    /// Removes and returns the guard that retains data for a reader that starts following at `at`.
     pub(super) fn take(&self, at: Cursor) -> Option<Hold> {
         let mut waiting = self.waiting.lock();
         let place = waiting.iter().position(|waiting| waiting.at == at)?;

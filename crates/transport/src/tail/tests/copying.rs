@@ -16,7 +16,7 @@ fn receiver() -> (EventLog, tempfile::TempDir) {
     (EventLog::open(&config(dir.path())).unwrap().0, dir)
 }
 
-/// Everything at and above the compacted revision is the same, byte for byte.
+/// Asserts that the copy matches the original byte for byte, at and above the compacted revision.
 fn assert_equal(copy: &EventLog, index: &KeyIndex, writer: &Writer) {
     let state = copy.state();
     let from = (Revision(state.compacted.0.max(2) - 1), u32::MAX);

@@ -400,7 +400,7 @@ async fn excess_and_incompatible_readers_are_refused() {
     assert_eq!(ended, tonic::Code::Unavailable);
 }
 
-/// Exceeds the message limit of released versions, which got permanently stuck on such a row.
+/// A row size above the message limit of released versions, which got permanently stuck on such a row.
 const LARGE_BYTES: usize = 65 << 20;
 
 #[test]
@@ -447,8 +447,8 @@ fn users_and_roles_are_followed_however_large_they_are() {
     assert!(facts.iter().any(is_whole));
 }
 
-/// The first release needs the secrets, and relays forward them. A reader without the cluster ID is not part of the
-/// cluster.
+/// Readers that run the first release need the auth secrets, and relays forward them. A reader without the cluster ID
+/// is not part of the cluster, so it doesn't get them.
 #[test]
 fn only_nodes_that_need_auth_secrets_get_them() {
     let writer = Writer::new();

@@ -1,4 +1,4 @@
-//! Codec, pieces and assembly, without a connection.
+//! Tests encoding, splitting and reassembling frames, without a connection.
 
 use bytes::Bytes;
 use proptest::prelude::*;
