@@ -15,7 +15,7 @@ use tokio::net::{TcpStream, UdpSocket};
 /// The file that lists the system's name servers.
 const SETTINGS: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
-/// Size of the receive buffer. It exceeds any UDP response to a client that doesn't advertise a larger size.
+/// Size of the receive buffer. Our queries don't advertise support for large UDP responses, so every response fits.
 const DATAGRAM_BYTES: usize = 4096;
 
 /// The target of an SRV record.

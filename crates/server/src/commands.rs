@@ -1,4 +1,4 @@
-//! The subcommands other than `serve`, `status` and etcdctl's.
+//! All subcommands except `serve`, `status` and the etcdctl commands.
 
 pub(crate) mod bench;
 pub(crate) mod cells;

@@ -31,17 +31,18 @@ pub(crate) const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
 /// Default URL for other nodes.
 const PEER_URL_DEFAULT: &str = "http://localhost:2380";
 
-/// Bytes of recent frames that a relay keeps for its readers, as a member's tail does.
+/// Maximum size of the recent tail frames that a relay keeps for the nodes that follow it. Members keep a similar
+/// buffer.
 const RELAY_BYTES_MAX: usize = 64 << 20;
 
 /// Recommended maximum request size. Larger requests delay the ones queued after them.
 const REQUEST_BYTES_ADVISED: usize = 10 << 20;
 
-/// With a smaller raft log, the state would be flushed constantly.
+/// Minimum size of the raft log. A smaller log would force constant flushes of the state to disk.
 const RAFT_LOG_BYTES_MIN: u64 = 256 << 10;
 
-/// The memtable gets a fifth of this, 1 MiB, which is about the largest request. With less, every such request would
-/// cause a flush.
+/// Minimum cache size. The memtable gets a fifth of it (1 MiB), which is about the size of the largest request. With a
+/// smaller memtable, every such request would cause a flush.
 const CACHE_BYTES_MIN: usize = 5 << 20;
 
 /// The validated configuration of `tailwater serve`.
@@ -51,7 +52,7 @@ pub(crate) struct Config {
     pub(crate) roles: Roles,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
     pub(crate) upstream: Vec<String>,
-    /// The ranges that a fanout holds; empty for every key.
+    /// The key ranges that a fanout holds. Empty means all keys.
     pub(crate) ranges: Vec<KeyRange>,
     pub(crate) data_dir: PathBuf,
     pub(crate) wal_dir: Option<PathBuf>,
@@ -112,7 +113,7 @@ pub(crate) fn data_dir_of(flags: &Flags) -> PathBuf {
 /// Returns the peer URLs that this node advertises.
 ///
 /// # Errors
-/// One sentence that names the flag.
+/// Fails if a URL flag is invalid. The message names the flag.
 pub(crate) fn peer_urls_of(roles: Roles, flags: &Flags) -> Result<Vec<String>, String> {
     Ok(Urls::from_flags(roles, flags)?.peer_urls)
 }
@@ -120,7 +121,7 @@ pub(crate) fn peer_urls_of(roles: Roles, flags: &Flags) -> Result<Vec<String>, S
 /// Checks the flags that also have a deprecated name, without opening any files.
 ///
 /// # Errors
-/// One sentence that names the flag.
+/// Fails if a value is invalid. The message names the flag.
 pub(crate) fn check_renamed(flags: &Flags) -> Result<(), String> {
     time("corrupt-check-time", &flags.corrupt_check_time)?;
     time("warning-unary-request-duration", &flags.warning_unary_request_duration)?;
@@ -129,10 +130,10 @@ pub(crate) fn check_renamed(flags: &Flags) -> Result<(), String> {
 }
 
 impl Config {
-    /// Checks the flags.
+    /// Validates the flags and builds the configuration.
     ///
     /// # Errors
-    /// One sentence that names the flag and says what to change.
+    /// Fails if a flag is invalid or conflicts with another. The message names the flag and says what to change.
     pub(crate) fn from_flags(flags: &Flags) -> Result<Self, String> {
         let roles = Roles::parse(&flags.roles)?;
         let upstream = upstream(roles, flags)?;
@@ -377,7 +378,8 @@ impl Config {
     }
 }
 
-/// Skipping an entry on only one member would make the members diverge, so the flag requires a single-member cluster.
+/// Validates `--skip-unreadable-entries`. The flag requires a single-member cluster, because members would diverge if
+/// only one of them skipped a log entry.
 fn skip_unreadable_entries(flags: &Flags) -> Result<bool, String> {
     match flags.skip_unreadable_entries && !flags.force_new_cluster {
         true => Err("--skip-unreadable-entries needs --force-new-cluster: other members would not skip them".into()),
@@ -394,7 +396,7 @@ fn time(flag: &str, text: &str) -> Result<Duration, String> {
     duration::parse(text).map_err(|reason| format!("--{flag}: {reason}"))
 }
 
-/// Returns the upstreams of a node without a replica, in the order given.
+/// Returns the `--upstream` URLs of a fanout or gateway, in the order given.
 fn upstream(roles: Roles, flags: &Flags) -> Result<Vec<String>, String> {
     match (roles.is_member(), flags.upstream.is_empty()) {
         (true, true) if !flags.prefixes.is_empty() => {

@@ -104,7 +104,7 @@ pub(crate) struct DataDir {
     pub(crate) members: Vec<Member>,
     /// Whether the directory was already initialized before this start.
     pub(crate) is_existing: bool,
-    /// What this member promised its peers before the cell was founded.
+    /// The disk ID and the list of founders that this member reported to its peers before the cell was founded.
     pub(crate) told: Told,
     _lock: LockFile,
 }
@@ -113,7 +113,7 @@ pub(crate) struct DataDir {
 #[derive(Debug)]
 pub(crate) struct EmptyDir {
     pub(crate) path: PathBuf,
-    /// What this member has promised its peers so far.
+    /// The disk ID and the list of founders that this member has reported to its peers so far.
     pub(crate) told: Told,
     lock: LockFile,
 }
@@ -210,10 +210,10 @@ impl DataDir {
 }
 
 impl EmptyDir {
-    /// Records what this member reports to its peers from now on. Durable when it returns.
+    /// Records the disk ID and founders that this member will report to its peers. The record is durable on return.
     ///
     /// # Errors
-    /// The directory can't be written.
+    /// Fails if the directory can't be written.
     pub(crate) fn tell(&mut self, told: Told) -> Result<(), DataDirError> {
         let written = self.lock.write(told.clone()).and_then(|()| File::open(&self.path)?.sync_all());
         written.map_err(|reason| DataDirError::Unusable { path: self.path.display().to_string(), reason })?;
@@ -221,10 +221,10 @@ impl EmptyDir {
         Ok(())
     }
 
-    /// Initializes the directory for a member. Durable when it returns.
+    /// Initializes the directory for a member. The change is durable on return.
     ///
     /// # Errors
-    /// The directory can't be written.
+    /// Fails if the directory can't be written.
     pub(crate) fn begin(self, beginning: Beginning) -> Result<DataDir, DataDirError> {
         let Self { path, told, lock } = self;
         write(&path, &path.join(IDENTITY_FILE), &beginning)
@@ -239,7 +239,8 @@ pub(crate) fn has_member(path: &Path) -> anyhow::Error {
     occupied(path, IDENTITY_FILE)
 }
 
-/// Returns the error for a restore into a directory that contains `found`. The message starts like etcdutl's.
+/// Returns the error for a restore into a directory that already contains the entry `found`. The message starts with
+/// the same words as etcdutl's.
 fn occupied(path: &Path, found: &str) -> anyhow::Error {
     let path = path.display().to_string();
     anyhow::anyhow!("data-dir {path:?} not empty or could not be read: it holds {found:?}; change --data-dir")
@@ -283,7 +284,8 @@ fn is_fresh_volume(path: &Path) -> bool {
         .is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(|entry| belongs_to_volume(&entry.file_name()))))
 }
 
-/// Whether a fresh volume may have this entry: `lost+found`, or a hidden one such as `.snapshot` or `.zfs`.
+/// Whether a newly created volume may contain this entry: `lost+found`, or a hidden entry such as `.snapshot` or
+/// `.zfs`.
 fn belongs_to_volume(name: &OsStr) -> bool {
     name == LOST_AND_FOUND || name.as_encoded_bytes().starts_with(b".")
 }
@@ -294,7 +296,8 @@ fn is_segment(name: &str) -> bool {
     numbers.is_some_and(|(a, b)| [a, b].iter().all(|hex| hex.len() == 16 && u64::from_str_radix(hex, 16).is_ok()))
 }
 
-/// Whether the directory contains raft log segments. A subdirectory named `raft` could also belong to another program.
+/// Whether the directory contains raft log segments. A subdirectory named `raft` is not proof enough, because it could
+/// belong to another program.
 fn has_raft_log(path: &Path) -> bool {
     let files = fs::read_dir(path.join("raft")).into_iter().flatten().flatten();
     files.into_iter().any(|file| file.file_name().to_str().is_some_and(is_segment))

@@ -39,7 +39,7 @@ pub(crate) enum Asked {
 /// A configuration that is not accepted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
-    /// etcd's message.
+    /// The message that etcd logs in this case.
     message: &'static str,
     error: String,
     variable: String,

@@ -101,7 +101,7 @@ pub(crate) struct CellsFlags {
 
 /// The action that a command line asks for.
 pub(crate) enum Parsed {
-    /// `tailwater serve`, or this program under etcd's name.
+    /// `tailwater serve`, or this program run under the name `etcd`.
     Serve { flags: Box<Flags>, notes: Vec<Note>, as_etcd: bool },
     /// `tailwater status`.
     Status(StatusFlags),
@@ -154,7 +154,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
 /// Parses these arguments as flags of `tailwater serve`, ignoring the environment.
 ///
 /// # Errors
-/// The arguments are invalid.
+/// Fails if the arguments are invalid.
 pub(crate) fn serve_flags(arguments: &[String]) -> Result<Flags, String> {
     let command = Flags::augment_args(clap::Command::new("serve"));
     let line = std::iter::once("serve".to_owned()).chain(arguments.iter().cloned());
@@ -232,7 +232,8 @@ pub(crate) fn is_switch(name: &str) -> bool {
     arguments.any(|argument| argument.get_long() == Some(name) && argument.is_require_equals_set())
 }
 
-/// Parses a command line. `renamed` holds the flags that deprecated variables set, which have the lowest precedence.
+/// Parses a command line. `renamed` holds flags translated from deprecated environment variables. These flags have the
+/// lowest precedence.
 fn read(
     arguments: Vec<String>,
     renamed: &[String],
@@ -262,7 +263,7 @@ fn read(
     Ok(Cli::from_arg_matches(&matches)?.command)
 }
 
-/// Makes a switch accept all of Go's spellings, such as `1` and `True`.
+/// Makes a boolean flag accept all of Go's spellings, such as `1` and `True`.
 fn with_go_booleans(argument: clap::Arg) -> clap::Arg {
     match argument.is_require_equals_set() {
         true => argument.value_parser(|text: &str| etcd_name::boolean(text).ok_or("give true or false")),
@@ -270,7 +271,7 @@ fn with_go_booleans(argument: clap::Arg) -> clap::Arg {
     }
 }
 
-/// The flags that the environment sets. An empty variable counts as unset.
+/// Returns the flags set by environment variables. An empty variable counts as unset.
 fn from_environment(environment: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let command = Flags::augment_args(clap::Command::new("serve"));
     let names = command.get_arguments().filter_map(clap::Arg::get_long);
@@ -283,7 +284,8 @@ fn from_environment(environment: impl Fn(&str) -> Option<String>) -> Vec<String>
     set.collect()
 }
 
-/// Prints help, the version or a usage error. An invalid value gives one line and exit code 1; an unknown flag gives 2.
+/// Prints help, the version or a usage error. An invalid value produces a one-line message and exit code 1. An unknown
+/// flag produces exit code 2.
 #[expect(clippy::print_stderr, reason = "no log exists yet")]
 fn report(error: &clap::Error) -> ExitCode {
     match error.kind() {

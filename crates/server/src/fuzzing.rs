@@ -1,5 +1,5 @@
-//! Checks that must hold for flags, variables and configuration files, whatever they contain. The fuzz targets call them, and
-//! so do the tests that replay earlier findings.
+//! Checks the parsers of flags, environment variables and configuration files with arbitrary input. Used by the fuzz
+//! targets and by the tests that replay earlier findings.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{config, flags};
 /// Parses `text` as a duration and as a URL. Returns whether either succeeded.
 ///
 /// # Panics
-/// If a value changes when it is formatted and parsed again.
+/// Panics if a value changes when it is formatted and parsed again.
 #[must_use]
 pub fn value(text: &str) -> bool {
     let found = duration::parse(text);

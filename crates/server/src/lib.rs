@@ -35,7 +35,7 @@ use crate::node::host::{self, Ending};
 use crate::node::member::MemberNode;
 use crate::startup::{bootstrap, open_files, threads};
 
-/// Runs the command that the arguments and the environment name, and returns its exit code.
+/// Runs the command selected by the arguments and the environment, and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
     if let Some(code) = run_client() {
@@ -75,7 +75,7 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Runs a client command if the command line is etcdctl's. Such arguments may hold any bytes.
+/// Runs the command line as an etcdctl command, if it is one. The arguments of these commands need not be valid UTF-8.
 fn run_client() -> Option<ExitCode> {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();

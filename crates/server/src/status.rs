@@ -15,7 +15,7 @@ pub(crate) struct Status {
     /// The leader's ID, or empty if unknown.
     pub(crate) leader: String,
     pub(crate) term: u64,
-    /// The nodes that this node knows to be turned away, possibly including itself.
+    /// The nodes known to be excluded because their data differs or is missing. May include this node.
     #[serde(default)]
     pub(crate) turned_away: Vec<Away>,
 }
@@ -33,17 +33,17 @@ pub(crate) struct Away {
     pub(crate) reason: String,
     /// The last position in the node's data, or 0 if unknown.
     pub(crate) position: u64,
-    /// A node with the conflicting data.
+    /// The ID of a node whose data conflicts with the excluded node's data.
     pub(crate) other_id: String,
     pub(crate) other_name: String,
     pub(crate) other_position: u64,
-    /// Whether the side with the conflicting data keeps serving. If not, neither side does yet.
+    /// Whether the other side of the conflict keeps serving. If false, neither side is serving yet.
     pub(crate) other_goes_on: bool,
     /// When the conflict was detected, in seconds since 1970.
     pub(crate) since: u64,
 }
 
-/// A node as it describes itself, or the part that its source knows.
+/// A node's description. It comes from the node itself or, with fewer details, from the node that it follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Node {
     pub(crate) id: String,
@@ -87,7 +87,7 @@ pub(crate) struct MemberStatus {
     pub(crate) is_learner: bool,
 }
 
-/// Writes JSON on one line. Names come from other machines, and the reader may be at a terminal.
+/// Serializes to one line of JSON that is safe to print on a terminal, even though names come from other machines.
 pub(crate) fn json(told: &impl Serialize) -> String {
     let json = serde_json::to_string(told).expect("numbers and strings are JSON");
     without_controls(&json, &[]).into_owned()

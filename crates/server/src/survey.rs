@@ -56,7 +56,7 @@ pub(crate) struct Surveyed {
     pub(crate) is_learner: bool,
     /// Whether the node responded. If not, this entry is based on reports from other nodes.
     pub(crate) answered: bool,
-    /// Whether the cluster continues without this node because their data differs.
+    /// Whether the cluster continues without this node because the node's data has diverged.
     pub(crate) stands_aside: bool,
     /// Whether the node is known only from an earlier survey.
     #[serde(skip)]
@@ -138,7 +138,7 @@ pub(crate) struct Asking {
     pub(crate) prefers_peers: bool,
     /// Timeout for one node at one URL.
     pub(crate) patience: Duration,
-    /// Timeout for the whole survey. Nodes that haven't responded by then are shown as other nodes report them.
+    /// Timeout for the whole survey. For nodes that haven't responded by then, reports from other nodes are used.
     pub(crate) patience_in_all: Duration,
     pub(crate) nodes_max: usize,
 }
@@ -202,7 +202,7 @@ fn link(flags: &StatusFlags) -> LinkConfig {
 /// Queries the nodes at these client URLs, and every node that they report.
 ///
 /// # Errors
-/// None of the endpoints answers.
+/// Fails if none of the endpoints answers.
 async fn survey(endpoints: &[String], link: LinkConfig) -> Result<Survey, String> {
     let doors = endpoints.iter().map(|url| vec![Door::Client(url.clone())]).collect();
     let asking = Asking {
@@ -221,8 +221,8 @@ async fn survey(endpoints: &[String], link: LinkConfig) -> Result<Survey, String
     Err(format!("no endpoint answers; {}", reasons.join("; ")))
 }
 
-/// Queries the nodes at `doors`, the recently seen nodes in `lately`, and every node that they or `own` report. `own`
-/// is the status of the calling node.
+/// Queries the nodes at the URLs in `doors` and the recently seen nodes in `lately`. Also queries every node listed in
+/// a response or in `own`, which is the status of the calling node.
 pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, asking: &Asking) -> Survey {
     let until = Instant::now() + asking.patience_in_all;
     let mut answers = BTreeMap::<String, Status>::new();
@@ -342,8 +342,8 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
     Survey { cluster_id, leader, term, revision, format_level, nodes: in_tree_order(nodes), errors, turned_away }
 }
 
-/// Returns the node that this one follows: the second-to-last entry of its path, which starts at a member. A member's
-/// path contains only itself.
+/// Returns the ID of the node that `node` follows. This is the second-to-last entry of the path that leads from a
+/// member to `node`. A member's path contains only the member itself.
 fn parent_of(node: &Node) -> Option<String> {
     node.path.iter().rev().nth(1).cloned()
 }

@@ -71,7 +71,7 @@ impl LogConfig {
     /// Parses the logging flags and opens the log files.
     ///
     /// # Errors
-    /// One sentence that names the flag.
+    /// Fails if a logging flag is invalid or a log file can't be opened. The message names the flag.
     pub(crate) fn from_flags(flags: &Flags) -> Result<Self, String> {
         let format = match flags.log_format.as_deref() {
             None => None,
@@ -197,7 +197,7 @@ impl<S: Subscriber> Layer<S> for Lines {
     }
 }
 
-/// One event.
+/// One log event.
 struct Line {
     level: Level,
     ts: String,
@@ -318,7 +318,7 @@ fn timestamp(now: SystemTime) -> String {
 /// Installs the metrics recorder, with etcd's buckets for durations.
 ///
 /// # Errors
-/// Another recorder is installed.
+/// Fails if another recorder is installed.
 pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
     let buckets: Vec<f64> = (0..14).map(|exponent| 0.001 * f64::from(1 << exponent)).collect();
     // Range requests are faster than the other measured operations.

@@ -20,14 +20,14 @@ const TURNED_AWAY: &str = "tailwater_turned_away";
 
 /// A member whose data differs from that of the others.
 pub(crate) const OTHER_DATA: &str = "other_data";
-/// A member that may have lost entries, and doesn't vote until it has them.
+/// A member that may have lost raft log entries, and doesn't vote until it has recovered them.
 const LOST_ENTRIES: &str = "lost_entries";
 /// A member that can't start, because its data directory is empty.
 const EMPTY_DIRECTORY: &str = "empty_directory";
 /// A fanout that discarded its state and loaded its source's state instead.
 const OTHER_HISTORY: &str = "other_history";
 
-/// All kinds. Each is a value of the metric's label.
+/// All reasons for turning a node away. Each is a value of the metric's `kind` label.
 pub(crate) const KINDS: [&str; 4] = [OTHER_DATA, LOST_ENTRIES, EMPTY_DIRECTORY, OTHER_HISTORY];
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,7 +65,7 @@ impl Known {
     }
 }
 
-/// Whether a node that reports these values about itself stands aside: its data has diverged, and the cluster continues
+/// Whether a node's report about itself means that it stands aside: its data has diverged, and the cluster continues
 /// without it.
 pub(crate) fn stands_aside(kind: &str, other_goes_on: bool) -> bool {
     kind == OTHER_DATA && other_goes_on

@@ -73,7 +73,7 @@ struct Viewers {
     sampler: Option<JoinHandle<()>>,
 }
 
-/// An open page.
+/// A browser that has the cluster page open.
 struct Viewer {
     peer: Option<SocketAddr>,
     /// Whether the request arrived on the client port with an allowed host name.

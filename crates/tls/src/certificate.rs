@@ -1,4 +1,4 @@
-//! Reads the parts of a certificate that a handshake doesn't need.
+//! Parses the certificate fields that are needed beyond the TLS handshake, such as names and the serial number.
 
 use std::net::IpAddr;
 

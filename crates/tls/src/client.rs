@@ -1,4 +1,4 @@
-//! The dialing side of a handshake.
+//! The client side of a TLS handshake.
 
 use std::fmt;
 use std::io;
@@ -56,10 +56,10 @@ impl ClientTls {
         Self { config: Arc::new(config), state: Arc::default() }
     }
 
-    /// Reads the files.
+    /// Loads the TLS files to check that they are usable.
     ///
     /// # Errors
-    /// The files can't be used, or the configuration has conflicting options.
+    /// Fails if the files can't be used, or the configuration has conflicting options.
     pub fn check(&self) -> Result<(), TlsError> {
         self.current().map(drop)
     }
@@ -81,7 +81,7 @@ impl ClientTls {
     /// Performs the handshake. The server's certificate must be valid for `host`, a name or an IP address.
     ///
     /// # Errors
-    /// The handshake failed; the message gives the reason.
+    /// Fails if the handshake doesn't succeed. The message gives the reason.
     pub async fn connect(&self, host: &str, protocol: Protocol, stream: TcpStream) -> io::Result<Stream> {
         let stream = self.shake_hands(host, protocol, stream).await?;
         Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
@@ -107,7 +107,7 @@ impl ClientTls {
 /// Connects to a host name or IP address, with or without TLS. Sets `TCP_NODELAY`.
 ///
 /// # Errors
-/// The host is unreachable, or the handshake failed.
+/// Fails if the host is unreachable or the handshake doesn't succeed.
 pub async fn dial(host: &str, port: u16, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let stream = connect(bare, port).await?;

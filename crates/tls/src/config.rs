@@ -43,7 +43,7 @@ pub struct TlsConfig {
     pub trusted_ca_file: Option<PathBuf>,
     /// Requires client certificates. Without `trusted_ca_file`, they are verified against the system's CAs.
     pub client_cert_auth: bool,
-    /// A certificate revocation list, as DER or PEM. Its serial numbers are rejected.
+    /// A certificate revocation list, as DER or PEM. Certificates whose serial numbers are on the list are rejected.
     pub crl_file: Option<PathBuf>,
     /// Allowed common names for the other side; empty allows all. Mutually exclusive with `allowed_hostnames`.
     pub allowed_cns: Vec<String>,
@@ -51,7 +51,8 @@ pub struct TlsConfig {
     pub allowed_hostnames: Vec<String>,
     /// Whether a connection's source address must match its certificate. Default off.
     pub check_remote_address: bool,
-    /// This process generated its own certificate. Other nodes do the same, so their certificates can't be verified.
+    /// Whether this process generated its own certificate. If so, other nodes are assumed to do the same, and their
+    /// certificates can't be verified.
     pub is_self_signed: bool,
     /// The allowed TLS 1.2 cipher suites.
     pub cipher_suites: CipherSuites,
@@ -89,7 +90,7 @@ impl CipherSuites {
     /// not supported.
     ///
     /// # Errors
-    /// A name is unknown to etcd as well, or none of the named suites is supported.
+    /// Fails if a name is not one that etcd recognizes, or none of the named suites is supported.
     pub fn parse(names: &[String]) -> Result<(Self, Vec<String>), String> {
         if names.is_empty() {
             return Ok((Self(None), Vec::new()));
@@ -150,7 +151,7 @@ impl TlsVersions {
     /// Parses the flag values: "TLS1.2", "TLS1.3", or empty for no bound.
     ///
     /// # Errors
-    /// A version is unknown or the settings conflict. The message matches etcd's.
+    /// Fails if a version is unknown or the settings conflict. The message matches etcd's.
     pub fn parse(min: &str, max: &str, suites: &CipherSuites) -> Result<Self, String> {
         let number = |text: &str| match text {
             "TLS1.2" => Ok(12),

@@ -1,4 +1,4 @@
-//! Connecting to a name that may have several addresses, IPv6 and IPv4 (RFC 8305).
+//! Connects to a host name that may resolve to several IPv6 and IPv4 addresses (RFC 8305).
 
 use std::io;
 use std::net::SocketAddr;

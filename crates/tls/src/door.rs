@@ -67,8 +67,8 @@ impl Door {
     /// Accepts or rejects a connection, performing the TLS handshake if needed.
     ///
     /// # Errors
-    /// The connection was rejected and closed. [`Rejected::log_client`] and [`Rejected::log_peer`] log the reason as
-    /// etcd does.
+    /// Fails if the connection is rejected, in which case it is closed. [`Rejected::log_client`] and
+    /// [`Rejected::log_peer`] log the reason as etcd does.
     pub async fn accept(&self, stream: TcpStream, remote: SocketAddr) -> Result<Accepted, Rejected> {
         let Some(tls) = &self.tls else { return Ok(Accepted { stream: Stream::Plain(stream), peer: None }) };
         let entering = async {
@@ -95,7 +95,7 @@ impl Door {
     }
 }
 
-/// A new connection from a listener that hasn't passed through a `Door` yet.
+/// A new connection that hasn't yet been accepted or rejected by a `Door`.
 pub trait Arrival: AsFd + AsRawFd + Send + Sync + 'static {
     /// Passes the connection through `door`. Sets `TCP_NODELAY` on TCP connections.
     fn enter(self, door: &Door, remote: SocketAddr) -> impl Future<Output = Result<Accepted, Rejected>> + Send;
@@ -124,7 +124,7 @@ async fn in_time(
     entered.map_err(|refusal| Rejected::new(remote, refusal))
 }
 
-/// Waits for the first byte and checks it without consuming it.
+/// Waits for the first byte and returns whether it starts a TLS handshake. The byte is not consumed.
 async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0];
     Ok(stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE_RECORD)

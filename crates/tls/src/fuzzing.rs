@@ -1,5 +1,5 @@
-//! Checks that must hold when arbitrary bytes are parsed as certificates, keys or revocation lists. Used by the fuzz
-//! targets and by the tests that replay earlier findings.
+//! Checks the parsers of certificates, keys and revocation lists with arbitrary bytes. Used by the fuzz targets and by
+//! the tests that replay earlier findings.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ const HOSTS: [&str; 6] = ["a.example.com", "localhost", "10.0.0.1", "[::1]", "",
 /// Parses a certificate, and returns whether that succeeded.
 ///
 /// # Panics
-/// If the serial number has leading zeros, or the certificate is not valid for one of its own IP addresses.
+/// Panics if the serial number has leading zeros, or the certificate is not valid for one of its own IP addresses.
 #[must_use]
 pub fn certificate(der: &[u8]) -> bool {
     let Some(read) = PeerCertificate::read(der) else { return false };
@@ -27,7 +27,7 @@ pub fn certificate(der: &[u8]) -> bool {
 /// Parses the bytes as certificates, as a key and as a revocation list. Returns whether any of these succeeded.
 ///
 /// # Panics
-/// If a revoked serial number has leading zeros.
+/// Panics if a revoked serial number has leading zeros.
 #[must_use]
 pub fn files(bytes: &[u8]) -> bool {
     let path = Path::new("file");

@@ -9,7 +9,7 @@ use crate::{PeerCertificate, loopback};
 /// reverse DNS name that matches one of its wildcards.
 ///
 /// # Errors
-/// The address doesn't match. The message is the same as etcd's.
+/// Fails if the address doesn't match. The message is the same as etcd's.
 pub(crate) async fn check_address(certificate: &PeerCertificate, remote: IpAddr) -> Result<(), String> {
     let PeerCertificate { dns_names, ip_addresses, .. } = certificate;
     if dns_names.is_empty() && ip_addresses.is_empty() {
@@ -58,7 +58,7 @@ async fn name_of(address: IpAddr) -> Result<String, String> {
     asked.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// Whether `name` has one label more than `suffix`, and ends with it.
+/// Whether `name` consists of exactly one DNS label followed by `suffix`.
 fn is_directly_below(name: &str, suffix: &str) -> bool {
     let above = name.trim_end_matches('.').split_once('.').map(|(_, above)| above);
     above.is_some_and(|above| above.eq_ignore_ascii_case(suffix.trim_end_matches('.')))

@@ -1,4 +1,4 @@
-//! ECDSA on the curve P-521. Go supports this curve, so etcd's users have such keys, but ring doesn't.
+//! ECDSA on the curve P-521, which the `ring` crate doesn't support. Go supports it, so some etcd users have such keys.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,7 +18,8 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// Handshakes use the first one. Certificates may use any: OpenSSL signs with SHA-256 whatever the curve.
+/// One verifier per hash function. Handshakes use the first (SHA-512). Certificates may use any of them, because
+/// OpenSSL signs with SHA-256 regardless of the curve.
 static VERIFIERS: [&dyn SignatureVerificationAlgorithm; 3] = [
     &Verifier { id: alg_id::ECDSA_SHA512, hash: &digest::SHA512 },
     &Verifier { id: alg_id::ECDSA_SHA384, hash: &digest::SHA384 },
@@ -33,7 +34,7 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     }
 });
 
-/// Returns ring's provider, extended with P-521 keys and signatures.
+/// Returns the crypto provider based on `ring`, extended with P-521 keys and signatures.
 pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &Keys, ..default_provider() }
 }
@@ -60,7 +61,7 @@ impl SignatureVerificationAlgorithm for Verifier {
     }
 }
 
-/// Loads P-521 keys, and leaves all others to ring.
+/// Loads P-521 keys, and delegates all other keys to `ring`.
 #[derive(Debug)]
 struct Keys;
 

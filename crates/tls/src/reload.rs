@@ -14,21 +14,21 @@ type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 pub(crate) struct Reloading<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
-    /// Held while files are read, so that they are read once.
+    /// Locked during a reload, so that concurrent callers read the files only once.
     state: Mutex<State<T>>,
 }
 
 struct State<T> {
-    /// The files' stamps at the last load attempt.
+    /// The version stamp of each file at the last load attempt.
     stamps: Vec<Option<Stamp>>,
     value: Arc<T>,
 }
 
 impl<T> Reloading<T> {
-    /// Reads the files.
+    /// Loads the initial value from the files.
     ///
     /// # Errors
-    /// The files can't be used.
+    /// Fails if the files can't be used.
     pub(crate) fn new(
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,

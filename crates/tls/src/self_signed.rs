@@ -18,7 +18,7 @@ const EXPIRY_SECONDS_MAX: i64 = 253_402_300_799;
 /// valid from now for `years` years, for the given host names or addresses, and for both client and server use.
 ///
 /// # Errors
-/// The directory can't be written, or a host name is invalid.
+/// Fails if the directory can't be written, or a host name is invalid.
 pub fn self_signed(dir: &Path, hosts: &[String], years: u32) -> Result<(PathBuf, PathBuf), TlsError> {
     let (cert_file, key_file) = (dir.join("cert.pem"), dir.join("key.pem"));
     if cert_file.exists() && key_file.exists() {

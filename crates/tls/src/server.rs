@@ -1,4 +1,4 @@
-//! The listening side of a handshake.
+//! The server side of a TLS handshake.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -41,10 +41,10 @@ impl fmt::Debug for ServerTls {
 }
 
 impl ServerTls {
-    /// Reads the files.
+    /// Creates the acceptor and loads the TLS files.
     ///
     /// # Errors
-    /// The files can't be used, or the configuration has conflicting options.
+    /// Fails if the files can't be used, or the configuration has conflicting options.
     pub fn new(config: &TlsConfig) -> Result<Self, TlsError> {
         let files: Vec<PathBuf> = [&config.cert_file, &config.key_file, &config.trusted_ca_file, &config.crl_file]
             .into_iter()

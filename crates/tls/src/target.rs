@@ -69,7 +69,7 @@ impl Target {
     /// Connects to the server. Sets `TCP_NODELAY` on TCP connections.
     ///
     /// # Errors
-    /// The server is unreachable, the URL requires TLS but `tls` is `None`, or the handshake failed.
+    /// Fails if the server is unreachable, the URL requires TLS but `tls` is `None`, or the handshake doesn't succeed.
     pub async fn dial(&self, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
         if self.is_secure && tls.is_none() {
             return Err(io::Error::other("nothing is known about TLS here"));

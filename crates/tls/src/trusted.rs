@@ -38,7 +38,8 @@ impl Trusted {
     /// Re-verifies a certificate that rustls has rejected.
     ///
     /// # Errors
-    /// The original error if it still applies, or another problem with the certificate.
+    /// Fails if Go's rules also reject the certificate. Returns the original error if it still applies, or else the
+    /// newly found problem.
     pub(crate) fn judge_again(
         &self,
         refusal: Error,

@@ -23,7 +23,7 @@ pub(crate) struct Names {
 
 impl Names {
     /// # Errors
-    /// Both common names and host names are configured.
+    /// Fails if both common names and host names are configured.
     pub(crate) fn of(config: &TlsConfig) -> Result<Self, TlsError> {
         let (cns, hostnames) = (config.allowed_cns.clone(), config.allowed_hostnames.clone());
         if !cns.is_empty() && !hostnames.is_empty() {
@@ -57,7 +57,7 @@ impl Clients {
     /// Loads the trusted CAs.
     ///
     /// # Errors
-    /// The CA file can't be used, or the name rules conflict.
+    /// Fails if the CA file can't be used, or the name rules conflict.
     pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let (store, own) = roots(config.trusted_ca_file.as_ref())?;
         let builder = WebPkiClientVerifier::builder_with_provider(store.into(), provider.clone());
@@ -111,7 +111,7 @@ impl ClientCertVerifier for Clients {
 /// Verifies server certificates.
 #[derive(Debug)]
 pub(crate) struct Servers {
-    /// `None` if any certificate is accepted, as among nodes with self-signed certificates.
+    /// The trusted CAs. `None` if every certificate is accepted, as between nodes with self-signed certificates.
     authorities: Option<(Arc<WebPkiServerVerifier>, Trusted)>,
     names: Names,
     /// Algorithms for handshake signatures, which are always checked.
@@ -122,7 +122,7 @@ impl Servers {
     /// Loads the trusted CAs.
     ///
     /// # Errors
-    /// The CA file can't be used, or the name rules conflict.
+    /// Fails if the CA file can't be used, or the name rules conflict.
     pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let (names, algorithms) = (Names::of(config)?, provider.signature_verification_algorithms);
         if config.is_self_signed {

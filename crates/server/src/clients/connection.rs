@@ -26,7 +26,8 @@ use self::unread::Unread;
 use crate::clients::front::Front;
 use crate::clients::listener::Surface;
 
-/// HTTP/2 flow control windows: the unread bytes that a client may send per stream and per connection.
+/// HTTP/2 flow control windows: how many bytes a client may send before the server reads them, per stream and per
+/// connection.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// Timeout for the first bytes of a connection, which identify the protocol. grpc-go has the same limit.
@@ -40,7 +41,7 @@ const UNSENT_BYTES: u32 = 32 * 1024;
 /// Settings for client connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
-    /// Age at which a connection is shut down gracefully, with 10% jitter either way. Zero means never.
+    /// Age at which a connection is shut down gracefully, with a jitter of ±10%. Zero means never.
     pub(crate) age_max: Duration,
     /// How long calls may continue after the connection has reached `age_max`.
     pub(crate) age_grace: Duration,

@@ -1,4 +1,4 @@
-//! Routes requests from the listeners to the gateway. While there is no gateway, responds with the reason.
+//! Routes requests from the listeners to the gateway. While there is no gateway, rejects calls with an explanation.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,8 +25,8 @@ use crate::ui::{self, Surveying, Ui};
 const TEXT: &str = "text/plain; charset=utf-8";
 const NO_ROOM: &str = "tailwater: this node has no room for another connection; use another endpoint";
 
-/// Limits for the survey that `/ui` runs every second: the timeout per node, the total timeout, and the number of
-/// nodes.
+/// Limits for the cluster survey that `/ui` runs every second: the timeout per node, the total timeout, and the maximum
+/// number of nodes.
 const PATIENCE: Duration = Duration::from_millis(700);
 const PATIENCE_IN_ALL: Duration = Duration::from_millis(900);
 const NODES_MAX: usize = 256;
@@ -37,14 +37,14 @@ pub(crate) struct Front {
     gateway: Arc<RwLock<Option<Gateway>>>,
     /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
-    /// The HTTP rules of client ports while there is no gateway to apply them.
+    /// The HTTP access rules for client ports. Used while there is no gateway to enforce them.
     access: Arc<AccessControl>,
-    /// Responds while there is no gateway, which is always the case on a member that serves no clients.
+    /// Answers requests while there is no gateway. A member that serves no clients never has a gateway.
     plain: Arc<dyn Plain>,
     /// Whether new HTTP/2 connections are rejected.
     is_shut: Arc<AtomicBool>,
     description: Arc<OnceLock<Describe>>,
-    /// `--reported-version`.
+    /// The value of `--reported-version`.
     version: String,
     ui: Ui,
     metrics: PrometheusHandle,
@@ -62,7 +62,7 @@ pub(crate) trait Plain: Send + Sync {
     /// Returns the reason why this process is not ready, if any.
     fn unready(&self) -> Option<String>;
 
-    /// The problem, even if calls are still served.
+    /// Returns the reason why this process is unhealthy, if any. An unhealthy process may still serve calls.
     fn unhealthy(&self) -> Option<String> {
         self.unready()
     }
@@ -72,7 +72,7 @@ pub(crate) trait Plain: Send + Sync {
 }
 
 impl Front {
-    /// Creates a front without a gateway. The surveys for `/ui` run on `control`.
+    /// Creates a `Front` that has no gateway yet. The cluster surveys for `/ui` run on the `control` runtime.
     pub(crate) fn new(plain: Arc<dyn Plain>, metrics: PrometheusHandle, config: &Config, control: &Handle) -> Self {
         let gateway: Arc<RwLock<Option<Gateway>>> = Arc::default();
         let description = Arc::default();
@@ -97,7 +97,7 @@ impl Front {
     /// Starts serving `/status`.
     ///
     /// # Panics
-    /// If called twice.
+    /// Panics if called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> Description + Send + Sync + 'static) {
         assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");
     }
@@ -120,7 +120,7 @@ impl Front {
     /// Starts forwarding calls. JSON calls are also forwarded if `json` provides access rules for them.
     ///
     /// # Panics
-    /// If called twice.
+    /// Panics if called twice.
     pub(crate) fn forward(&self, forwarder: Forwarder, json: Option<AccessControl>) {
         assert!(self.forwarder.set((forwarder, json)).is_ok(), "a process forwards in one way");
     }
@@ -183,7 +183,7 @@ impl Front {
         self.serve_plain(request)
     }
 
-    /// Answers a client's request on a listener that serves either only gRPC or everything except gRPC.
+    /// Answers a request on a restricted listener: gRPC only if `grpc` is true, and everything except gRPC otherwise.
     pub(crate) async fn serve_one(&self, request: Request<Body>, grpc: bool) -> Response<Body> {
         if is_call(&request) == grpc {
             return self.serve(request).await;
@@ -243,8 +243,8 @@ impl Front {
         }
     }
 
-    /// Serves `/status` and `/ui`, which exist on every HTTP port. They include keys and client addresses only if the
-    /// caller is `admitted` and all admitted callers may read every key.
+    /// Serves `/status` and `/ui`, which exist on every HTTP port. Responses include keys and client addresses only if
+    /// `admitted` is true and every client of the API may read every key.
     fn overview(&self, request: &Request<Body>, admitted: bool) -> Option<Response<Body>> {
         match (request.method(), request.uri().path()) {
             // Clients other than browsers get the same response as from etcd.

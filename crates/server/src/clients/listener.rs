@@ -20,20 +20,22 @@ use crate::clients::connection::{ConnectionLimits, Draining, serve};
 use crate::clients::front::Front;
 use crate::config::{Listen, Place};
 
-/// Connections that may wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
-/// Kernel buffers of one connection, each way, until a connection is given its share.
+/// Initial size of a connection's kernel send and receive buffers, before the connection gets its share of the memory
+/// budget.
 const SOCKET_BUFFER_BYTES: usize = 128 * 1024;
 /// The idle time before the first TCP keepalive probe, and between probes. etcd uses the same.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
-/// Connections that a full client port keeps for probes, and how long each may take.
+/// Number of extra connections that a client port accepts for health probes once it has reached its connection limit,
+/// and how long each may stay open.
 const BRIEF_MAX: usize = 8;
 const BRIEF_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Binds a port or a socket in the file system.
 ///
 /// # Errors
-/// The address is in use or not local, or this user may not listen there.
+/// Fails if the address is in use or not local, or this user may not listen there.
 pub(crate) fn bind(listen: &Listen) -> anyhow::Result<Listener> {
     let (bound, place) = match &listen.place {
         Place::Port(address) => (bind_port(*address, listen.reuses_port).map(Listener::Port), address.to_string()),
@@ -53,7 +55,7 @@ pub(crate) fn bind(listen: &Listen) -> anyhow::Result<Listener> {
     })
 }
 
-/// `0.0.0.0` and `[::]` both mean all addresses of the machine, IPv4 and IPv6.
+/// Binds a TCP port. `0.0.0.0` and `[::]` both mean all addresses of the machine, IPv4 and IPv6.
 fn bind_port(address: SocketAddr, reuses_port: bool) -> std::io::Result<std::net::TcpListener> {
     let open = |address: SocketAddr| -> std::io::Result<std::net::TcpListener> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
@@ -80,16 +82,16 @@ fn bind_port(address: SocketAddr, reuses_port: bool) -> std::io::Result<std::net
     }
 }
 
-/// The services of a listener.
+/// The services that a listener offers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Surface {
     /// The etcd API, metrics and health.
     Client,
-    /// gRPC alone.
+    /// Only gRPC.
     Grpc,
-    /// All but gRPC.
+    /// Everything except gRPC.
     Http,
-    /// Metrics and health alone.
+    /// Only metrics and health.
     Metrics,
     /// Only metrics and health, on a client port that has reached its connection limit.
     Full,
@@ -132,10 +134,10 @@ impl Connections {
         Self { surface, ..self.clone() }
     }
 
-    /// Accepts until the server drains.
+    /// Accepts connections until the server starts draining.
     ///
     /// # Errors
-    /// The listener can't be used with this runtime.
+    /// Fails if the listener can't be used with this runtime.
     pub(crate) async fn accept(self, listener: Listener, door: Door) -> std::io::Result<()> {
         let caller = self.surface.caller();
         match listener {
@@ -170,15 +172,16 @@ impl Connections {
     }
 }
 
-/// Connections to a full client port.
+/// The extra connections of a client port that has reached its connection limit.
 ///
-/// A new one takes the place of the oldest. Probes ask as soon as they are connected, so the oldest are idle clients.
+/// When all slots are taken, a new connection replaces the oldest. Health probes send their request as soon as they
+/// connect, so the oldest connections belong to idle clients.
 #[derive(Default)]
 struct Brief(VecDeque<JoinHandle<Result<(), Elapsed>>>);
 
 impl Brief {
-    /// Returns once the place is free: a burst of clients would otherwise use up the file descriptors of probes before
-    /// the connections that it replaces are closed.
+    /// Adds a connection. If it replaces the oldest connection, waits for that one to close. Otherwise a burst of
+    /// clients could use up the file descriptors reserved for health probes.
     async fn add(&mut self, task: JoinHandle<Result<(), Elapsed>>) {
         self.0.retain(|task| !task.is_finished());
         if self.0.len() == BRIEF_MAX

@@ -41,7 +41,8 @@ pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
 /// Renders the flags, one per line.
 ///
 /// # Errors
-/// One sentence that says what to change.
+/// Fails if a URL, a resource or a `--cell` value is invalid, or a resource is listed twice. The message says what to
+/// change.
 fn render(servers: &str, cells: &[String]) -> Result<String, String> {
     let servers = urls(servers)?.join(",");
     let mut seen = BTreeSet::new();
@@ -61,7 +62,8 @@ fn render(servers: &str, cells: &[String]) -> Result<String, String> {
     Ok(format!("--etcd-servers={servers}\n--etcd-servers-overrides={}\n", overrides.join(",")))
 }
 
-/// `leases.coordination.k8s.io`, as kubectl names it, becomes `coordination.k8s.io/leases`.
+/// Converts a resource name from kubectl's form (`leases.coordination.k8s.io`) to kube-apiserver's form
+/// (`coordination.k8s.io/leases`).
 fn place(resource: &str) -> Result<String, String> {
     let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
     match resource.split_once('.') {

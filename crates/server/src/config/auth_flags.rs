@@ -8,14 +8,14 @@ use tailwater_gateway::{AuthConfig, JwtConfig, TokenConfig};
 use crate::config::duration;
 use crate::flags::Flags;
 
-/// The lifetime of a JSON web token without `ttl`.
+/// The lifetime of a JSON web token if the `ttl` option is not set.
 const JWT_TTL_DEFAULT: Duration = Duration::from_secs(300);
 const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 
 /// Checks the flags and reads the files that they name.
 ///
 /// # Errors
-/// One sentence that names the flag and says what is wrong.
+/// Fails if a flag is invalid or a key file is unusable. The message names the flag and says what is wrong.
 pub(crate) fn parse(flags: &Flags) -> Result<AuthConfig, String> {
     let ttl = Duration::from_secs(flags.auth_token_ttl.into());
     let token = token(&flags.auth_token, ttl).map_err(|reason| format!("--auth-token: {reason}"))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Parses a duration.
 ///
 /// # Errors
-/// One sentence that says what is expected.
+/// Fails if `text` is not a valid duration. The message says what is expected.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let wrong = || format!("{text:?} is not a duration; give a number with a unit, such as 5s, 10m or 1h30m");
     if text == "0" {

@@ -9,7 +9,7 @@ pub(crate) enum Roles {
     All,
     /// A member without an API for clients.
     Consensus,
-    /// A non-member that follows a tail and serves clients from memory.
+    /// A node that is not a member. It follows the tail (the stream of changes) and serves clients from memory.
     Fanout,
     /// A node without a store that forwards calls to members and fanouts.
     Gateway,
@@ -19,7 +19,7 @@ impl Roles {
     /// Parses a comma-separated list of roles in any order.
     ///
     /// # Errors
-    /// One sentence that names the flag and says what to change.
+    /// Fails if a role is unknown or the combination is not supported. The message says what to change.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut roles: Vec<&str> = text.split(',').map(str::trim).collect();
         roles.sort_unstable();
@@ -43,7 +43,7 @@ impl Roles {
         matches!(self, Self::All | Self::Fanout | Self::Gateway)
     }
 
-    /// Returns the names to announce.
+    /// Returns the role names that this node announces to other nodes.
     pub(crate) fn names(self) -> Vec<String> {
         let names: &[&str] = match self {
             Self::All => &["consensus", "fanout", "gateway"],
@@ -59,7 +59,7 @@ impl Roles {
 /// key.
 ///
 /// # Errors
-/// One sentence that names the flag and says what to change.
+/// Fails if the list contains an empty prefix.
 pub(crate) fn ranges(prefixes: &str) -> Result<Vec<KeyRange>, String> {
     if prefixes.is_empty() {
         return Ok(Vec::new());

@@ -35,7 +35,7 @@ impl TlsSides {
     /// Parses the flags without opening any files.
     ///
     /// # Errors
-    /// The flags are invalid. The message matches etcd's.
+    /// Fails if the flags are invalid. The message matches etcd's.
     pub(crate) fn from_flags(
         flags: &TlsFlags,
         data_dir: &Path,
@@ -114,7 +114,7 @@ impl TlsSides {
     /// Generates any self-signed certificates, and warns about settings that have no effect.
     ///
     /// # Errors
-    /// The certificates can't be written, or the TLS files for connecting to peers are unusable.
+    /// Fails if the certificates can't be written, or the TLS files for connecting to peers are unusable.
     pub(crate) fn prepare(&self) -> anyhow::Result<()> {
         if !self.unserved_suites.is_empty() {
             tracing::warn!(cipher_suites = self.unserved_suites.join(","), "ignoring unsupported cipher suites");
@@ -174,7 +174,7 @@ impl TlsSides {
     }
 }
 
-/// A secure URL needs a certificate.
+/// Checks that a certificate is configured for the URLs that use TLS.
 fn check_certificates(
     client: &TlsConfig,
     peer: &TlsConfig,

@@ -51,7 +51,7 @@ impl Listen {
 
 /// The URLs that this node listens on and advertises.
 pub(crate) struct Urls {
-    /// Comma-separated, as in the flag. Empty means no listener.
+    /// The client URLs to listen on, separated by commas as in the flag. Empty means no listener.
     pub(crate) listen_clients: String,
     pub(crate) client_urls: Vec<String>,
     pub(crate) listen_peers: String,
@@ -60,7 +60,7 @@ pub(crate) struct Urls {
 
 impl Urls {
     /// # Errors
-    /// One sentence that names the flag.
+    /// Fails if a URL flag is invalid. The message names the flag.
     pub(crate) fn from_flags(roles: Roles, flags: &Flags) -> Result<Self, String> {
         let or = |given: &Option<String>, default: &str| given.clone().unwrap_or_else(|| default.to_owned());
         let listen_clients =
@@ -110,7 +110,7 @@ pub(crate) fn authority(url: &str) -> Option<(bool, &str)> {
 /// Parses a comma-separated list of URLs and sorts it.
 ///
 /// # Errors
-/// One sentence that names the flag.
+/// Fails if a URL is invalid. The message names the flag.
 pub(crate) fn parse(flag: &str, text: &str) -> Result<Vec<String>, String> {
     let mut urls: Vec<String> = text.split(',').map(|url| with_small_scheme(url.trim())).collect();
     for url in &urls {
@@ -138,7 +138,7 @@ pub(crate) fn parse(flag: &str, text: &str) -> Result<Vec<String>, String> {
 /// Parses listen URLs and resolves their host names. An empty string means no listeners.
 ///
 /// # Errors
-/// One sentence that names the flag.
+/// Fails if a URL is not a valid listen address. The message names the flag.
 pub(crate) fn listens(flag: &'static str, text: &str) -> Result<Vec<Listen>, String> {
     let mut found = Vec::<Listen>::new();
     if text.is_empty() {

@@ -1,4 +1,4 @@
-//! Lets only the owner read the data, which holds every Secret of a Kubernetes cluster.
+//! Makes the data readable only by its owner, because it may include every Secret of a Kubernetes cluster.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -18,8 +18,8 @@ pub(crate) fn keep_new_files_private() {
 }
 
 /// Removes group and world access from files that earlier versions created. A data directory with unrelated files may
-/// be a volume or a home directory. In that case only our own files are changed, and the directory itself just causes a
-/// warning, as in etcd.
+/// be a volume or a home directory. In that case only our own files are changed, and loose permissions on the directory
+/// itself only cause a warning, as in etcd.
 pub(super) fn close(data_dir: &Path) {
     let mut is_shared = false;
     for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
@@ -41,7 +41,8 @@ fn is_ours(name: &str) -> bool {
     is_written_here(name) || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES].contains(&name)
 }
 
-/// Has no effect if another user owns the file, as on some volumes. This process then relies on the group permissions.
+/// Removes group and world access from one path. Has no effect if another user owns the file, as on some volumes. This
+/// process then relies on the group permissions.
 pub(super) fn close_one(path: &Path) {
     if let Some(mode) = mode_of(path).filter(|mode| mode & OTHERS != 0) {
         fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)).ok();

@@ -1,5 +1,5 @@
-//! The `LOCK` file. A process must hold the lock on it to use the data directory. The file also records what the member
-//! promised its peers before the cell was founded.
+//! The `LOCK` file. A process must lock this file to use the data directory. The file also records the disk ID and the
+//! list of founders that the member reported to its peers before the cell was founded.
 //!
 //! Each line is JSON, `{"told":{"disk":"<hex>","founders":[{"name":"…","id":"<hex>","disk":"<hex>"}]},"check":"<hex>"}`, with
 //! `check` as in `IDENTITY`. The last line wins. Older versions lock the same file and truncate it.
@@ -48,7 +48,7 @@ impl LockFile {
     /// Opens and locks the file. Returns `None` if another process holds the lock.
     ///
     /// # Errors
-    /// The file can't be opened or read.
+    /// Fails if the file can't be opened or read.
     pub(crate) fn open(directory: &Path) -> std::io::Result<Option<Self>> {
         let path = directory.join(LOCK_FILE);
         let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
@@ -72,15 +72,15 @@ impl LockFile {
     }
 
     /// # Errors
-    /// The file is corrupt.
+    /// Fails if the file is corrupt.
     pub(crate) fn told(&self) -> Result<&Told, &str> {
         self.told.as_ref().map_err(String::as_str)
     }
 
-    /// Appends what this member reports to its peers from now on. Durable when it returns.
+    /// Appends the disk ID and founders that this member will report to its peers. The record is durable on return.
     ///
     /// # Errors
-    /// The write failed. The caller must not report `told` to any peer.
+    /// Fails if the file can't be written. The caller must then not report `told` to any peer.
     pub(crate) fn write(&mut self, told: Told) -> std::io::Result<()> {
         let founder = |founder: &Founder| StoredFounder {
             name: founder.name.clone(),
@@ -102,7 +102,7 @@ impl LockFile {
 /// Interprets the result of `try_lock`: true if this process got the lock, false if another process holds it.
 ///
 /// # Errors
-/// The file system doesn't support locks.
+/// Fails if the file system doesn't support locks.
 fn is_free(locked: Result<(), TryLockError>) -> std::io::Result<bool> {
     match locked {
         Ok(()) => Ok(true),

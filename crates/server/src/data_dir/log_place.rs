@@ -16,7 +16,7 @@ use super::{access, belongs_to_volume, is_segment};
 const LOG: &str = "raft";
 /// The new symlink, before it is renamed to `raft`.
 const NEXT: &str = "raft.next";
-/// The previous log, until it is removed.
+/// Name of the old log after a move, until it is removed.
 const LAST: &str = "raft.last";
 /// Marker file in the target directory during a move. It names the data directory whose log is being copied.
 const MARK: &str = "MOVING";
@@ -24,7 +24,7 @@ const MARK: &str = "MOVING";
 /// Moves the raft log of a locked data directory to `place`.
 ///
 /// # Errors
-/// `place` is unusable. The message suggests a fix.
+/// Fails if `place` is unusable. The message suggests a fix.
 pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     let unusable = || format!("--wal-dir: {} can't be used", place.display());
     let data_dir = data_dir.canonicalize()?;
@@ -76,7 +76,8 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     finish(&last, &mark)
 }
 
-/// Removes the previous log, then the mark. A symlink's target is kept, because it may be the root of a volume.
+/// Removes the old log, then the marker file. If the old log is a symlink, its target directory is kept, because it may
+/// be the root of a volume.
 fn finish(last: &Path, mark: &Path) -> anyhow::Result<()> {
     if last.is_symlink() {
         remove(last)?;
@@ -90,7 +91,8 @@ fn finish(last: &Path, mark: &Path) -> anyhow::Result<()> {
     remove(mark)
 }
 
-/// Whether an interrupted move of `log` may have written `file`. The log may have dropped segments since.
+/// Whether `file` may be left over from an interrupted move of `log`. Some of the copied segments may no longer exist
+/// in the log.
 fn is_left_by_move(file: &Path, log: &Path) -> bool {
     let name = file.file_name().and_then(|name| name.to_str());
     name.is_some_and(|name| name == MARK || is_segment(name) || log.join(name).is_file())
@@ -101,7 +103,7 @@ fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Lists all entries except the volume's own.
+/// Lists a directory's entries, except those that come with the volume, such as `lost+found`.
 fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries: io::Result<Vec<_>> = fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect();
     let is_ours = |path: &PathBuf| path.file_name().is_some_and(|name| !belongs_to_volume(name));
@@ -191,7 +193,7 @@ mod tests {
         }
     }
 
-    /// Every start with `--wal-dir` used to delete `raft.last`.
+    /// Regression test: every start with `--wal-dir` used to delete `raft.last`.
     #[test]
     fn an_operators_copies_of_the_log_are_left_alone() {
         for name in [NEXT, LAST] {

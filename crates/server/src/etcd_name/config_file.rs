@@ -46,7 +46,7 @@ pub(crate) struct FileFlags {
 /// Parses a file. Keys are case-insensitive. An empty value means the default.
 ///
 /// # Errors
-/// The file is not valid YAML, or contains an unsupported value.
+/// Fails if the file is not valid YAML, or contains an unsupported value.
 pub(crate) fn read(file: &[u8]) -> Result<FileFlags, String> {
     let mut found = FileFlags::default();
     let entries = match yaml::load(file)? {

@@ -1,4 +1,4 @@
-//! etcd's flags, of 3.5 to 3.7: what they take, and what they mean here.
+//! The flags of etcd 3.5 to 3.7: the value that each one takes, and how Tailwater handles it.
 
 use self::Kind::{Bool, Choice, Duration, Gates, Int, Text, Uint, Urls};
 use self::Meaning::{As, Nothing, Ours, Refused};
@@ -11,27 +11,27 @@ pub(super) enum Kind {
     Int,
     Uint,
     Duration,
-    /// URLs of listeners or of this member, separated by commas.
+    /// Listen URLs or advertised URLs, separated by commas.
     Urls,
     Choice(&'static [&'static str]),
-    /// name=bool, separated by commas.
+    /// Feature gates as `name=bool` pairs, separated by commas.
     Gates,
 }
 
-/// The meaning of a flag here.
+/// How Tailwater handles an etcd flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
     /// Maps to our flag of the same name, if this build has one.
     Ours,
-    /// Maps to our flag of this name.
+    /// Maps to our flag with the given name.
     As(&'static str),
-    /// Accepted without effect. The log gives this reason once.
+    /// Accepted but ignored. The given reason is logged once.
     Nothing(&'static str),
-    /// Refused with this reason, unless the value is one of those listed.
+    /// Rejected with the given reason, unless the flag's value is in the given list.
     Refused(&'static [&'static str], &'static str),
 }
 
-/// A flag.
+/// One of etcd's flags.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
     pub(super) name: &'static str,

@@ -7,7 +7,7 @@ use crate::config::duration;
 /// Checks that `text` is a valid value for a flag of this kind.
 ///
 /// # Errors
-/// Returns what Go prints after "invalid value … for flag …: ".
+/// Fails if the value is invalid. The error is the text that Go prints after "invalid value … for flag …: ".
 pub(super) fn check(kind: Kind, text: &str) -> Result<(), String> {
     let parsed = |is_right: bool| if is_right { Ok(()) } else { Err("parse error".to_owned()) };
     match kind {
@@ -36,7 +36,7 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 /// Parses a list of feature gates and their values.
 ///
 /// # Errors
-/// A gate is unknown to etcd or has no valid value.
+/// Fails if a gate is unknown to etcd or has no valid value.
 pub(super) fn gates(text: &str) -> Result<Vec<(&'static str, bool)>, String> {
     let mut set = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {

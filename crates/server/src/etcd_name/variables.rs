@@ -1,11 +1,12 @@
-//! The `ETCD_*` variables that match no flag of `tailwater serve`. Renamed ones are translated, and the others produce
-//! a warning. None of them prevents a start, because releases that ignored them did start.
+//! Handles `ETCD_*` variables that match no flag of `tailwater serve`. Variables of renamed flags are translated, and
+//! the others produce a warning. None of them prevents startup, because earlier releases ignored them and started
+//! normally.
 
 use super::table::{self, Kind, Meaning};
 use super::{Note, OTHER_VARIABLES, flag_of, gates, is_ours};
 
-/// Returns the flags that these variables stand for, and the notes to log. `check` is called with the flags so far
-/// after each variable; if it rejects them, that variable is ignored.
+/// Translates the variables into flags, and also returns notes to log. After each variable, `check` validates the flags
+/// collected so far. If the check fails, that variable is ignored.
 pub(crate) fn translate(
     environment: &[(String, String)],
     check: impl Fn(&[String]) -> Result<(), String>,

@@ -20,7 +20,7 @@ pub(super) enum Value {
 /// Reads the first document of a file.
 ///
 /// # Errors
-/// The encoding or the YAML syntax is invalid.
+/// Fails if the encoding or the YAML syntax is invalid.
 pub(super) fn load(file: &[u8]) -> Result<Value, String> {
     let text = decode(file)?;
     let mut loader = YamlLoader::<Yaml<'_>>::default();
@@ -74,7 +74,8 @@ fn value(node: &Yaml<'_>) -> Result<Value, String> {
     })
 }
 
-/// Applies a `<<` key. As in etcd, merged entries replace those above them, and the first mapping of a list wins.
+/// Applies a YAML merge key (`<<`). As in etcd, merged entries override entries that appear earlier in the mapping. If
+/// a list of mappings is merged, the first one takes precedence.
 fn merge(map: &mut Vec<(String, Value)>, merged: Value) -> Result<(), String> {
     match merged {
         Value::Map(entries) => entries.into_iter().for_each(|(key, value)| set(map, key, value)),

@@ -1,4 +1,4 @@
-//! A copy of the environment, which may hold any bytes.
+//! A copy of the environment variables, which are not necessarily valid UTF-8.
 
 use std::collections::BTreeMap;
 

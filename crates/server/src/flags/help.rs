@@ -57,7 +57,8 @@ pub(super) fn render(command: &clap::Command) -> String {
     text
 }
 
-/// The placeholder for a flag's value, from the last word of its name. A switch needs one only when it is on by default.
+/// Returns the placeholder for a flag's value, based on the last word of the flag's name. A boolean flag has a
+/// placeholder only if it is on by default.
 fn placeholder(name: &str, argument: &clap::Arg) -> String {
     let is_on = argument.get_default_values().first().is_some_and(|value| value == "true");
     match name.rsplit('-').next() {
@@ -67,7 +68,7 @@ fn placeholder(name: &str, argument: &clap::Arg) -> String {
     }
 }
 
-/// Returns a flag's description with its default appended, unless the description already states a more helpful one.
+/// Returns a flag's description with the default value appended, unless the description already explains the default.
 fn description(argument: &clap::Arg) -> String {
     let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
     let default = argument.get_default_values().first().and_then(|value| value.to_str()).unwrap_or_default();

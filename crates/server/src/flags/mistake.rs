@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Shorter input is too ambiguous for a suggestion.
+/// Minimum input length for a suggestion. Shorter input is too ambiguous.
 const WORD_MIN: usize = 3;
 
 /// Returns the name that was probably meant: the closest by edit distance, or else the only one that contains all words

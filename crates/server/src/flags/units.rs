@@ -28,7 +28,7 @@ const DECIMALS_MAX: usize = 6;
 /// Parses a size such as `8589934592` or `8GiB` into bytes.
 ///
 /// # Errors
-/// The value is malformed or too large.
+/// Fails if the value is malformed or too large.
 pub(super) fn size<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
     if let Ok(bytes) = text.parse() {
         return Ok(bytes);
@@ -54,7 +54,7 @@ fn bytes(text: &str) -> Option<u64> {
 /// Parses a duration such as `100` or `100ms` into milliseconds.
 ///
 /// # Errors
-/// The value is malformed, too large, or not a whole number of milliseconds.
+/// Fails if the value is malformed, too large, or not a whole number of milliseconds.
 pub(super) fn milliseconds(text: &str) -> Result<u32, String> {
     count(text, Duration::from_millis(1), "milliseconds")
 }
@@ -62,7 +62,7 @@ pub(super) fn milliseconds(text: &str) -> Result<u32, String> {
 /// Parses a duration such as `300` or `5m` into seconds.
 ///
 /// # Errors
-/// The value is malformed, too large, or not a whole number of seconds.
+/// Fails if the value is malformed, too large, or not a whole number of seconds.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     count(text, Duration::from_secs(1), "seconds")
 }

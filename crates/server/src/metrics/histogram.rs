@@ -1,5 +1,5 @@
-//! Histograms that are aggregated elsewhere. They reach the recorder as counters, because its own histograms accept
-//! only individual samples.
+//! Histograms that are aggregated outside the metrics recorder. They are recorded as counters, because the recorder's
+//! histograms accept only individual samples.
 
 use std::fmt::Write as _;
 

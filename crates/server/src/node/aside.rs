@@ -1,5 +1,6 @@
-//! A member stands aside when its log has diverged from that of a cell that keeps running without it. Clients and
-//! fanouts must not see data that only this member has, so they are rejected until the other side is gone.
+//! A member "stands aside" (stops serving) when its log has diverged from the log of a cell that keeps running without
+//! it. Clients and fanouts must not see data that only this member has, so their requests are rejected for as long as a
+//! member with different data is the leader.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The error message that clients get.
 pub(crate) const REASON: &str = "the data of this member differs from that of its cluster, which goes on without it";
 
-/// Polls forever whether this member must stand aside. Each change is sent to `told` after it has taken effect for
-/// clients.
+/// Periodically checks whether this member must stand aside. Each change is published on the `told` channel after it
+/// has taken effect for clients. Never returns.
 pub(crate) async fn watch(
     consensus: Consensus,
     tail: TailService,

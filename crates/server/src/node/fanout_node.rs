@@ -34,7 +34,7 @@ const NOT_LIVE: &str = "tailwater: no live tail from any upstream";
 
 /// Interval for checking the tail.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
-/// A tail that was silent for this many election timeouts is not live.
+/// The tail stream no longer counts as live after this many election timeouts without a message.
 const SILENT_TIMEOUTS_MAX: u32 = 3;
 
 /// The components of a fanout process.
@@ -80,7 +80,7 @@ impl FanoutNode {
     /// Binds the ports; nothing is served yet.
     ///
     /// # Errors
-    /// A port is taken.
+    /// Fails if a port is taken.
     pub(crate) fn build(config: &Config) -> anyhow::Result<Self> {
         let host = Host::bind(config)?;
         let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
@@ -105,7 +105,7 @@ impl FanoutNode {
     /// Serves until a signal arrives or the cluster is replaced by another one.
     ///
     /// # Errors
-    /// This node could not start or continue serving.
+    /// Fails if this node can't start or continue serving.
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             tokio::select! {
@@ -135,7 +135,7 @@ impl FanoutNode {
         }
     }
 
-    /// Keeps discovering the replicas that hold the keys that this node doesn't.
+    /// Continuously discovers other replicas, so that this node can forward requests for keys outside its own ranges.
     async fn forward_rest(&self, started: &Started, upstream: &Upstream, found: &Found) {
         match &started.forwarder {
             Some(forwarder) => {
@@ -345,8 +345,8 @@ impl FanoutNode {
 }
 
 /// Whether a fanout has been out of date for too long. `silence` is the time since the last message from its source,
-/// and `core_age` is the age of the latest news from the leader. The age is ignored while there is no leader: the tail
-/// itself reports that state, and it is no reason to send clients elsewhere.
+/// and `core_age` is the age of the latest update from the leader. `core_age` is ignored while there is no leader: the
+/// tail stream already reports a missing leader, and that is no reason to send clients to another node.
 fn is_cut_off(silence: Duration, core_age: Duration, is_leaderless: bool, silence_max: Duration) -> bool {
     silence >= silence_max || (core_age >= silence_max && !is_leaderless)
 }

@@ -1,4 +1,4 @@
-//! A process without a store: one stable address in front of replicas that come and go.
+//! A gateway process. It has no store, and provides one stable address for a changing set of replicas.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl GatewayNode {
     /// Binds the ports; nothing is served yet.
     ///
     /// # Errors
-    /// A port is taken.
+    /// Fails if a port is taken.
     pub(crate) fn build(config: &Config) -> anyhow::Result<Self> {
         let host = Host::bind(config)?;
         // The recorder must exist before the forwarder registers its metrics.
@@ -68,7 +68,7 @@ impl GatewayNode {
     /// Serves until a signal arrives or the cluster is replaced by another one.
     ///
     /// # Errors
-    /// A listener is unusable, signal handlers can't be installed, or the upstreams belong to two clusters.
+    /// Fails if a listener is unusable, signal handlers can't be installed, or the upstreams belong to two clusters.
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             tokio::select! {
@@ -103,7 +103,8 @@ impl GatewayNode {
         }
     }
 
-    /// Starts serving `/status`, which combines this node's state with the cluster as other nodes describe it.
+    /// Starts serving `/status`, which combines this node's state with the cluster description received from other
+    /// nodes.
     fn describe_with(&self, cluster: Arc<Mutex<Option<Description>>>) {
         let (announced, forwarder) = (self.announced.clone(), self.forwarder.clone());
         self.front.describe_with(move || {

@@ -24,15 +24,15 @@ use crate::clients::listener::{Connections, Surface, bind};
 use crate::config::{Config, Listen, PEER_FLAG, explain};
 use crate::startup::welcome;
 
-/// On shutdown, connections are drained this far apart on average, but all within one second.
+/// Average delay between draining one connection and the next on shutdown. The delays add up to at most one second.
 const DRAIN_STEP: Duration = Duration::from_millis(10);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Sockets and runtimes.
 pub(crate) struct Host {
-    /// Bound before anything else starts, so that a port conflict is reported first.
+    /// Listeners for clients. They are bound before anything else starts, so that a port conflict is reported first.
     client_listeners: Vec<Bound>,
-    /// Listeners for everything that is not gRPC; empty if the client listeners serve it too.
+    /// Listeners for everything except gRPC. Empty if the client listeners serve all requests.
     http_listeners: Vec<Bound>,
     metrics_listeners: Vec<Bound>,
     limits: ConnectionLimits,
@@ -45,7 +45,8 @@ pub(crate) struct Host {
     /// A small runtime for signals, member publication, compaction and metrics, so that they never queue behind client
     /// requests.
     pub(crate) control: Runtime,
-    /// The runtime for client connections. At worst, a burst of them takes CPU time from the write plane.
+    /// The runtime for client connections. A burst of connections can affect the write plane only by competing for CPU
+    /// time.
     pub(crate) clients: Runtime,
 }
 
@@ -53,7 +54,7 @@ impl Host {
     /// Binds the ports for clients and metrics; nothing is accepted yet.
     ///
     /// # Errors
-    /// A port is taken, or no thread can be started.
+    /// Fails if a port is taken, or no thread can be started.
     pub(crate) fn bind(config: &Config) -> anyhow::Result<Self> {
         Ok(Self {
             client_listeners: bind_all(&config.client_listens, &config.tls.client)?,
@@ -72,7 +73,7 @@ impl Host {
     /// Starts accepting clients and probes.
     ///
     /// # Errors
-    /// A listener can't be used.
+    /// Fails if a listener can't be used.
     pub(crate) fn listen(&self, front: &Front) -> anyhow::Result<()> {
         let connections =
             Connections::new(front.clone(), self.limits, self.draining.subscribe(), self.connections.clone());
@@ -150,7 +151,7 @@ pub(crate) struct Bound {
 /// Starts accepting connections from other nodes.
 ///
 /// # Errors
-/// The system has no file descriptors left.
+/// Fails if the system has no file descriptors left.
 pub(crate) fn serve_nodes(server: &PortServer, listeners: &[Bound], runtime: &Handle) -> std::io::Result<()> {
     for Bound { listener, door } in listeners {
         runtime.spawn(report_end(server.clone().serve(listener.try_clone()?, door.clone())));
@@ -161,7 +162,7 @@ pub(crate) fn serve_nodes(server: &PortServer, listeners: &[Bound], runtime: &Ha
 /// Binds each address. Loads the TLS files if any address uses TLS.
 ///
 /// # Errors
-/// An address is in use or doesn't belong to this machine, or the TLS files are unusable.
+/// Fails if an address is in use or doesn't belong to this machine, or the TLS files are unusable.
 pub(crate) fn bind_all(listens: &[Listen], tls: &TlsConfig) -> anyhow::Result<Vec<Bound>> {
     let is_secure = listens.iter().any(|listen| listen.is_secure);
     let server = match is_secure {
@@ -193,7 +194,7 @@ pub(crate) enum Ending {
 /// Waits for SIGTERM or SIGINT.
 ///
 /// # Errors
-/// The signal handlers can't be installed.
+/// Fails if the signal handlers can't be installed.
 pub(crate) async fn told_to_end() -> anyhow::Result<Ending> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -205,8 +206,8 @@ pub(crate) async fn told_to_end() -> anyhow::Result<Ending> {
     Ok(Ending::Signal(kind.as_raw_value()))
 }
 
-/// Exits without running exit handlers; everything that needs closing is already closed. Otherwise a thread that is
-/// still reading the database could access destroyed objects and crash the process.
+/// Exits without running exit handlers. The handlers could destroy objects while a thread is still reading the
+/// database, which would crash the process. Everything that needs closing is already closed.
 pub(crate) fn end_at_once(status: i32) -> ! {
     std::io::stdout().flush().ok();
     signal_hook::low_level::exit(status)

@@ -29,10 +29,11 @@ use crate::peers::upstream::TELL_INTERVAL;
 use crate::startup::first_start;
 use crate::telemetry;
 
-/// Delay between attempts to publish this member while there is no leader.
+/// Delay between attempts to publish this member's name and client URLs while there is no leader.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
-/// Smaller values stay in memory, because replacing them with a reference to the log would save too little.
+/// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would
+/// save too little memory.
 const UNREAD_VALUE_BYTES_MIN: usize = 128;
 
 /// Explains why the write plane can't start, and suggests a fix if one is known.
@@ -77,9 +78,9 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
 pub(crate) struct MemberNode {
     config: Config,
     identity: Identity,
-    /// Tasks that track which nodes are turned away and whether this member must stand aside.
+    /// Tasks that track which nodes are excluded because of their data, and whether this member must stop serving.
     _watching: [AbortOnDropHandle<()>; 2],
-    /// Whether this member stands aside and therefore rejects clients.
+    /// Whether this member rejects clients because its data has diverged from the cluster's ("stands aside").
     stands_aside: watch::Receiver<bool>,
     /// Keeps the data directory locked.
     _data_dir: DataDir,
@@ -97,12 +98,12 @@ pub(crate) struct MemberNode {
 }
 
 impl MemberNode {
-    /// Opens the storage, starts the planes and serves the other members, but not yet clients. Blocks until this member
-    /// has a history, either from its data directory or from the newly founded cell. Returns `None` if this member has
-    /// been removed from the cluster.
+    /// Opens the storage, starts the write and read planes, and serves the other members, but not yet clients. Blocks
+    /// until this member has a history ID, either from its data directory or from the newly founded cell. Returns
+    /// `None` if this member has been removed from the cluster.
     ///
     /// # Errors
-    /// A port is taken, the storage can't be used, or this member may not start in an empty directory.
+    /// Fails if a port is taken, the storage can't be used, or this member may not start in an empty directory.
     pub(crate) fn build(config: &Config, data_dir: Locked) -> anyhow::Result<Option<Self>> {
         let host = Host::bind(config)?;
         let peer_listeners = bind_all(&config.peer_listens, &config.tls.peer)?;
@@ -192,7 +193,7 @@ impl MemberNode {
     /// Serves until a signal arrives, this member is removed from the cluster, or the write plane stops.
     ///
     /// # Errors
-    /// The write plane failed, or this member could not start serving.
+    /// Fails if the write plane stops with an error, or this member can't start serving.
     pub(crate) fn run(&self) -> anyhow::Result<Ending> {
         self.host.control.block_on(async {
             let serving = async {
@@ -229,8 +230,8 @@ impl MemberNode {
         })
     }
 
-    /// Joins the cluster. A member that stands aside can't join yet, so it starts listening early to report the reason
-    /// to clients and probes. Returns whether it is already listening.
+    /// Joins the cluster. A member whose data has diverged can't join yet, so it starts listening early to report the
+    /// reason to clients and probes. Returns whether the member is already listening.
     async fn join_or_say_why_not(&self) -> anyhow::Result<bool> {
         let mut joining = pin!(self.join());
         let mut stands_aside = self.stands_aside.clone();
@@ -250,7 +251,7 @@ impl MemberNode {
         self.host.listen(&self.front)
     }
 
-    /// Waits for the state and a leader, and publishes this member.
+    /// Waits until the state is loaded and there is a leader, then publishes this member's name and client URLs.
     async fn join(&self) -> anyhow::Result<()> {
         if let Some((fanout, _)) = &self.read {
             fanout.ready().await;

@@ -4,8 +4,8 @@ use tailwater_model::{Member, MemberId};
 
 use crate::config::lead_to_same;
 
-/// Returns a warning if this member's flags and the member list have different peer URLs. Running members still reach
-/// it, because it has sent them its address, but fanouts and new members don't.
+/// Returns a warning if this member's flags and the member list have different peer URLs. Running members can still
+/// reach this member, because it has sent them its address. Fanouts and new members can't.
 ///
 /// `urls` must be sorted. May block on DNS lookups.
 pub(crate) fn outdated(own: MemberId, members: &[Member], urls: &[String]) -> Option<String> {
@@ -22,7 +22,7 @@ pub(crate) fn outdated(own: MemberId, members: &[Member], urls: &[String]) -> Op
     })
 }
 
-/// Returns the warning for a member that can reach its peers, although none of them can reach it at `tried`.
+/// Returns the warning for a member that can reach its peers, while none of them can reach it at the URLs in `tried`.
 pub(crate) fn unreached(own: MemberId, members: &[Member], tried: &[String]) -> String {
     format!(
         "this member reaches others, but none of them reaches it at {}: if it has another address now, run {}, or correct \

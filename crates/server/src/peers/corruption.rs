@@ -1,6 +1,6 @@
 //! Checks that all members hold the same data by comparing their hashes at one revision. Each member checks at startup,
 //! and the leader repeats the check every `--corrupt-check-time`. The leader raises a CORRUPT alarm for each member
-//! that disagrees, which blocks writes.
+//! that disagrees. The alarm blocks writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl CorruptionCheck {
     /// serve.
     ///
     /// # Errors
-    /// This member disagrees with most of its peers, or its storage can't be read.
+    /// Fails if this member disagrees with most of its peers, or its storage can't be read.
     pub(crate) async fn at_start(&self) -> anyhow::Result<()> {
         let Some(findings) = self.compare().await? else { return Ok(()) };
         let others = self.others().len();
@@ -127,8 +127,8 @@ impl CorruptionCheck {
         None
     }
 
-    /// Raises CORRUPT for the minority, as etcd does. If most members disagree with the leader, that is the leader
-    /// itself.
+    /// Raises a CORRUPT alarm for the members in the minority, as etcd does. If most members disagree with the leader,
+    /// the alarm names the leader itself.
     async fn alarm(&self, findings: Findings) {
         for member in findings.corrupt(self.consensus.member_id()) {
             tracing::error!(member = format!("{:x}", member.0), "members disagree about the data; raising CORRUPT");

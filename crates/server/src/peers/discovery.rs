@@ -62,7 +62,7 @@ struct Discovery {
     link: LinkConfig,
     /// Peer URLs of the members, so that the cluster can still be found when all upstreams are gone.
     members: BTreeSet<String>,
-    /// Nodes of other clusters refuse to answer.
+    /// The expected cluster ID. Nodes of other clusters reject the queries.
     cluster_id: u64,
 }
 
@@ -71,7 +71,7 @@ struct Discovery {
 struct Seen {
     /// Nodes that described themselves, by ID.
     described: BTreeMap<u64, NodeDescription>,
-    /// Nodes as described by the node that they follow, by ID.
+    /// Downstream nodes, as described by their sources, keyed by ID.
     followers: BTreeMap<u64, NodeDescription>,
     members: BTreeSet<String>,
     /// The best description of the cluster, and its rank.
@@ -139,7 +139,8 @@ impl Seen {
     }
 
     /// Returns the nodes that serve clients from a local store. A node without a peer URL can't be queried, so its
-    /// source's description is used. It counts as ready, because a node that follows a tail has loaded its state.
+    /// description comes from the node that it follows. Such a node counts as ready, because a node follows the tail
+    /// only after loading its state.
     fn replicas(self) -> Vec<ReplicaInfo> {
         let mut followers = self.followers;
         followers.retain(|id, follower| !self.described.contains_key(id) && follower.peer_urls.is_empty());

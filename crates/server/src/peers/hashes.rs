@@ -16,8 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the store hash from the first node that provides one.
 ///
 /// # Errors
-/// No node provides a hash, or the revision is compacted. The latter is not retried, because all nodes compact the same
-/// revisions.
+/// Fails if no node provides a hash, or the revision is compacted. A compacted revision is not retried on other nodes,
+/// because all nodes compact the same revisions.
 pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig, at: Revision) -> Result<StoreHash, HashFailed> {
     let (directory, link) = (directory.as_ref(), &link);
     let question = |url: String| async move { fetch_hash_kv(&url, directory.cluster_id(), at, TIMEOUT, link).await };

@@ -1,7 +1,7 @@
-//! Sends a request that any node can answer to one node after another.
+//! Tries a request on one node after another. Used for requests that any node can answer.
 //!
-//! These requests are expensive, so only one node works on a request at a time. Cheap, overlapping probes choose that
-//! node, so that a frozen one doesn't cost a whole timeout.
+//! These requests are expensive, so only one node works on a request at a time. That node is chosen by sending cheap
+//! probes, which may overlap, so that a frozen node doesn't delay the request by a whole timeout.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// tried first: it forwards requests, and may be the only reachable node.
 ///
 /// # Errors
-/// Returns the first error for which `is_final` is true, or else the last error.
+/// Fails if no node succeeds. Returns the first error for which `is_final` is true, or else the last error.
 pub(crate) async fn ask<A, F: Future<Output = Result<A, HashFailed>>>(
     directory: &Directory,
     link: &LinkConfig,
@@ -52,7 +52,8 @@ pub(crate) async fn ask_among<A, F: Future<Output = Result<A, HashFailed>>>(
     Err(failed)
 }
 
-/// Removes the URL whose probe ends first, and returns it unless it is unreachable. The last URL needs no probe.
+/// Probes `urls` and removes the URL whose probe finishes first. Returns that URL unless it is unreachable. If only one
+/// URL is left, it is returned without a probe.
 async fn take_next(urls: &mut Vec<String>, cluster_id: u64, link: &LinkConfig) -> Result<String, HashFailed> {
     if urls.len() == 1 {
         return Ok(urls.remove(0));

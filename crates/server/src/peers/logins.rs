@@ -1,5 +1,5 @@
-//! Logins at nodes that hold only placeholders (marks) for the auth secrets. A member or relay that has the secrets
-//! checks the credentials for them.
+//! Handles logins on nodes that hold only placeholders for the auth secrets. Such a node asks a member or relay that
+//! has the real secrets to check the credentials.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn preferred(known: Vec<Member>, seen: &ReadSnapshot) -> Vec<Member> {
 /// Tries one node after another until one of them can check the client's credentials.
 ///
 /// # Errors
-/// All nodes failed. Returns the last failure as an error for the client.
+/// Fails if no node can check the credentials. The last failure is returned as an error for the client.
 pub(crate) async fn ask(
     seen: Arc<ReadSnapshot>,
     directory: Arc<Directory>,

@@ -1,4 +1,4 @@
-//! A placeholder source for a member that has no history yet.
+//! A placeholder tail source for a member that has no history to serve yet.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,10 +18,10 @@ pub(crate) struct PeerServer {
 }
 
 impl PeerServer {
-    /// Adds both services to `port`, and accepts connections on `runtime`.
+    /// Adds the tail and write plane services to `port`, and accepts connections on `runtime`.
     ///
     /// # Errors
-    /// A listener can't be used.
+    /// Fails if a listener can't be used.
     pub(crate) fn start(
         port: PeerPort,
         write: WriteService,

@@ -35,20 +35,20 @@ pub(crate) struct PeerSide {
     runtime: Runtime,
     version: String,
     link: LinkConfig,
-    /// The part of the description that is known from the start.
+    /// The part of this member's description that is known at startup.
     announced: NodeDescription,
     /// The peer URLs of the members when the data directory was created.
     first_peer_urls: Vec<String>,
-    /// How this member first started. The current state is filled in for each response.
+    /// Information about this member's first start. Each response combines it with the member's current state.
     standing: Standing,
     served: parking_lot::Mutex<Option<PeerServer>>,
-    /// Set once this member has a history.
+    /// The local source of the tail. Set once this member has a history to serve.
     source: Arc<OnceLock<LocalSource>>,
     /// Set once this member's fanout has started, if it has one.
     fanout: Arc<OnceLock<Fanout>>,
-    /// Members that don't take part because of their data.
+    /// Members that are excluded from the cluster because their data differs or is missing.
     turned_away: Known,
-    /// Members with empty directories that asked this one.
+    /// Members with empty data directories that have queried this member.
     askers: Arc<Askers>,
 }
 
@@ -56,7 +56,7 @@ impl PeerSide {
     /// Starts the runtime, but serves nothing yet.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// Fails if no thread can be started.
     pub(crate) fn new(config: &Config, data_dir: &DataDir) -> anyhow::Result<Self> {
         let identity = data_dir.identity;
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("peers").enable_all().build()?;
@@ -89,7 +89,7 @@ impl PeerSide {
         })
     }
 
-    /// Periodically checks which members are turned away. Never returns.
+    /// Periodically checks which members are excluded because their data differs or is missing. Never returns.
     pub(crate) fn watch_turned_away(&self, consensus: &Consensus) -> impl Future<Output = ()> + Send + 'static {
         let (peers, directory) = (self.peers.clone(), self.directory());
         let known = (self.turned_away.clone(), self.askers.clone());
@@ -104,7 +104,7 @@ impl PeerSide {
     /// Starts accepting connections and passing raft messages to `consensus`.
     ///
     /// # Errors
-    /// A listener can't be used.
+    /// Fails if a listener can't be used.
     pub(crate) fn serve(&self, consensus: &Consensus, listeners: Vec<Bound>) -> anyhow::Result<()> {
         self.peers.attach(Arc::new(consensus.clone()));
         let write =
@@ -155,7 +155,7 @@ impl PeerSide {
         service
     }
 
-    /// Returns the service that answers members with empty directories.
+    /// Returns the service that answers queries from members with empty data directories.
     fn standing_service(&self, consensus: &Consensus) -> StandingService {
         let (standing, consensus, source) = (self.standing.clone(), consensus.clone(), self.source.clone());
         let (committed_at_start, askers) = (OnceLock::new(), self.askers.clone());
@@ -184,7 +184,7 @@ impl PeerSide {
         }
     }
 
-    /// Returns a function that describes this member and its readers.
+    /// Returns a function that describes this member and the nodes that read its tail.
     pub(crate) fn description(&self, consensus: &Consensus) -> impl Fn() -> Description + Send + Sync + 'static {
         let describer = self.describer(consensus);
         let readers = self.served.lock().as_ref().map(|server| server.tail.topology().clone()).unwrap_or_default();
@@ -211,7 +211,7 @@ impl PeerSide {
         self.peers.active()
     }
 
-    /// Returns a function that gives advice if this member reaches the others but none of them reaches it.
+    /// Returns a function that produces a warning if this member can reach its peers but no peer can reach it.
     pub(crate) fn unreached(&self) -> impl Fn() -> Option<String> + Send + 'static {
         let (peers, own) = (self.peers.clone(), self.peers.greeter().member_id());
         move || {
@@ -221,7 +221,7 @@ impl PeerSide {
         }
     }
 
-    /// Ends links and streams.
+    /// Closes the connections and streams to other nodes.
     pub(crate) fn stop(&self) {
         self.peers.stop();
         let Some(server) = self.served.lock().take() else { return };
@@ -241,7 +241,7 @@ struct Describer {
 }
 
 impl Describer {
-    /// Describes the node, without listing its readers.
+    /// Describes this node, without listing the nodes that read its tail.
     fn describe(&self) -> Description {
         let (status, source) = (self.consensus.status(), self.source.get());
         let node = NodeDescription {
@@ -265,7 +265,8 @@ impl Describer {
     }
 }
 
-/// Reports this member's contact with the cell. The age is zero while it knows a leader, and grows after that.
+/// Returns a function that reports how recently this member was in contact with the cell. The reported age is zero
+/// while the member knows a leader. Otherwise it is the time since the leader was found to be missing.
 fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
     let own = consensus.member_id();
     let lost = parking_lot::Mutex::new(None::<Instant>);
@@ -283,7 +284,7 @@ fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
     }
 }
 
-/// Copies the state of another member whenever the replica asks for it.
+/// Copies the state of another member whenever the local replica requests a copy.
 async fn catch_up(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig) {
     let mut wanted = consensus.catch_up_wanted();
     loop {

@@ -1,4 +1,5 @@
-//! The services that a fanout offers to nodes that follow it: its tail, and the way to the leader.
+//! The services that a fanout offers to nodes that follow it: streaming its tail, and forwarding requests to the
+//! leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +22,18 @@ use crate::turned_away::Known;
 #[derive(Clone)]
 pub(crate) struct Describer {
     pub(crate) announced: NodeDescription,
-    /// The peer URLs of the first members, as its upstreams named them.
+    /// The peer URLs of the cluster's initial members, as reported by this fanout's upstreams.
     pub(crate) first_peer_urls: Vec<String>,
     pub(crate) fanout: Fanout,
     pub(crate) remote: Arc<RemoteSource>,
     /// Whether this fanout currently serves clients.
     pub(crate) is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Lists this fanout for a while after it has discarded its state.
+    /// The list of turned-away nodes. This fanout appears in it for a while after discarding its state.
     pub(crate) turned_away: Known,
 }
 
 impl Describer {
-    /// Describes the node, without listing its readers.
+    /// Describes this node, without listing the nodes that read its tail.
     pub(crate) fn describe(&self) -> Description {
         let snapshot = self.fanout.snapshot();
         let CoreWord { path, age, .. } = self.word();
@@ -56,7 +57,8 @@ impl Describer {
         }
     }
 
-    /// Reports this fanout's contact with the cell. Before the first contact, the age is the maximum.
+    /// Reports how recently this fanout was in contact with the cell. Before the first contact, the reported age is the
+    /// largest possible value.
     fn word(&self) -> CoreWord {
         let age = Duration::from_secs(u64::from(u32::MAX));
         let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
@@ -67,7 +69,7 @@ impl Describer {
 /// Serves the listeners on `runtime`. Without listeners, no node can follow this fanout.
 ///
 /// # Errors
-/// A listener can't be used.
+/// Fails if a listener can't be used.
 pub(crate) fn serve(
     describer: Describer,
     router: Router,

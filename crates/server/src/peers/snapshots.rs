@@ -36,7 +36,7 @@ pub(crate) fn elsewhere(directory: Arc<Directory>, link: LinkConfig) -> Snapshot
 /// Returns a snapshot stream from the first node that provides one.
 ///
 /// # Errors
-/// All nodes failed. Returns the last failure as an error for the client.
+/// Fails if no node provides a snapshot. The last failure is returned as an error for the client.
 pub(crate) async fn ask(directory: Arc<Directory>, link: LinkConfig) -> Result<SnapshotPieces, Fault> {
     let (directory, link) = (directory.as_ref(), &link);
     let question = |url: String| async move {

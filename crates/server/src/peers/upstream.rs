@@ -38,7 +38,7 @@ impl Upstream {
     /// Asks all upstreams until it is clear which cluster they belong to.
     ///
     /// # Errors
-    /// Two clusters answer.
+    /// Fails if the upstreams that respond belong to two different clusters.
     pub(crate) async fn find(&self) -> Result<Found, TwoClusters> {
         let mut told: Option<Instant> = None;
         loop {
@@ -69,10 +69,10 @@ impl Upstream {
     /// Returns once the upstreams belong to a different cluster than `found`, for example after a restore with a new
     /// `--initial-cluster-token`. This process must restart to follow the new cluster.
     ///
-    /// While `is_followed` reports a live tail, polling pauses once all upstreams have responded.
+    /// Once all upstreams have responded, polling pauses for as long as `is_followed` reports a live tail stream.
     ///
     /// # Errors
-    /// Two different clusters respond in two consecutive checks.
+    /// Fails if two different clusters respond in two consecutive checks.
     pub(crate) async fn moved(&self, found: &Found, is_followed: impl Fn() -> bool) -> Result<(), TwoClusters> {
         let (mut is_complete, mut is_refused, mut is_told) = (found.is_complete, false, false);
         loop {
@@ -115,8 +115,8 @@ impl Upstream {
         }
     }
 
-    /// Evaluates the responses. If `needs_names` is true for the verdict, resolves all host names and evaluates them
-    /// again.
+    /// Evaluates the responses. If `needs_names` returns true for the verdict, resolves all host names and evaluates
+    /// the responses again.
     async fn judge(&self, answers: &[Answer], needs_names: impl Fn(&Verdict) -> bool) -> Result<Verdict, TwoClusters> {
         let verdict = judge(&self.urls, answers, &Places::new())?;
         if !needs_names(&verdict) {

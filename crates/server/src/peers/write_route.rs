@@ -1,4 +1,4 @@
-//! The write plane of a node without a replica, which routes requests through its upstream to the leader.
+//! The write plane of a node without a replica. It routes requests through the node's upstream to the leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -16,7 +16,7 @@ use crate::telemetry::{self, LogConfig};
 /// all founding members are known.
 ///
 /// # Errors
-/// The flags contradict each other, or the members can't be found.
+/// Fails if the flags contradict each other, or the members can't be found.
 pub(crate) fn find(flags: &mut Flags) -> Result<(), String> {
     let DiscoveryFlags { discovery_srv, discovery_endpoints, discovery_token, .. } = &flags.discovery;
     let (is_in_dns, is_registered) = (!discovery_srv.is_empty(), !discovery_endpoints.is_empty());

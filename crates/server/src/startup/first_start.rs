@@ -35,20 +35,20 @@ const TELL_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_TELL: Duration = Duration::from_secs(3);
 /// Timeout for notifying the peers that this member was refused.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long peers have to disconnect when the waiting port closes.
+/// How long peers have to disconnect when the temporary peer server (`WaitingPort`) closes.
 const GRACE: Duration = Duration::from_millis(200);
 
 /// The error message that other nodes get until this member is running.
 const NO_GROUP: &str = "this member waits for the others to found their cluster";
 
-/// Serves the peer port until the member is running and takes over.
+/// A temporary server that answers on the peer port until the member is running.
 pub(crate) struct WaitingPort {
     server: PortServer,
     handle: Handle,
 }
 
 impl WaitingPort {
-    /// Stops serving, so that the member can use the listeners. Blocks.
+    /// Stops serving, so that the member can use the listeners. Blocks the calling thread.
     pub(crate) fn close(self) {
         self.handle.block_on(self.server.stop(GRACE));
     }
@@ -58,7 +58,7 @@ impl WaitingPort {
 /// initialized. Otherwise waits until the cell has been founded or joined.
 ///
 /// # Errors
-/// This member is not allowed to start. The message suggests a fix.
+/// Fails if this member is not allowed to start. The message suggests a fix.
 pub(crate) fn begin(
     locked: Locked,
     config: &Config,
@@ -103,7 +103,7 @@ struct Starting {
     asker: Arc<Mutex<Asker>>,
 }
 
-/// The state that the waiting port reports.
+/// The state that the temporary peer server reports to other members.
 type Shown = Arc<Mutex<Standing>>;
 
 impl Starting {
@@ -123,7 +123,7 @@ impl Starting {
         Ok((shown, WaitingPort { server, handle: handle.clone() }))
     }
 
-    /// Makes `told` durable before any peer can see it.
+    /// Saves the disk ID and founders in `told` durably, before any peer can see them.
     fn tell(&mut self, told: Told) -> anyhow::Result<()> {
         self.empty.tell(told.clone())?;
         self.core.on_written(told);
@@ -172,8 +172,8 @@ impl Starting {
         }
     }
 
-    /// Notifies the peers that this member can't start, so that they can report it to operators. The reason is in this
-    /// member's log.
+    /// Notifies the peers that this member can't start, so that they can report the problem to operators. The reason is
+    /// in this member's log.
     async fn tell_refused(&self, link: &LinkConfig) {
         let asker = Asker { start: Start::Refused, ..self.asker.lock().clone() };
         let urls = self.core.nodes().flatten();
@@ -204,7 +204,7 @@ fn tell(waits: &Waits) {
     }
 }
 
-/// Polls one node on all of its URLs until the receiver of `words` is dropped.
+/// Polls one node on all of its URLs until the receiver of the `words` channel is dropped.
 async fn ask(urls: Vec<String>, asker: Arc<Mutex<Asker>>, link: LinkConfig, words: mpsc::Sender<(Vec<String>, Word)>) {
     let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     loop {
@@ -250,8 +250,8 @@ async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, S
     Ok(Word::Running(Box::new(Running { founders, is_caught_up, group })))
 }
 
-/// Sets this member's URLs in the list to `own` if they differ but resolve to the same addresses, such as a host name
-/// and its IP address. May block on DNS lookups.
+/// Replaces this member's URLs in `members` with `own` if both resolve to the same addresses, as a host name and its IP
+/// address do. May block on DNS lookups.
 fn as_named(mut members: Vec<Member>, own: Vec<String>) -> Vec<Member> {
     for member in &mut members {
         member.peer_urls.sort();

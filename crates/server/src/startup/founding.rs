@@ -14,7 +14,7 @@ use crate::startup::ids;
 /// Validates the flags. `peer_urls` are this member's advertised URLs, sorted.
 ///
 /// # Errors
-/// One sentence that names the flag and says what to change.
+/// Fails if the flags are invalid or inconsistent. The message names the flag and says what to change.
 pub(crate) fn from_flags(flags: &Flags, peer_urls: &[String]) -> Result<Founding, String> {
     let joins = match flags.initial_cluster_state.as_str() {
         "new" => false,
@@ -47,7 +47,7 @@ pub(crate) fn from_flags(flags: &Flags, peer_urls: &[String]) -> Result<Founding
     Ok(Founding { members, identity: Identity { member_id, cluster_id: ids::cluster_id(&ids) }, joins })
 }
 
-/// Finds this member's URLs in the list.
+/// Finds this member's URLs in `--initial-cluster`.
 fn own_urls<'a>(
     flags: &Flags,
     named: &'a BTreeMap<String, Vec<String>>,

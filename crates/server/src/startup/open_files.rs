@@ -1,4 +1,4 @@
-//! The limit of open files, which sockets count against too.
+//! Raises and checks the limit on open files. Sockets also count toward this limit.
 
 use anyhow::ensure;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -24,7 +24,7 @@ pub(crate) fn raise_limit() -> u64 {
 /// Raises the limit for a server.
 ///
 /// # Errors
-/// The limit is still too low to run a server.
+/// Fails if the limit is still too low to run a server.
 pub(crate) fn prepare() -> anyhow::Result<()> {
     let limit = raise_limit();
     ensure!(

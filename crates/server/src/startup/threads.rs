@@ -8,13 +8,13 @@ use parking_lot::RwLock;
 
 use crate::config::roles::Roles;
 
-/// Enough for a thread that only waits.
+/// Stack size of the trial threads, which do nothing but wait.
 const STACK_BYTES: usize = 64 << 10;
 
 /// Tries to start as many threads as a server with these roles needs.
 ///
 /// # Errors
-/// The thread limit is too low.
+/// Fails if the thread limit is too low.
 pub(crate) fn prepare(roles: Roles) -> anyhow::Result<()> {
     // These are in addition to one client thread per CPU.
     let own = match roles {

@@ -8,7 +8,7 @@ use crate::ui;
 /// The default endpoint of the client commands.
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 
-/// Returns the welcome message, or `None` if a program is reading stderr.
+/// Returns the welcome message, or `None` if stderr is not a terminal or a log format was requested.
 pub(crate) fn text(config: &Config) -> Option<String> {
     config.log.is_for_a_person().then(|| render(config))
 }
@@ -59,7 +59,7 @@ fn reached(listen: &Listen, config: &Config) -> String {
     }
 }
 
-/// The options that a command needs to find this server.
+/// Returns the options that a client command needs to reach this server.
 fn options(listen: &Listen, config: &Config) -> String {
     let url = reached(listen, config);
     match listen.is_secure {

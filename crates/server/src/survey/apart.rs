@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use crate::status::{Away, Status};
 use crate::turned_away;
 
-/// Whether the node that sent this status stands aside. If so, its leader and revisions refer to diverged data.
+/// Whether the node that sent this status has stopped serving because its data has diverged. If so, the leader and
+/// revisions that it reports refer to the diverged data.
 pub(super) fn stands_aside(status: &Status) -> bool {
     let mut own = status.turned_away.iter().filter(|away| away.id == status.node.id);
     own.any(|away| turned_away::stands_aside(&away.kind, away.other_goes_on))
 }
 
-/// Returns one entry per excluded node. Several nodes may report the same one. Reports that name the other side are
-/// preferred, then the earliest.
+/// Returns one entry per excluded node. If there are several reports about a node, prefers those that name the other
+/// side of the conflict, and among them the earliest.
 pub(super) fn gather(answers: &BTreeMap<String, Status>) -> Vec<Away> {
     let mut all: Vec<&Away> = answers.values().flat_map(|status| &status.turned_away).collect();
     all.sort_by_key(|away| (away.other_name.is_empty(), away.since, &away.reason, &away.other_name));
@@ -29,7 +30,7 @@ impl Away {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
 
-    /// Describes the positions of both sides, and which side continues.
+    /// Describes the log positions of both sides of the conflict, and which side keeps serving.
     pub(crate) fn sides(&self) -> String {
         let other = if self.other_name.is_empty() { &self.other_id } else { &self.other_name };
         let positions = match (self.position, self.other_position, &**other) {

@@ -141,7 +141,8 @@ fn table_shows_when_the_leader_was_elected() {
     assert!(render(&survey).starts_with("cluster 7, leader n1 since 2026-09-21 14:13:20 UTC, revision 9\n"));
 }
 
-/// Responses from a cluster whose member 2 stands aside with a higher term and revision. Both members report this.
+/// Builds responses from a cluster in which member 2 has diverged, with a higher term and revision, and has stopped
+/// serving. Both members report the conflict.
 fn answers_with_one_aside() -> BTreeMap<String, Status> {
     let mut answers = answers();
     let away = Away {

@@ -21,7 +21,7 @@ const COMPRESSED: &str = ".gz";
 /// Pattern of the timestamp in file names. A zero matches any digit.
 const FORM: &str = "0000-00-00T00-00-00.000";
 
-/// `--log-rotation-config-json`.
+/// The settings from `--log-rotation-config-json`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default)]
 pub(super) struct Settings {
@@ -38,7 +38,7 @@ impl Settings {
     /// Parses the settings. Keys are case-insensitive, as in Go.
     ///
     /// # Errors
-    /// The JSON is malformed or contains an invalid value.
+    /// Fails if the JSON is malformed or contains an invalid value.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let named: Map<String, Value> =
             serde_json::from_str(text).map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
@@ -156,7 +156,7 @@ impl Rotated {
     }
 }
 
-/// Opens a log file for appending. The umask decides who can read it, but never makes it world-writable.
+/// Opens a log file for appending. The umask decides who can read the file, but the file is never made world-writable.
 pub(super) fn open_log(path: &Path) -> io::Result<File> {
     let file = File::options().append(true).create(true).mode(0o664).open(path)?;
     let metadata = file.metadata()?;

@@ -1,8 +1,8 @@
 //! Distributed tracing, as in etcd: one server span for each sampled gRPC call.
 //!
-//! A client's `traceparent` header decides whether its call is sampled, so kube-apiserver's traces continue here. Other
-//! calls are sampled at the configured rate. Spans wait in a bounded queue and are dropped when it is full, so a slow
-//! collector never delays a call. Spans contain no keys or values.
+//! A client's `traceparent` header decides whether its call is sampled, so this server's spans become part of
+//! kube-apiserver's traces. Calls without the header are sampled at the configured rate. Spans wait in a bounded queue
+//! and are dropped when it is full, so a slow collector never delays a call. Spans contain no keys or values.
 
 mod context;
 mod otlp;
@@ -24,9 +24,9 @@ use self::context::TraceContext;
 use crate::flags::TraceFlags;
 
 const MILLION: u32 = 1_000_000;
-/// Spans that may wait for the collector.
+/// Maximum number of spans queued for the collector.
 const QUEUE_SPANS_MAX: usize = 8192;
-/// Clients choose the path of a call, so its span's name is cut to this many characters.
+/// Maximum length of a span name, in characters. The name comes from the request path, which the client controls.
 const NAME_CHARS_MAX: usize = 128;
 
 /// The validated tracing flags.
@@ -42,7 +42,7 @@ impl TraceConfig {
     /// Returns `None` if tracing is off.
     ///
     /// # Errors
-    /// A sentence that names the invalid flag.
+    /// Fails if a tracing flag is invalid. The message names the flag.
     pub(crate) fn from_flags(flags: &TraceFlags) -> Result<Option<Self>, String> {
         if !flags.enable_distributed_tracing {
             return Ok(None);
@@ -74,14 +74,15 @@ pub(crate) struct Tracer {
 }
 
 impl Tracer {
-    /// Starts the task that exports spans on `runtime`. The task ends with the last tracer.
+    /// Starts the task that exports spans on `runtime`. The task ends after the last tracer is dropped.
     pub(crate) fn start(config: &TraceConfig, runtime: &Handle) -> Self {
         let (queue, spans) = mpsc::channel(QUEUE_SPANS_MAX);
         runtime.spawn(otlp::export(config.clone(), spans));
         Self { queue, samples_per_million: config.samples_per_million }
     }
 
-    /// Starts a span if the call is sampled, and makes it the parent in case another node gets the request.
+    /// Starts a span if the call is sampled. Also writes the span's context to the request headers, so that the span
+    /// becomes the parent if the request is forwarded to another node.
     pub(crate) fn sample(&self, request: &mut Request<Body>) -> Option<Box<CallSpan>> {
         let parent = TraceContext::read(request.headers());
         if !parent.map_or_else(|| rand::random_ratio(self.samples_per_million, MILLION), |parent| parent.is_sampled) {
@@ -109,11 +110,11 @@ impl Tracer {
 pub(crate) struct CallSpan {
     context: TraceContext,
     parent: Option<TraceContext>,
-    /// `package.Service/Method`.
+    /// The span name, in the form `package.Service/Method`.
     name: String,
     start_time: SystemTime,
     start: Instant,
-    /// The call's status; `Cancelled` until the response has one.
+    /// The call's status code. It is `Cancelled` until the response provides a status.
     code: Code,
     queue: mpsc::Sender<otlp::Span>,
 }

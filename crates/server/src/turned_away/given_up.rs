@@ -6,8 +6,8 @@ use tailwater_transport::TurnedAway;
 
 use super::{Known, OTHER_HISTORY, seconds_now};
 
-/// How long the event is reported, in seconds. The fanout recovers quickly, but clients may still hold data from the
-/// old state.
+/// How long a discarded state continues to be reported, in seconds. The fanout recovers quickly, but clients may still
+/// hold data from the old state.
 const TOLD_FOR: u64 = 3600;
 
 /// Detects a discarded state by comparing successive snapshots of a fanout.

@@ -1,4 +1,4 @@
-//! The data that the page gets each second.
+//! The data sent to the cluster page every second.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const PREFIXES_SHOWN_MAX: usize = 10;
 const ERRORS_SHOWN_MAX: usize = 8;
 /// Maximum number of turned-away nodes to show.
 const AWAY_SHOWN_MAX: usize = 8;
-/// Maximum number of characters to show of a key range.
+/// Maximum displayed length of a key range, in characters.
 const KEY_LETTERS_MAX: usize = 256;
 
 /// A survey in the format that the page expects.
@@ -171,7 +171,7 @@ fn range(range: &Range) -> String {
     }
 }
 
-/// Whether a range looks like a prefix in its text form: the end equals the start with its last byte incremented.
+/// Whether a range, given as text, looks like a prefix range: `end` equals `start` with its last byte incremented.
 fn is_prefix(start: &str, end: &str) -> bool {
     match (start.as_bytes().split_last(), end.as_bytes().split_last()) {
         (Some((last, head)), Some((next, tail))) => head == tail && last.checked_add(1) == Some(*next),

@@ -1,4 +1,4 @@
-//! Members whose peer address has changed.
+//! Tests members whose peer address has changed.
 
 use crate::cluster::{Cluster, kill, run_commands};
 use crate::support::{Server, free_port};

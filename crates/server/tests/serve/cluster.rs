@@ -7,12 +7,12 @@ use tempfile::TempDir;
 
 use crate::support::{Server, free_port, outcome, tailwater};
 
-/// Three members of one cluster that can be started individually.
+/// A cluster of three members, each of which can be started individually.
 pub(crate) struct Cluster {
     home: TempDir,
     /// Client port and peer port of each member.
     ports: Vec<(u16, u16)>,
-    /// Peer URLs of each member. If a member has two, nothing listens on the first.
+    /// Peer URLs of each member. If a member has two URLs, nothing listens on the first.
     pub(crate) peer_urls: Vec<Vec<String>>,
     starts: usize,
 }
@@ -55,11 +55,11 @@ pub(crate) fn kill(server: &mut Server) {
     server.wait();
 }
 
-/// Transient errors that an operator would retry. Members count as healthy only a few seconds after connecting, and
-/// leaders change on a busy machine.
+/// Transient errors that an operator would retry. Members don't count as healthy until a few seconds after connecting,
+/// and the leader may change on a busy machine.
 const PASSING: [&str; 4] = ["unhealthy cluster", "leader changed", "no leader", "timed out"];
 
-/// Runs the commands in backticks, as an operator reading the log would.
+/// Runs the commands that `text` quotes in backticks, as an operator reading the log would.
 pub(crate) fn run_commands(text: &str) {
     let mut commands = text.split('`').skip(1).step_by(2).peekable();
     assert!(commands.peek().is_some(), "{text}");

@@ -1,4 +1,4 @@
-//! Permissions of the files created by a server, a restore and a backup.
+//! Tests the permissions of the files created by a server, a restore and a backup.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! `tailwater dev`.
+//! Tests `tailwater dev`.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Members that start without `--initial-cluster`, and find each other in another cluster.
+//! Tests members that start without `--initial-cluster` and find each other through a registry in another cluster.
 
 use crate::support::{Server, free_port, outcome, tailwater};
 

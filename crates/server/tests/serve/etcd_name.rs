@@ -1,4 +1,4 @@
-//! Running the program under the name `etcd`.
+//! Tests running the program under the name `etcd`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;

@@ -1,4 +1,4 @@
-//! Members with empty data directories: they found a cluster together, or are refused.
+//! Tests members with empty data directories, which either form a new cluster together or are not allowed to start.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Flags and environment variables: validation, error messages and precedence.
+//! Tests flags and environment variables: validation, error messages and precedence.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;

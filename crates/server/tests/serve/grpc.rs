@@ -1,4 +1,4 @@
-//! gRPC edge cases: unknown methods, malformed or oversized requests, and deadlines.
+//! Tests gRPC edge cases: unknown methods, malformed or oversized requests, and deadlines.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Health, version and metrics.
+//! Tests the HTTP endpoints for health, version and metrics.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -234,7 +234,8 @@ async fn the_first_scrape_has_every_metric_with_its_help_in_order() {
     assert_eq!(server.metric("etcd_debugging_mvcc_db_compaction_keys_total "), 3.0);
 }
 
-/// Sends `sent` and collects HTTP/2 frames as (type, flags, payload) until the connection closes or goes idle.
+/// Sends the given bytes, and collects HTTP/2 frames as (type, flags, payload) until the connection closes or goes
+/// idle.
 fn frames(port: u16, sent: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
@@ -249,7 +250,7 @@ fn frames(port: u16, sent: &[u8]) -> Vec<(u8, u8, Vec<u8>)> {
     found
 }
 
-/// etcd answers the same bytes in the same way.
+/// The expected responses match what etcd sends for the same input.
 #[test]
 fn ping_rate_and_concurrent_streams_are_limited() {
     let server = Server::start(&["--max-concurrent-streams=7"]);

@@ -1,4 +1,4 @@
-//! Shutdown and restart.
+//! Tests shutdown and restart.
 
 use std::time::{Duration, Instant};
 
@@ -95,7 +95,8 @@ async fn an_old_connection_sends_its_watches_elsewhere() {
     assert!(seen > 1 && seen <= revision);
 }
 
-/// This client fails calls that are still unsent when a GOAWAY arrives. Other clients send them on the next connection.
+/// Asserts that a call failed without being sent. The test client fails calls that are still unsent when a GOAWAY
+/// arrives, whereas other clients send them on the next connection.
 fn assert_unsent(status: &tonic::Status) {
     let late = format!("{status:?}").contains("GoAway(b\"\", NO_ERROR, Remote)");
     assert!(late || status.message() == "operation was canceled", "{status:?}");

@@ -1,4 +1,4 @@
-//! A server must be able to read back, replicate and back up everything that it accepts.
+//! Tests that a server can read back, replicate and back up everything that it accepts.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use crate::support::{Server, request};
 
 const TOO_DEEP: &str = "tailwater: txns may be nested at most 40 levels deep";
 
-/// Builds nested txns. The innermost one either puts `key` or is empty, in which case there is no key to check
-/// permissions for.
+/// Builds nested transactions. The innermost one puts `key`. If `key` is `None`, that transaction is empty, so there
+/// are no key permissions to check.
 fn nested(levels: usize, key: Option<&str>) -> pb::TxnRequest {
     let op = |request| vec![pb::RequestOp { request: Some(request) }];
     let put = |key: &str| Request::RequestPut(pb::PutRequest { key: key.to_owned().into(), ..Default::default() });

@@ -1,4 +1,4 @@
-//! Lists whose clients stop reading: their memory use and their eventual results.
+//! Tests the memory use and eventual results of list requests when the client stops reading the response.
 
 use std::time::Duration;
 

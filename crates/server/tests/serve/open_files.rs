@@ -1,4 +1,4 @@
-//! More connections than the limit of open files allows.
+//! Tests a server that gets more connections than its limit on open files allows.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! A gateway without a store in front of replicas that hold all keys or only some.
+//! Tests a gateway that has no store and forwards calls to replicas. Each replica holds all keys or only some.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ struct Tier {
 }
 
 impl Tier {
-    /// Starts a tier with one fanout for each of `scopes`.
+    /// Starts a member, a gateway, and one fanout for each entry in `scopes`.
     fn start(scopes: &[&str]) -> Self {
         let peer = format!("http://127.0.0.1:{}", free_port());
         let listen = [format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")];
@@ -517,7 +517,8 @@ async fn a_bare_gateway_applies_the_http_rules_of_a_member() {
     }
 }
 
-/// A replica would close the connection, which all clients of the gateway share.
+/// Oversized headers would make a replica close its connection to the gateway, which all of the gateway's clients
+/// share.
 #[test]
 fn oversized_headers_are_not_forwarded() {
     let tier = Tier::start(&[]);

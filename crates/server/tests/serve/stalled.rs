@@ -1,4 +1,4 @@
-//! Memory use of watch clients that never read their events.
+//! Tests the server's memory use when watch clients never read their events.
 
 use std::time::{Duration, Instant};
 

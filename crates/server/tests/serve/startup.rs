@@ -1,4 +1,4 @@
-//! Startup errors. Each is one sentence that says what is wrong and what to do.
+//! Tests startup errors. Each message must be one sentence that says what is wrong and what to do.
 
 use std::fs::File;
 use std::net::TcpListener;

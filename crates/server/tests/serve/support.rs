@@ -1,4 +1,4 @@
-//! One server process, and a plain HTTP/1.1 client.
+//! Test helpers: a server process and a plain HTTP/1.1 client.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -116,7 +116,7 @@ impl Server {
         Self { child, port, metrics_port, log, arguments: arguments.to_vec(), _own: None }
     }
 
-    /// Starts a new process with the same arguments. This one must have exited.
+    /// Starts a new process with the same arguments. The old process must have exited.
     pub(crate) fn again(&self, log: PathBuf) -> Self {
         Self::spawn(self.port, log, &self.arguments)
     }
@@ -183,8 +183,8 @@ impl Server {
         self.find_metric(prefix).unwrap_or_else(|| panic!("no {prefix} in the metrics"))
     }
 
-    /// Like `metric`, but returns `None` if the metric is missing. A thread that reports once a second may not have run
-    /// yet.
+    /// Like `metric`, but returns `None` if the metric is missing. Some metrics are reported only once a second, so
+    /// they may not exist yet.
     pub(crate) fn find_metric(&self, prefix: &str) -> Option<f64> {
         let text = get(self.port, "/metrics").body;
         let line = text.lines().find(|line| line.starts_with(prefix))?;

@@ -1,4 +1,4 @@
-//! Members and fanouts as separate processes, tested from a client's point of view.
+//! Tests members and fanouts as separate processes, from a client's point of view.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
+//! Tests TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
 
 mod pki;
 

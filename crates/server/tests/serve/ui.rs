@@ -123,7 +123,7 @@ async fn event_stream_reports_the_cluster_every_second() {
     assert!(begun.elapsed() > Duration::from_millis(900), "frames came within {:?}", begun.elapsed());
 }
 
-/// Keys are never shown on the metrics port, and on the client port only until auth is enabled. The same applies to
+/// The metrics port never shows keys. The client port shows them only until auth is enabled. Both rules also apply to
 /// `/status`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_hidden_from_viewers_without_read_access() {

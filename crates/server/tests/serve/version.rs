@@ -1,4 +1,4 @@
-//! The commit that a build reports.
+//! Tests which commit a build reports.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -9,7 +9,8 @@ use std::path::Path;
 /// Binds a socket, replacing a stale one from an earlier process. Anyone with write permission on the file can connect.
 ///
 /// # Errors
-/// Another process is listening on the socket, the path exists but is not a socket, or the socket can't be created.
+/// Fails if another process is listening on the socket, the path exists but is not a socket, or the socket can't be
+/// created.
 pub(super) fn bind(path: &Path) -> std::io::Result<UnixListener> {
     if let Ok(found) = fs::symlink_metadata(path) {
         if !found.file_type().is_socket() {

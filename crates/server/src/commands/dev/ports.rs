@@ -1,4 +1,5 @@
-//! The ports of `tailwater dev`. They are saved in the directory, because members identify each other by their URLs.
+//! The ports of `tailwater dev`. They are saved with the data and reused after a restart, because members identify each
+//! other by their URLs.
 
 use std::fs;
 use std::net::TcpListener;
@@ -24,7 +25,7 @@ impl Ports {
     /// Returns the ports saved in `home`, or picks free ports and saves them.
     ///
     /// # Errors
-    /// No port is free, or the directory can't be read or written.
+    /// Fails if no port is free, or the directory can't be read or written.
     pub(super) fn of(home: &Path) -> anyhow::Result<Self> {
         let file = home.join("ports");
         if let Ok(text) = fs::read_to_string(&file) {

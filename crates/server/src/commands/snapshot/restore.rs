@@ -14,7 +14,7 @@ use crate::flags::{RestoreFlags, serve_flags};
 /// Creates the data directory. Each founding member is restored from the same file.
 ///
 /// # Errors
-/// The flags conflict, the file is corrupt, or the directory can't be created.
+/// Fails if the flags conflict, the file is corrupt, or the directory can't be created.
 pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     if flags.bump_revision > 0 && !flags.mark_compacted {
         bail!("--mark-compacted required if --bump-revision > 0");
@@ -69,7 +69,7 @@ fn config(flags: &RestoreFlags) -> anyhow::Result<Config> {
     serve_flags(&arguments).and_then(|flags| Config::from_flags(&flags)).map_err(anyhow::Error::msg)
 }
 
-/// The file to read, and whether it is a snapshot rather than the database of a data directory.
+/// Returns the file to read, and whether it is a snapshot (true) or the database in an etcd data directory (false).
 fn database(path: &Path) -> (PathBuf, bool) {
     if path.is_dir() { (path.join(ETCD_DATABASE), false) } else { (path.to_owned(), true) }
 }
@@ -80,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// However early the restore was killed, the next start must recognize the leftover files.
+    /// No matter how early a restore is killed, the next start must recognize the leftover files.
     #[test]
     fn startup_detects_an_interrupted_restore() {
         let home = tempfile::tempdir().expect("a directory");

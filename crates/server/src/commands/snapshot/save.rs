@@ -16,7 +16,7 @@ use crate::flags::SaveFlags;
 /// durable.
 ///
 /// # Errors
-/// No endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
+/// Fails if no endpoint responds, the stream breaks or fails its checksum, or the file can't be written.
 #[expect(clippy::print_stdout, reason = "a command for a terminal")]
 pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -12,7 +12,7 @@ use crate::flags::SnapshotStatusFlags;
 /// Checks the whole file (pages, rows, and the checksum if present) and prints its status.
 ///
 /// # Errors
-/// The file can't be read, or is damaged.
+/// Fails if the file can't be read, or is damaged.
 #[expect(clippy::print_stdout, reason = "a command for a terminal")]
 pub(super) fn run(flags: &SnapshotStatusFlags) -> anyhow::Result<()> {
     let named = || flags.file.display().to_string();

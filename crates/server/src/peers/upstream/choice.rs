@@ -32,13 +32,13 @@ pub(crate) type Places = BTreeMap<String, Vec<SocketAddr>>;
 pub(crate) enum Verdict {
     /// No upstream answers.
     Silent,
-    /// A cluster answers, but too few addresses belong to it.
+    /// A cluster responded, but too few of the upstream addresses are known to belong to it.
     Doubtful(Found),
     /// This is the cluster to follow.
     Clear(Found),
 }
 
-/// A cluster that answers.
+/// A cluster found through the upstreams.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) cluster_id: u64,
@@ -61,7 +61,7 @@ pub(crate) struct TwoClusters((String, u64), (String, u64));
 /// Decides which cluster to follow. `answers` must be in the same order as `urls`.
 ///
 /// # Errors
-/// Two clusters answer.
+/// Fails if the responses come from two different clusters.
 pub(crate) fn judge(urls: &[String], answers: &[Answer], places: &Places) -> Result<Verdict, TwoClusters> {
     let described = || urls.iter().zip(answers).filter_map(|(url, answer)| Some((url, answer.as_ref().ok()?)));
     let sure = || described().filter(|(_, description)| is_sure(&description.node));

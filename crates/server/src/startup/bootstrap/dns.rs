@@ -11,7 +11,7 @@ const SERVICES: [(&str, &str); 2] = [("etcd-server-ssl", "https"), ("etcd-server
 /// and port until the cluster is founded.
 ///
 /// # Errors
-/// There are no records.
+/// Fails if there are no records.
 pub(super) async fn members(flags: &DiscoveryFlags) -> Result<String, String> {
     let resolver = Resolver::system();
     let (mut members, mut errors) = (Vec::new(), Vec::new());

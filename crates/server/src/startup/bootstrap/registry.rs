@@ -30,7 +30,7 @@ struct Registered {
 /// Registers this member and waits for the others to register. Returns the value for `--initial-cluster`.
 ///
 /// # Errors
-/// The registry has no such cluster, the cluster is full, or the flags are invalid.
+/// Fails if the registry has no such cluster, the cluster is full, or the flags are invalid.
 pub(super) async fn join(flags: &DiscoveryFlags, name: &str, peer_urls: &[String]) -> Result<String, String> {
     let client = client(flags)?;
     let place = format!("{REGISTRY}/{}", flags.discovery_token.trim_matches('/'));
@@ -127,7 +127,7 @@ fn add(members: &mut Vec<Registered>, found: impl Iterator<Item = mvccpb::KeyVal
 }
 
 /// # Errors
-/// The cluster is already full without this member.
+/// Fails if enough other members have already registered to fill the cluster.
 fn check_room(members: &[Registered], own_key: &str, size: usize) -> Result<(), String> {
     let is_among = members.iter().take(size).any(|member| member.key == own_key);
     if is_among || members.len() < size { Ok(()) } else { Err("discovery: cluster is full".into()) }

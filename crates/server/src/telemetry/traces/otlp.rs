@@ -1,7 +1,7 @@
 //! Sends spans to a collector with OpenTelemetry's protocol (OTLP) over gRPC.
 //!
-//! The messages below have only the fields that we set. OpenTelemetry's own crates would add a whole SDK to the first
-//! build for this one call.
+//! The messages below have only the fields that we set. Using OpenTelemetry's crates would mean compiling a whole SDK
+//! for a single RPC.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +18,7 @@ use super::{CallSpan, TraceConfig};
 const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const BATCH_SPANS_MAX: usize = 2048;
-/// How long spans gather after a batch that wasn't full.
+/// How long to wait for more spans after sending a batch that wasn't full.
 const BATCH_PAUSE: Duration = Duration::from_millis(200);
 const SPAN_KIND_SERVER: i32 = 2;
 const STATUS_ERROR: i32 = 2;
@@ -119,7 +119,7 @@ struct Attribute {
     value: Value,
 }
 
-/// Exactly one field is set.
+/// An attribute value. Exactly one field is set.
 #[derive(Clone, Message)]
 struct Value {
     #[prost(string, optional, tag = "1")]
@@ -129,7 +129,7 @@ struct Value {
 }
 
 impl Span {
-    /// Describes a call that has just ended, with the names that etcd's spans have.
+    /// Builds the span for a call that has just ended, using the same names as etcd's spans.
     pub(super) fn ending_now(call: &CallSpan) -> Self {
         let (service, method) = call.name.split_once('/').unwrap_or_default();
         Self {

@@ -1,4 +1,4 @@
-//! Logins at a fanout, which has neither the password hashes nor the secret that signs tokens.
+//! Tests logins at a fanout, which has neither the password hashes nor the secret that signs tokens.
 
 use super::*;
 use crate::route::with_auth;

@@ -1,4 +1,4 @@
-//! Fanouts whose source is lost or replaced.
+//! Tests fanouts whose source is lost or replaced.
 
 use super::*;
 

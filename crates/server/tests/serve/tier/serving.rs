@@ -1,4 +1,4 @@
-//! The API and status that a fanout serves.
+//! Tests the API and status that a fanout serves.
 
 use tailwater_api::health::HealthCheckRequest;
 use tailwater_api::health::health_client::HealthClient;

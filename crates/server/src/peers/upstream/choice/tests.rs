@@ -13,7 +13,7 @@ fn silent() -> Answer {
     Err("refused".to_owned())
 }
 
-/// A member's answer. Its cluster has members at `hosts`.
+/// Builds the response of a member whose cluster has members at `hosts`.
 fn member(cluster_id: u64, hosts: &[&str]) -> Answer {
     let at = |host: &&str| Member { id: MemberId(9), peer_urls: vec![url(host)], ..Default::default() };
     let node = NodeDescription { cluster_id, roles: vec!["consensus".into()], ready: true, ..Default::default() };
@@ -127,7 +127,7 @@ fn two_responding_clusters_are_rejected_with_their_ids() {
     assert_eq!(error.to_string(), text);
 }
 
-/// After a restore under another ID it takes relays a few seconds to follow the new cluster.
+/// After a restore with a new cluster ID, relays need a few seconds to switch to the new cluster.
 #[test]
 fn stale_relay_does_not_count_as_a_second_cluster() {
     let members = ["a", "b"];
