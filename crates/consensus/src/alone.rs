@@ -1,10 +1,10 @@
-//! `--force-new-cluster`: a member of a lost cell continues alone, with the entries in its own log.
+//! Implements `--force-new-cluster`: after its cell is lost, a member continues alone with the entries in its log.
 //!
-//! The decision is appended to the log after all existing entries. They are all kept because this member may not know
-//! yet that an acknowledged entry is committed: the commit index is only recorded with the next batch or tick. The log
-//! is applied up to the decision, and flushed, before the member serves anything. So a crash can't bring back the old
-//! cell or the old history. Until the decision is durable, nothing has changed. If a restart finds it above the applied
-//! position, the restart finishes the work.
+//! A `ForceNewCluster` entry is appended to the log. All earlier entries are kept, because this member may not know yet
+//! that an acknowledged entry is committed: the commit index is only recorded with the next batch or tick. Before the
+//! member serves anything, it applies the log up to the new entry and flushes the state, so a crash can't bring back
+//! the old cell or the old history. Nothing changes until the new entry is durable. If a restarted member finds that
+//! entry above its applied position, it finishes the work.
 
 use raft::eraftpb::{Entry, HardState};
 use tailwater_api::write::{self, command::Command};

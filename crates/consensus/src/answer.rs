@@ -10,7 +10,7 @@ use crate::AuthError;
 pub struct Applied {
     /// The command's position. A reader that has reached it sees the command's effects.
     pub position: Position,
-    /// The answer.
+    /// The response to the command.
     pub answer: Answer,
 }
 
@@ -33,7 +33,7 @@ pub enum Answer {
     Done,
 }
 
-/// The command was applied and refused; nothing changed.
+/// Why the state machine rejected a committed command. The command changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// `ignore_value` or `ignore_lease` on a key that does not exist.
@@ -83,7 +83,7 @@ pub enum ApplyError {
 /// Why a proposal was rejected or got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Applied and refused.
+    /// The command was committed, but the state machine rejected it.
     #[error(transparent)]
     Refused(#[from] ApplyError),
     /// The encoded command is above `max_request_bytes`.
@@ -95,7 +95,7 @@ pub enum ProposeError {
     /// No leader is known, or another member leads.
     #[error("no leader")]
     NoLeader,
-    /// Too few members have ever started to form a quorum after the change.
+    /// After the membership change, the members that have ever started would be too few to form a quorum.
     #[error("not enough started members")]
     NotEnoughStarted,
     /// The change could cost the cell its quorum, because some voters aren't responding.

@@ -1,7 +1,8 @@
 //! Users, roles and permissions: the auth state, and checks that follow etcd's rules.
 //!
-//! The apply machine owns and updates one [`Auth`]. A gateway builds its own copy from the facts in the tail and checks
-//! reads against it. Both use the same checks, so a permission means the same everywhere.
+//! The state machine owns and updates one [`Auth`]. A gateway builds a copy from the auth updates in the tail (the
+//! stream of changes), and checks reads against that copy. Both run the same checks, so a permission means the same
+//! everywhere.
 //!
 //! Invariants: a user's roles are sorted and unique. As in etcd, `revision` increases whenever a user or a role changes
 //! or auth is disabled. It never decreases.
@@ -113,7 +114,7 @@ pub struct Auth {
     enabled: bool,
     revision: u64,
     token_secret: Bytes,
-    /// Whether the token secret and the password hashes have been replaced by marks.
+    /// Whether the token secret and the password hashes have been replaced by placeholders (marks).
     has_marks: bool,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<Role>>,
@@ -139,14 +140,15 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Builds the state from a tail's facts. Users and roles that can't be decoded are skipped, so they grant nothing.
+    /// Builds the state from an auth update in the tail. Users and roles that can't be decoded are skipped, so they
+    /// grant nothing.
     #[must_use]
     pub fn from_facts(facts: &AuthFacts) -> Self {
         Self::default().followed_by(facts)
     }
 
-    /// Returns the state after newer facts from the same tail. Unchanged users and roles are shared, so the cost
-    /// depends on the changes.
+    /// Returns the state after a newer auth update from the same tail. Unchanged users and roles are shared with
+    /// `self`, so only the changed ones have to be decoded.
     #[must_use]
     pub fn followed_by(&self, facts: &AuthFacts) -> Self {
         let mut auth = Self {
@@ -229,7 +231,7 @@ impl Auth {
         self.roles.keys()
     }
 
-    /// The permissions of a role. Root has all of them.
+    /// Returns the permissions of a role. The root role has every permission.
     #[must_use]
     pub fn role_permissions(&self, name: &str) -> Option<Vec<authpb::Permission>> {
         let role = self.roles.get(name)?;
@@ -249,7 +251,7 @@ impl Auth {
     /// Checks that the caller is authenticated.
     ///
     /// # Errors
-    /// `UserEmpty`.
+    /// Fails with `UserEmpty` if auth is on and the caller has no credentials.
     pub fn check_known(&self, caller: &Caller) -> Result<(), AuthError> {
         if self.enabled && caller.auth_revision == 0 { Err(AuthError::UserEmpty) } else { Ok(()) }
     }
@@ -257,7 +259,8 @@ impl Auth {
     /// Checks that the caller has the root role.
     ///
     /// # Errors
-    /// `UserEmpty`, `UserNotFound`, `PermissionDenied`.
+    /// Fails if auth is on and the caller is anonymous (`UserEmpty`), is unknown (`UserNotFound`) or lacks the root
+    /// role (`PermissionDenied`).
     pub fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());
@@ -273,7 +276,8 @@ impl Auth {
     /// the union of its roles' permissions.
     ///
     /// # Errors
-    /// `UserEmpty`, `OldRevision`, `PermissionDenied`.
+    /// Fails if auth is on and the caller is anonymous (`UserEmpty`), was authenticated before the last auth change
+    /// (`OldRevision`) or lacks the permission (`PermissionDenied`).
     pub fn check_range(&self, caller: &Caller, right: Right, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());

@@ -17,9 +17,9 @@ pub struct ConsensusConfig {
     /// The founding members if `founding` is set, otherwise the members known so far. Used until the stored state has a
     /// member list.
     pub initial_members: Vec<Member>,
-    /// Whether a member with an empty directory founds the cell together with the initial members. If not, it waits for
-    /// the cell that added it, and neither votes nor campaigns until it appears in that cell's log or state. Default
-    /// true.
+    /// Whether a member with an empty directory creates a new cell together with the initial members. If not, the
+    /// member waits for the existing cell that added it, and neither votes nor campaigns until it appears in that
+    /// cell's log or state. Default true.
     pub founding: bool,
     /// Continue from this directory's data as a single-member cell with a new history. Meant for a cell that has
     /// permanently lost its majority, or a lone member whose raft log has lost acknowledged entries. Default false.
@@ -48,7 +48,7 @@ pub struct ConsensusConfig {
     pub request_timeout: Duration,
     /// Shortest TTL of a lease, in seconds: ceil(3 × election ticks ÷ 2 × heartbeat). 2 with the defaults.
     pub lease_ttl_min: i64,
-    /// Bytes of storage above which NOSPACE is raised; 0: no quota, the default.
+    /// Bytes of storage above which the NOSPACE alarm is raised. Default 0, which means no quota.
     pub quota_bytes: u64,
     /// The state is flushed when its memtables reach this many bytes. Default 64 MiB.
     pub memtable_bytes: usize,
@@ -62,7 +62,7 @@ pub struct ConsensusConfig {
     pub raft_recent_bytes_max: usize,
     /// Bytes of frames kept in memory for tail readers. Default 64 MiB.
     pub tail_hot_bytes_max: usize,
-    /// Added to each sync of the raft log; only tests and experiments set it.
+    /// Extra delay in each sync of the raft log. Only tests and experiments set it.
     pub sync_delay: Duration,
 }
 

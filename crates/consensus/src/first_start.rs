@@ -1,5 +1,5 @@
-//! The first start of a member, with an empty data directory. The member either founds a cell with the others or joins
-//! one. It never takes part under an ID that has already been started.
+//! The first start of a member, with an empty data directory. The member either creates a new cell with the other
+//! members or joins an existing cell. It never uses the ID of a member that has started before.
 //!
 //! The member polls the other members. [`FirstStart`] takes their responses and decides the next step. The caller does
 //! the IO: it sends the requests, persists the list in [`Step::Hold`], and responds to other members with
@@ -61,8 +61,8 @@ impl Founding {
     }
 }
 
-/// Everything that a member has reported to the others. It is never retracted, because they may have relied on it to
-/// start.
+/// Everything that a member has reported to the other members. A report is never retracted, because another member may
+/// have relied on it to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Told {
     /// The random number that identifies the data directory; 0 if none was generated.
@@ -71,7 +71,7 @@ pub struct Told {
     pub founders: Vec<Founder>,
 }
 
-/// One of the members that found a cell together.
+/// One of the founding members of a cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
     /// The member's `--name`.
@@ -96,15 +96,15 @@ pub enum State {
     },
 }
 
-/// A member's report about its data directory. A member never retracts a report that it is empty, or its list of
-/// founders.
+/// A member's report about its data directory. Once a member has reported an empty directory or a list of founders, it
+/// never retracts the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The member's `--name`.
     pub name: String,
     /// The random number that identifies the data directory; 0 if none was generated.
     pub disk: u64,
-    /// The ID of the cluster that the member runs in, or would found.
+    /// The ID of the cluster that the member runs in, or that it would create.
     pub cluster_id: u64,
     /// The member's progress through its first start.
     pub state: State,
@@ -121,7 +121,7 @@ pub struct GroupView {
     pub name: String,
     /// The cluster ID.
     pub cluster_id: u64,
-    /// Whether the cell has a history, as far as the member knows.
+    /// Whether the cell has been bootstrapped (has a history ID), as far as the member knows.
     pub has_history: bool,
     /// The member's applied position.
     pub applied: Position,

@@ -117,12 +117,12 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Opens the data directory, recovers, and starts the threads. Returns the handle, and the pending source that
-    /// fanouts in this process follow.
+    /// Opens the data directory, recovers, and starts the threads. Returns the handle and a `SourceReady`, which yields
+    /// the source of changes for the fanouts in this process.
     ///
-    /// Returns once the stored state is loaded. Later entries in the raft log are applied in the background and reach
-    /// readers through the tail. On a directory's first start, [`SourceReady::wait`] blocks until the history is
-    /// founded, which requires a quorum.
+    /// The call returns once the stored state is loaded. Later entries in the raft log are applied in the background
+    /// and reach readers through the tail. On a directory's first start, [`SourceReady::wait`] blocks until the cell is
+    /// bootstrapped, which requires a quorum.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -166,7 +166,7 @@ impl Consensus {
     }
 
     /// Whether this member was forced to continue without `member`, whose cell may still be running. The transport
-    /// rejects it like a removed member, but doesn't tell it that it was removed.
+    /// rejects `member` as it would a removed member, but doesn't give removal as the reason.
     #[must_use]
     pub fn has_left_behind(&self, member: MemberId) -> bool {
         self.shared.left_behind.contains(&member.0)
@@ -179,8 +179,8 @@ impl Consensus {
         self.shared.wake();
     }
 
-    /// Watches for a state copy that this member needs before it can continue. The value is `None` while log
-    /// replication is enough.
+    /// Returns a channel that signals when this member must copy another member's state to catch up. The value is
+    /// `None` while log replication is enough.
     #[must_use]
     pub fn catch_up_wanted(&self) -> watch::Receiver<Option<CatchUp>> {
         self.shared.catch_up.subscribe()
@@ -202,9 +202,9 @@ impl Consensus {
         self.shared.wake();
     }
 
-    /// Installs a copied state that [`Consensus::catch_up_wanted`] asked for. The state is switched, tail readers
-    /// restart, and then the raft log is brought in line. Durable on return; the directory can be opened after a crash
-    /// at any point. Cancel safe: dropping the future doesn't withdraw the copy.
+    /// Installs a copied state that [`Consensus::catch_up_wanted`] asked for. The member switches to the copy, tail
+    /// readers restart, and then the raft log is adjusted to match. Durable on return; the directory can be opened
+    /// after a crash at any point. Cancel safe: dropping the future doesn't cancel the install.
     ///
     /// # Errors
     /// See [`InstallError`].
@@ -305,7 +305,9 @@ impl Consensus {
     /// calls share a leadership confirmation, but a call only joins a confirmation that starts after it.
     ///
     /// # Errors
-    /// `NoLeader`, `Timeout`, `LeaderChanged`, `Stopped`.
+    /// Fails with `NoLeader` if this member isn't the leader, `Timeout` if leadership isn't confirmed in time,
+    /// `LeaderChanged` if the leader changes meanwhile, `TooManyRequests` if the queue is full, or `Stopped` if this
+    /// member is stopping.
     pub async fn barrier(&self) -> Result<Position, ProposeError> {
         // The order matters: the second load sees every write that was acknowledged, or visible in the tail, before the
         // first.
@@ -347,8 +349,8 @@ impl Consensus {
         status
     }
 
-    /// Resolves when the replica has stopped, with the reason when it stopped by itself (a failed disk, a broken
-    /// log); `None` after [`Consensus::stop`].
+    /// Resolves when the replica has stopped. Returns the reason if it stopped by itself (a failed disk, a broken log),
+    /// or `None` after [`Consensus::stop`].
     pub async fn stopped(&self) -> Option<String> {
         let mut end = self.shared.end.subscribe();
         match end.wait_for(Option::is_some).await {

@@ -10,7 +10,8 @@
 //! * deliver messages ([`PeerTransport`], [`Consensus::receive`], [`Consensus::report_unreachable`]), reject messages
 //!   from removed members ([`Consensus::is_removed`]), and report when a peer rejects this member as removed
 //!   ([`Consensus::report_removed`]);
-//! * have members compare their pasts before they exchange anything else ([`Consensus::past`], [`Consensus::compare`]);
+//! * have members check that their committed logs agree before they exchange anything else ([`Consensus::past`],
+//!   [`Consensus::compare`]);
 //! * reject members that don't support the cell's format level ([`ConsensusStatus::format_level`]), and report the
 //!   level that each member supports ([`PeerTransport::format_level`]);
 //! * send commands and barriers to the leader, because other members return `NoLeader` and do nothing;

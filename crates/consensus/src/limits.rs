@@ -15,8 +15,8 @@
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::write::command::Command;
 
-/// Maximum nesting depth of txns, including the outermost. Each level takes two messages, and the JSON decoder accepts
-/// 42 levels.
+/// Maximum nesting depth of txns, including the outermost. Each txn level adds two levels of nested messages, and the
+/// JSON decoder accepts 42 txn levels.
 pub const TXN_LEVELS_MAX: usize = 40;
 /// The highest request size limit that can be configured, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 240 << 20;
@@ -45,7 +45,7 @@ pub enum LimitError {
 /// Checks a command against all limits that don't depend on the stored state.
 ///
 /// # Errors
-/// The first limit that it exceeds.
+/// Fails if the command exceeds a limit. The error names the first limit exceeded.
 pub fn check_limits(command: &Command) -> Result<(), LimitError> {
     let urls_fit = |urls: &[String]| urls.iter().map(String::len).sum::<usize>() <= MEMBER_URL_BYTES_MAX;
     let (fits, error) = match command {

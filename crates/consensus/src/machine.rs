@@ -1,4 +1,4 @@
-//! The apply machine: (state, command) → events, facts, state changes, answer.
+//! The state machine. Applying a command yields key events, metadata updates (facts), state changes and a response.
 //!
 //! This is synchronous code that uses no clock, randomness, hash order or direct IO. All members that apply the same
 //! commands in the same order reach the same state, byte for byte. Changes accumulate in a batch, which the driver
@@ -48,7 +48,7 @@ pub(crate) use members::{Cell, conf_state_of, member_message};
 
 /// The machine's read access to storage: one event at a time, located through the key index.
 pub(crate) trait Values {
-    /// The event at (revision, sub) of `key`; `None` when there is none.
+    /// Returns the event for `key` at this revision and sub-revision, or `None` if there is none.
     fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError>;
 }
 
@@ -90,7 +90,7 @@ pub(crate) enum MachineError {
 pub(crate) struct Output {
     /// Changes to write atomically.
     pub(crate) write: WriteBatch,
-    /// Facts to publish with the events.
+    /// Metadata updates to publish with the events.
     pub(crate) facts: Vec<Fact>,
     /// Updates for the leader's lease timers.
     pub(crate) leases: Vec<LeaseChange>,
@@ -100,7 +100,7 @@ pub(crate) struct Output {
     pub(crate) cell_changed: bool,
 }
 
-/// The deterministic state machine. One owner: the apply thread.
+/// The deterministic state machine. It is owned by the apply thread.
 pub(crate) struct Machine {
     index: KeyIndex,
     state: LogState,
@@ -237,7 +237,7 @@ impl Machine {
         self.leases.get(&id).map(|lease| lease.keys.iter().cloned().collect())
     }
 
-    /// Returns the facts that a reader needs to start at the current position.
+    /// Returns the current metadata, which a tail reader needs in order to start at the current position.
     pub(crate) fn facts(&self) -> Vec<Fact> {
         let mut facts = vec![
             Fact::Compacted(self.state.compacted),
@@ -358,7 +358,7 @@ impl Machine {
         Ok(Answer::Compact(pb::CompactionResponse { header: header(self.state.revision) }))
     }
 
-    /// Stores and indexes an event of the revision being built.
+    /// Adds an event to the revision being built, and to the key index.
     fn record(&mut self, event: Event) {
         self.index.insert(&event);
         self.output_bytes += event.bytes().len();

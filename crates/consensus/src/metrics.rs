@@ -18,7 +18,7 @@ pub const PROPOSALS_PENDING: &str = "etcd_server_proposals_pending";
 pub const PUTS: &str = "etcd_mvcc_put_total";
 /// Counter: key deletions applied by this member.
 pub const DELETES: &str = "etcd_mvcc_delete_total";
-/// Counter: writes with more than one change applied by this member.
+/// Counter: writes that this member applied and that made more than one change.
 pub const TXNS: &str = "etcd_mvcc_txn_total";
 /// Counter: lease grants applied by this member.
 pub const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
@@ -37,8 +37,8 @@ pub const SLOW_APPLIES: &str = "etcd_server_slow_apply_total";
 /// Counter: heartbeats that this member, as leader, sent more than one interval late.
 pub const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
 
-/// Registers these metrics and the raft log's at startup. A rate needs an initial sample, and would miss anything that
-/// happens before it.
+/// Registers these metrics and those of the raft log at startup. Computing a rate requires an initial sample, and
+/// anything that happens before that sample would be missed.
 pub(crate) fn register() {
     let counters = [LEADER_CHANGES, PUTS, DELETES, TXNS, LEASES_GRANTED, LEASES_REVOKED, SLOW_APPLIES, LATE_HEARTBEATS];
     for name in counters.into_iter().chain([raft_log::WRITTEN_BYTES]) {

@@ -51,17 +51,18 @@ impl Parts {
     /// Runs one step of the replica thread. `is_tick` means that a tick has elapsed.
     ///
     /// # Errors
-    /// Why the member must stop.
+    /// Fails if the member must stop. The error gives the reason.
     pub fn step_replica(&mut self, is_tick: bool) -> Result<(), String> {
         self.driver.step(is_tick)
     }
 
-    /// Like [`step_replica`](Self::step_replica), but runs a step of the upkeep and log threads in the middle: after
-    /// the replica thread has read the raft log's files on `disk` `reads` times, just before the next read. Real
-    /// threads can interleave anywhere, but this point matters most. Returns `false` if there was no next read.
+    /// Like [`step_replica`](Self::step_replica), but interrupts the step to run one step of the upkeep and log
+    /// threads. The replica thread first makes `reads` reads of the raft log's files on `disk`, and is interrupted just
+    /// before the next read. Real threads can interleave anywhere, but this point matters most. Returns `false` if
+    /// there was no next read.
     ///
     /// # Errors
-    /// Why the member must stop.
+    /// Fails if the member must stop. The error gives the reason.
     pub fn step_replica_amid(&mut self, is_tick: bool, disk: &SimDisk, mut reads: usize) -> Result<bool, String> {
         let turn = Arc::new(Mutex::new(None));
         let (storing, had) = (Arc::clone(&self.storing), Arc::clone(&turn));
@@ -83,7 +84,7 @@ impl Parts {
     /// Runs one step of the log thread: appends the queued entries and syncs. Returns `false` if the queue was empty.
     ///
     /// # Errors
-    /// Why the member must stop.
+    /// Fails if the member must stop. The error gives the reason.
     pub fn step_log(&mut self) -> Result<bool, String> {
         self.storing.lock().log.step()
     }
@@ -96,7 +97,7 @@ impl Parts {
     /// Runs one step of the apply thread. Returns `false` if there was nothing to do.
     ///
     /// # Errors
-    /// Why the member must stop.
+    /// Fails if the member must stop. The error gives the reason.
     pub fn step_apply(&mut self) -> Result<bool, String> {
         self.applier.step(&self.apply_jobs)
     }
@@ -104,7 +105,7 @@ impl Parts {
     /// Runs one step of the upkeep thread.
     ///
     /// # Errors
-    /// Why the member must stop.
+    /// Fails if the member must stop. The error gives the reason.
     pub fn step_upkeep(&mut self) -> Result<(), String> {
         self.storing.lock().upkeep.step().map(drop)
     }

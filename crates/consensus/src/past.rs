@@ -15,10 +15,10 @@ use crate::replica::core::Known;
 use crate::replica::shared::Shared;
 use crate::stored::restored_digest;
 
-/// How long a report from a member with a different past stays valid. The member is polled every second.
+/// How long a report from a member with a diverged log stays valid. That member is polled every second.
 const HEARD_FOR: Duration = Duration::from_secs(5);
 
-/// The strength of a member's side. When pasts diverge, the side with the higher rank continues.
+/// The rank of a member's cell. When the members' logs have diverged, the side with the higher rank continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     /// Number of voters in the member's cell; 0 while it knows no leader.
@@ -27,7 +27,7 @@ pub struct Rank {
     pub term: Term,
 }
 
-/// A member's summary of its past.
+/// A summary of a member's committed log (its past).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
     /// Digest of the backup that the member was restored from; empty if none.
@@ -36,11 +36,11 @@ pub struct Past {
     pub committed: Position,
     /// The term of that entry; 0 if unknown.
     pub term: Term,
-    /// The rank of the member's side.
+    /// The rank of the member's cell, which decides which side continues if logs have diverged.
     pub rank: Rank,
 }
 
-/// How the pasts of two members differ.
+/// How the committed logs of two members have diverged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
     /// The members were restored from different backups, or only one of them was restored.
@@ -51,7 +51,7 @@ pub enum Difference {
     LeftBehind,
 }
 
-/// The latest report from a member with a different past.
+/// The latest report from a member with a diverged log.
 #[derive(Debug)]
 pub(crate) struct Heard {
     /// The tick of the latest report. `led_at` is the last tick at which the member knew a leader.
@@ -63,19 +63,19 @@ pub(crate) struct Heard {
     is_told: bool,
 }
 
-/// A member whose past differs from this one's. The two exchange nothing.
+/// A peer whose committed log has diverged from the local member's. The two members don't replicate to each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stranger {
     /// The member.
     pub member: MemberId,
-    /// The member's latest summary of its past.
+    /// The latest summary of the peer's committed log.
     pub past: Past,
-    /// The difference.
+    /// How the two logs have diverged.
     pub difference: Difference,
 }
 
 impl Past {
-    /// Whether the member has no data, which is compatible with any past.
+    /// Whether the member has no data. An empty log is compatible with any other log.
     fn is_blank(&self) -> bool {
         self.restored.is_empty() && self.committed == Position(0)
     }
@@ -110,7 +110,7 @@ impl Past {
 }
 
 impl Consensus {
-    /// Returns the summary that this member sends before it works with another member.
+    /// Returns a summary of this member's committed log, which it sends to a peer before any other exchange.
     #[must_use]
     pub fn past(&self) -> Past {
         let state = self.events.state();
@@ -123,8 +123,9 @@ impl Consensus {
         Past { restored, committed, term, rank: self.shared.rank() }
     }
 
-    /// Compares another member's past with this member's. `is_refused` says whether the other member already found a
-    /// difference. Returns `false` if the pasts differ, in which case the two must exchange nothing else.
+    /// Compares a summary of another member's committed log with the local log. `is_refused` says whether the other
+    /// member already found a difference. Returns `false` if the logs have diverged, in which case the two members must
+    /// not exchange any other messages.
     pub fn compare(&self, from: MemberId, other: &Past, is_refused: bool) -> bool {
         let own = self.past();
         // A member that was left behind belongs to a different cluster, even if it has no entries that this member
@@ -176,15 +177,15 @@ impl Consensus {
         }
     }
 
-    /// Returns the members that recently reported a different past, sorted by ID.
+    /// Returns the members that recently reported a diverged log, sorted by ID.
     #[must_use]
     pub fn strangers(&self) -> Vec<Stranger> {
         self.shared.strangers()
     }
 
-    /// Returns the member with a different past for which this member stands aside. The rival's cell has a leader and
-    /// either more voters, or as many voters and a newer leader. While there is a rival, this member must not serve,
-    /// because the others are continuing with different data.
+    /// Returns this member's rival, if any: a member whose log has diverged and whose cell outranks this member's cell.
+    /// To rank higher, a cell must have a leader, and either more voters or as many voters and a newer leader. While
+    /// there is a rival, this member must not serve, because the rival's cell is continuing with different data.
     #[must_use]
     pub fn rival(&self) -> Option<Stranger> {
         self.shared.rival()
@@ -192,7 +193,7 @@ impl Consensus {
 }
 
 impl Shared {
-    /// Records a report from a member with a different past. Returns `true` for its first report.
+    /// Records a report from a member with a diverged log. Returns `true` for that member's first report.
     pub(crate) fn note_stranger(&self, mut stranger: Stranger, is_told: bool) -> bool {
         let tick = self.ticks.load(Ordering::Relaxed);
         let mut strangers = self.strangers.lock();
@@ -209,7 +210,7 @@ impl Shared {
         strangers.insert(stranger.member, Heard { tick, led_at, stranger, is_told }).is_none()
     }
 
-    /// Whether `member` recently reported that its past differs.
+    /// Whether `member` recently reported that its log has diverged from the local log.
     fn is_told_apart(&self, member: MemberId) -> bool {
         self.strangers.lock().get(&member).is_some_and(|heard| heard.is_told && self.is_recent(heard.tick))
     }

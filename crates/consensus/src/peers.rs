@@ -31,8 +31,9 @@ pub trait PeerTransport: Send + Sync {
         FORMAT_LEVEL
     }
 
-    /// Finds one of `members` that responds and has a leader, and returns it with that leader. Called before this
-    /// member is forced to continue without them. May take seconds. A transport that can't query peers returns `None`.
+    /// Finds one of `members` that responds and knows a leader, and returns that member and the leader's ID. Called
+    /// before `--force-new-cluster` drops `members`. May take seconds. A transport that can't query peers returns
+    /// `None`.
     fn find_led(&self, _members: &[Member]) -> Option<(Member, MemberId)> {
         None
     }

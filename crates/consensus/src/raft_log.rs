@@ -52,9 +52,10 @@
 //! * Otherwise the remainder was never acknowledged: it is a torn write, or zeros (see below). It is discarded, and
 //!   [`Recovered::cut`] reports a torn write.
 //!
-//! After a power loss, the last batch may have been synced even though neither the mark nor `synced` shows it. So a
-//! member that discards or has lost more than a torn mark checks with its cell before it votes. Until then, a file
-//! named `cut` exists. It is made durable before anything is discarded, and [`RaftLog::settle`] removes it.
+//! After a power loss, the last batch may have been synced even though neither the sync mark nor `synced` shows it. So
+//! if a member discards or has lost anything other than a partly written sync mark, it checks with its cell before it
+//! votes. A file named `cut` exists until that check is done. The file is made durable before anything is discarded,
+//! and [`RaftLog::settle`] removes it.
 //!
 //! Recovery may read bytes that exist only in the page cache. When a sync fails, Linux marks the pages as clean and
 //! keeps serving them to readers, but they vanish in a power loss. Some file systems don't write them even if the same
@@ -149,7 +150,7 @@ impl Default for RaftLogConfig {
     }
 }
 
-/// The writing half, owned by the log thread.
+/// The write side of the raft log, owned by the log thread.
 ///
 /// Invariants: `synced <= current.bytes`; `trim.index <= last.index`.
 pub struct RaftLog {
@@ -159,7 +160,7 @@ pub struct RaftLog {
     /// The segment being appended to.
     current: Segment,
     sequence: u64,
-    /// Synced length of `current` in bytes. When `dirty` is false, at most a mark follows.
+    /// Synced length of `current` in bytes. When `dirty` is false, only a sync mark can follow the synced bytes.
     synced: u64,
     dirty: bool,
     /// The offset up to which `current` is preallocated.
@@ -179,12 +180,13 @@ impl RaftLog {
     /// becomes an empty log. [`FoundLog`] does the same in two steps.
     ///
     /// # Errors
-    /// `Corrupt` or `Missing` if synced data is damaged or gone and can't be discarded; `Io`.
+    /// Fails with `Corrupt` or `Missing` if synced data is damaged or gone and can't be discarded, or with `Io` if a
+    /// disk operation fails.
     pub fn open(disk: Arc<dyn Disk>, config: RaftLogConfig) -> Result<(Self, Recovered), RaftLogError> {
         FoundLog::read(disk, config)?.open()
     }
 
-    /// The reading half.
+    /// Returns the read side of the raft log.
     #[must_use]
     pub fn view(&self) -> RaftLogView {
         self.view.clone()
@@ -195,10 +197,11 @@ impl RaftLog {
     /// only if the entries of the same call do, so it never refers to discarded entries.
     ///
     /// # Errors
-    /// `TooLarge` (nothing was written); `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `TooLarge`, and writes nothing, if an entry doesn't fit in a record. Fails with `Io` if a disk
+    /// operation fails, after which all writes fail with `Failed`.
     ///
     /// # Panics
-    /// When the entries leave a gap above the last index or begin at or below the trim point.
+    /// Panics if the entries leave a gap after the last index, or start at or below the trim point.
     pub fn append(&mut self, entries: &[Entry], hard_state: Option<&HardState>) -> Result<(), RaftLogError> {
         if entries.is_empty() && hard_state.is_none() {
             return Ok(());
@@ -221,7 +224,8 @@ impl RaftLog {
     /// immediately if there is nothing to sync.
     ///
     /// # Errors
-    /// `Io`, after which it is unknown what is durable and the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails. It is then unknown which data is durable, and all later writes and
+    /// syncs fail with `Failed`.
     pub fn sync(&mut self) -> Result<Duration, RaftLogError> {
         self.guarded(Self::sync_and_mark)
     }
@@ -231,10 +235,10 @@ impl RaftLog {
     /// [`trim_staged`](Self::trim_staged). Does nothing at or below the trim point.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     ///
     /// # Panics
-    /// When `index` is above the last one appended.
+    /// Panics if `index` is beyond the last appended entry.
     pub fn trim_to(&mut self, index: u64) -> Result<(), RaftLogError> {
         if index <= self.trim.index {
             return Ok(());
@@ -249,10 +253,10 @@ impl RaftLog {
     /// in which case the trim point is also durable. Does nothing at or below the trim point.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     ///
     /// # Panics
-    /// When `point` is above the last entry appended.
+    /// Panics if `point` is beyond the last appended entry.
     pub fn trim_staged(&mut self, point: LogPoint) -> Result<(), RaftLogError> {
         if point.index <= self.trim.index {
             return Ok(());
@@ -265,7 +269,7 @@ impl RaftLog {
     /// data is durable on return.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     pub(crate) fn start_segment(&mut self) -> Result<(), RaftLogError> {
         self.guarded(|log| {
             log.roll()?;
@@ -278,15 +282,16 @@ impl RaftLog {
     /// staging order relative to appends. If the snapshot wasn't staged, this resets the view too.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     pub fn reset_to_snapshot(&mut self, point: LogPoint) -> Result<(), RaftLogError> {
         self.guarded(|log| log.reset(point))
     }
 
-    /// Records that the cell lost nothing when this log was cut. [`Recovered::doubtful`] is `false` on later opens.
+    /// Records that the cell lost no data when the end of this log was discarded. [`Recovered::doubtful`] is `false` on
+    /// later opens.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     pub fn settle(&mut self) -> Result<(), RaftLogError> {
         self.guarded(|log| remove_doubt(&*log.disk))
     }
@@ -296,7 +301,7 @@ impl RaftLog {
     /// ends below it. Durable on return.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     pub fn doubt(&mut self, committed: u64) -> Result<(), RaftLogError> {
         self.guarded(|log| note_doubt(&*log.disk, Promised { last_index: committed, commit: committed }))
     }
@@ -305,7 +310,7 @@ impl RaftLog {
     /// Durable on return.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     pub fn note_removed(&mut self) -> Result<(), RaftLogError> {
         self.guarded(|log| note(&*log.disk, REMOVED))
     }
@@ -313,16 +318,17 @@ impl RaftLog {
     /// Whether this member's removal has been recorded.
     ///
     /// # Errors
-    /// `Io`.
+    /// Fails with `Io` if the directory can't be read.
     pub fn was_removed(disk: &dyn Disk) -> Result<bool, RaftLogError> {
         let names = disk.list().map_err(RaftLogError::io("", "list"))?;
         Ok(names.iter().any(|name| name == REMOVED))
     }
 
-    /// Syncs the log and its final mark, so that the next open can trust every record and continue in the same file.
+    /// Syncs the log and its final sync mark, so that the next open can trust every record and continue in the same
+    /// file.
     ///
     /// # Errors
-    /// `Io`, `Failed`.
+    /// Fails with `Io` if a disk operation fails, or with `Failed` if an earlier write or sync failed.
     pub fn close(mut self) -> Result<(), RaftLogError> {
         self.sync()?;
         self.current.file.truncate(self.current.bytes).map_err(RaftLogError::io(&self.current.name, "truncate"))?;
@@ -442,13 +448,13 @@ impl RaftLog {
         Ok(took)
     }
 
-    /// Records the synced offset in a separate file, in case the segment is truncated along with its marks.
+    /// Records the synced offset in a separate file, in case the segment is truncated and loses its sync marks.
     fn note_synced(&self) -> Result<(), RaftLogError> {
         let (salt, sequence, bytes, last) = (self.current.salt, self.sequence, self.synced, self.last);
         Synced { salt, sequence, bytes, last, commit: self.hard_state.commit }.write(&*self.synced_file)
     }
 
-    /// Begins the next segment. The old one is synced before the new one exists, and sealed after.
+    /// Starts the next segment: syncs the old segment, creates the new one, and then seals the old one.
     fn roll(&mut self) -> Result<(), RaftLogError> {
         self.sync_and_mark()?;
         let header = SegmentHeader {
@@ -498,7 +504,8 @@ impl RaftLog {
         self.remove_segments_below(self.sequence)
     }
 
-    /// Removes whole segments, the oldest first and each durably, so that a crash leaves no gap.
+    /// Removes whole segments, oldest first. Each removal is made durable before the next, so that a crash leaves no
+    /// gap.
     fn remove_segments_below(&mut self, needed: u64) -> Result<(), RaftLogError> {
         loop {
             let oldest = self.view.shared.lock().segments.first_key_value().map(|(key, old)| (*key, old.name.clone()));

@@ -66,8 +66,8 @@ fn check_started_for_one_more(members: &[Member]) -> Result<(), ProposeError> {
     }
 }
 
-/// Returns the number of voters that have ever started (and so have a name), and the total number of voters. Both
-/// exclude `but`.
+/// Returns the number of voters that have ever started (and so have a name), and the total number of voters. Neither
+/// count includes the member passed as `but`.
 pub(crate) fn started_voters(members: &[Member], but: Option<MemberId>) -> (usize, usize) {
     let voters = || members.iter().filter(|member| !member.is_learner && Some(member.id) != but);
     (voters().filter(|member| !member.name.is_empty()).count(), voters().count())

@@ -32,14 +32,14 @@ use crate::replica::wall_clock;
 use crate::stored::restored_digest;
 use crate::{Consensus, ConsensusConfig, ConsensusStatus, PeerTransport, StartError};
 
-/// Capacity of the job queues between threads. Their bytes are limited by the cap on pending proposals, and by the
-/// driver.
+/// Capacity of the job queues between threads. The bytes in these queues are limited separately, by the cap on pending
+/// proposals and by the driver.
 pub(crate) const JOBS_MAX: usize = 256;
 /// An unanswered read index request is retried after this long.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
 /// How long the first start waits for the cell's first leader.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often startup checks whether the replica has failed during that wait.
+/// How often startup checks whether the replica has failed, while waiting for the first leader.
 const FOUNDING_POLL: Duration = Duration::from_millis(50);
 
 fn validate(config: &ConsensusConfig) -> Result<(), StartError> {
@@ -80,7 +80,7 @@ pub struct Chosen {
     pub salt: u64,
     /// Identifies this run's proposals; not 0.
     pub proposer_id: u64,
-    /// The history ID to use if this member founds the history; not 0.
+    /// The history ID to use if this member bootstraps the cell; not 0.
     pub history_id: u64,
     /// Seed of election timeouts and terms.
     pub seed: u64,
@@ -279,18 +279,18 @@ fn cell(config: &ConsensusConfig, machine: &Machine) -> Result<Cell, StartError>
     Ok(cell)
 }
 
-/// Yields the source that fanouts follow, once there is a history.
+/// Yields the source of changes for fanouts, once the cell is bootstrapped.
 pub struct SourceReady {
     consensus: Consensus,
     tail: channel::Receiver<Tail>,
 }
 
 impl SourceReady {
-    /// Blocks until the history is known. Returns immediately if the directory has one, and otherwise once the cell's
-    /// leader has founded it.
+    /// Blocks until the history ID is known. Returns immediately if the data directory already has a history ID, and
+    /// otherwise once the leader has bootstrapped the cell.
     ///
     /// # Errors
-    /// The replica has stopped, or found no leader in time. Either way, it is stopped on return.
+    /// Fails if the replica stops or finds no leader in time. Either way, the replica is stopped on return.
     pub fn wait(self) -> Result<LocalSource, StartError> {
         let mut polls = FOUNDING_TIMEOUT.as_millis() / FOUNDING_POLL.as_millis();
         while polls > 0 && !self.consensus.shared.stopping() {

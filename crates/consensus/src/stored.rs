@@ -39,7 +39,7 @@ impl StoredState {
     /// Decodes the machine's state rows, which may be in any order.
     ///
     /// # Errors
-    /// A row can't be read.
+    /// Fails if a row can't be decoded.
     pub fn from_rows(state: LogState, rows: &[(Bytes, Bytes)]) -> Result<Self, StorageError> {
         // An empty key index is enough. It is only needed for lease attachments, which are stored in the events.
         let machine = Machine::load(KeyIndex::default(), state, rows.iter().cloned())?;
@@ -77,7 +77,7 @@ impl RestoredState {
     /// Returns the state as rows of the machine.
     ///
     /// # Errors
-    /// A user or role can't be decoded.
+    /// Fails if a user or role can't be decoded.
     pub fn to_rows(&self) -> Result<Vec<StoredRow>, DecodeError> {
         let lease = |lease: &StoredLease| {
             let record = LeaseRecord { ttl: lease.ttl, remaining: lease.remaining, ..Default::default() };

@@ -1,5 +1,5 @@
-//! Reports the members that this member knows to be excluded because of their data. The report is for operators, and
-//! affects no decisions.
+//! Reports which members are known to be excluded from the cell because their data is missing or has diverged. The
+//! report is for operators, and affects no decisions.
 
 use tailwater_model::{MemberId, Position};
 
@@ -8,15 +8,15 @@ use crate::{Consensus, Difference, Stranger};
 /// Why a member's data excludes it from the cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misfit {
-    /// A comparison showed that the member has a different past.
+    /// A comparison showed that the member's committed log has diverged.
     Differs(Difference),
     /// The member has committed entries that its leader lacks. The leader ignores its responses.
     Ahead,
-    /// The member's log may lack entries that it had acknowledged. It votes again once it has them.
+    /// The member's log may lack entries that it had acknowledged. The member votes again once it has recovered them.
     Doubtful,
 }
 
-/// A member that doesn't take part because of its data.
+/// A member that is excluded from the cell because its data is missing or has diverged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TurnedAway {
     /// The excluded member, which may be the reporting member itself.
@@ -25,26 +25,26 @@ pub struct TurnedAway {
     pub misfit: Misfit,
     /// The member's commit index; 0 if unknown.
     pub position: Position,
-    /// A member of the other side; 0 if unknown.
+    /// A member on the other side of the data mismatch; 0 if unknown.
     pub other: MemberId,
     /// The other side's commit index; 0 if unknown.
     pub other_position: Position,
-    /// Whether the other side continues. If not, neither side does yet.
+    /// Whether the other side of the mismatch continues to serve. If `false`, neither side has prevailed yet.
     pub other_goes_on: bool,
 }
 
-/// Data mismatches that the core detects without comparing pasts.
+/// Data mismatches that the core detects by itself, without comparing the members' log summaries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Misfits {
-    /// On a leader, the peers with a different past, each with its commit index.
+    /// On a leader, the peers whose logs have diverged, each with its commit index.
     pub(crate) strays: Vec<(MemberId, Position)>,
-    /// The position that this member must reach, if it is in doubt.
+    /// The position that this member's log must reach, if it may have lost acknowledged entries.
     pub(crate) missing: Option<Position>,
 }
 
 impl Consensus {
-    /// Returns the members that are excluded because of their data. When two sides differ, reports the side that stands
-    /// aside, or the remote side if neither continues.
+    /// Returns the members that are excluded because of their data. When the members have split into two sides with
+    /// diverged logs, reports the outranked side, or the remote side if neither has prevailed.
     #[must_use]
     pub fn turned_away(&self) -> Vec<TurnedAway> {
         let misfits = self.shared.misfits.lock().clone();

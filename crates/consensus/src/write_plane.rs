@@ -25,8 +25,8 @@ pub trait WritePlane: Send + Sync {
         self.propose_as(None, command)
     }
 
-    /// Returns the alarm to raise instead of a command that doesn't fit in the local quota. Members may have different
-    /// quotas, so each checks its own clients' commands, even if another member is the leader.
+    /// If a command would exceed the local storage quota, returns the alarm command to propose in its place. Members
+    /// may have different quotas, so each checks its own clients' commands, even if another member is the leader.
     fn alarm_instead_of(&self, _command: &Command) -> Option<Command> {
         None
     }

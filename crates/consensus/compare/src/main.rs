@@ -1,4 +1,4 @@
-//! One workload on three raft logs: the project's own, the crate raft-engine, and RocksDB with its write-ahead log.
+//! Runs one workload on three raft logs: Tailwater's, the raft-engine crate, and RocksDB with its write-ahead log.
 //!
 //! Each batch is written and synced before the next. Usage: `tailwater-raft-log-compare [seconds per case] [directory]`.
 

@@ -13,7 +13,8 @@ use tailwater_model::AuthFacts;
 
 use super::Auth;
 
-/// Changes when a user's password changes or auth is disabled, which distinguishes earlier logins from later ones.
+/// A fingerprint that changes when a user's password changes or auth is disabled. It distinguishes logins before such a
+/// change from logins after it.
 pub type LoginMark = [u8; 32];
 
 /// The credentials that a client presents.
@@ -30,24 +31,25 @@ pub enum Shown {
     Token(String),
 }
 
-/// A client that was authenticated by a node with the secrets.
+/// A client that was authenticated by a node that has the password hashes and the token secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vouched {
     /// The user's name.
     pub user: String,
     /// The client's token: either newly issued, or the one it presented.
     pub token: String,
-    /// The token is valid as long as the user has this mark.
+    /// The user's login fingerprint. The token is valid until the fingerprint changes.
     pub mark: LoginMark,
 }
 
-/// Hashes a secret. An empty secret has an empty mark.
+/// Hashes a secret into its placeholder (mark). The mark of an empty secret is empty.
 fn mark(secret: &[u8]) -> Vec<u8> {
     if secret.is_empty() { Vec::new() } else { Sha256::digest(secret).to_vec() }
 }
 
 impl Auth {
-    /// Returns the facts with secrets replaced by marks. Users that can't be decoded are skipped.
+    /// Returns the auth state with each secret replaced by a placeholder (mark). Users that can't be decoded are
+    /// skipped.
     #[must_use]
     pub fn without_secrets(facts: &AuthFacts) -> AuthFacts {
         if facts.has_marks {
@@ -63,13 +65,14 @@ impl Auth {
         }
     }
 
-    /// Whether this state holds marks instead of secrets.
+    /// Whether this state holds placeholders (marks) instead of secrets.
     #[must_use]
     pub fn has_marks(&self) -> bool {
         self.has_marks
     }
 
-    /// Returns a user's login mark, which is the same on every node, or `None` if the user doesn't exist.
+    /// Returns a user's login fingerprint, or `None` if the user doesn't exist. The fingerprint is the same on every
+    /// node.
     #[must_use]
     pub fn login_mark(&self, name: &str) -> Option<LoginMark> {
         let user = self.user(name)?;

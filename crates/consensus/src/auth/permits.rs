@@ -49,7 +49,7 @@ impl UserPermits {
     }
 }
 
-/// `start <= key < end`; without an end, every key from `start` on.
+/// The keys with `start <= key < end`. A span without an end has no upper bound.
 #[derive(Clone, Debug)]
 struct Span {
     start: Bytes,

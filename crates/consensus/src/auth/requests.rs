@@ -15,11 +15,11 @@ use super::{Auth, AuthError, Right};
 pub type LeaseKeys<'a> = &'a dyn Fn(LeaseId) -> Option<&'a BTreeSet<Bytes>>;
 
 impl Auth {
-    /// Checks that the caller may run a command. The check runs when the command is proposed, without the keys attached
-    /// to leases, and again when it is applied, with them.
+    /// Checks that the caller may run a command. The check runs when the command is proposed and again when it is
+    /// applied. Only the second run covers the keys attached to leases.
     ///
     /// # Errors
-    /// The error of the first check that fails.
+    /// Fails if any permission check fails, and returns the first error.
     pub fn check_command(
         &self,
         caller: &Caller,
@@ -92,7 +92,8 @@ impl Auth {
         Ok(())
     }
 
-    /// A caller who may not write every key of a lease can't revoke it, and so may not attach a key to it.
+    /// Checks the permissions for a put. Attaching a key to a lease requires the same permission as revoking the lease:
+    /// write access to all of its keys.
     fn check_put(&self, caller: &Caller, put: &pb::PutRequest, lease_keys: LeaseKeys<'_>) -> Result<(), AuthError> {
         self.check_range(caller, Right::Write, &put.key, &[])?;
         self.check_lease(caller, Right::Write, LeaseId(put.lease), lease_keys)?;

@@ -1,4 +1,5 @@
-//! Identifies an empty member within an existing cell, and determines whether it has started there before.
+//! For a member with an empty data directory, finds its identity in an existing cell and determines whether it has
+//! started there before.
 
 use tailwater_model::{Member, MemberId};
 
@@ -24,8 +25,8 @@ pub(super) type Witness = (Vec<Founder>, GroupView);
 /// Decides the next step from the reports of running members. Also returns whether the step is final regardless of
 /// further reports. Returns `None` if it is too early to decide.
 ///
-/// If this member has started before, a log entry records that, and a quorum had the entry. So the leader has it, and
-/// so does at least one of any `voters - quorum + 1` voters.
+/// If this member has started before, a quorum stored a log entry about that start. The leader therefore has the entry,
+/// and any set of `voters - quorum + 1` voters includes at least one that has it.
 pub(super) fn judge(witnesses: &[Witness], own: &Own) -> Option<(Step, bool)> {
     let leads = |group: &GroupView| group.leader == Some(group.id);
     let leading = witnesses.iter().filter(|(_, group)| leads(group)).max_by_key(|(_, one)| one.term);
@@ -118,7 +119,7 @@ fn replace(this: &Member, group: &GroupView, own: &Own) -> String {
     )
 }
 
-/// Returns the error message for a member that was about to found a cell, but whose peers run without it.
+/// Returns the error message for a founding member whose peers are already running a cell without it.
 pub(super) fn founded_without(cluster_id: u64, own: &Own) -> String {
     format!(
         "this member was about to found a cluster with others, but they run in cluster {cluster_id:x} without it; remove its data \

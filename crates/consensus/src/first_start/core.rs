@@ -1,9 +1,9 @@
-//! Decides an empty member's next step from the other members' responses. Does no IO.
+//! Decides the next step of a member with an empty data directory, based on the other members' responses. Does no IO.
 //!
-//! Members found a cell in two steps. First, once all the others have reported that they are empty, a member persists
-//! the list of members with the random numbers of their data directories. Second, it starts once all members hold
-//! exactly the same list. No member retracts a report, because another may have relied on it to start. So there is at
-//! most one list that all members can hold.
+//! Members create a cell in two steps. First, once all the others have reported empty data directories, a member
+//! persists the list of members, each with the random ID of its directory. Second, it starts once all members have
+//! persisted exactly the same list. No member retracts a report, because another may have relied on it to start. So
+//! there is at most one list that all members can agree on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tailwater_model::Member;
 use super::cell::{self, Own};
 use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};
 
-/// A decision that later responses could change must stay the same for this long. Members of older versions also get
+/// How long a tentative decision must stay unchanged before the member acts on it. Members of older versions also get
 /// this long to apply the entries that they knew of before a restart.
 pub(super) const SETTLING: Duration = Duration::from_secs(2);
 
@@ -22,7 +22,7 @@ pub(super) const SETTLING: Duration = Duration::from_secs(2);
 pub enum Word {
     /// The node isn't running in a cell yet.
     Waiting(Standing),
-    /// The node is running in a cell, which may have no history yet.
+    /// The node is running in a cell, which may not be bootstrapped yet.
     Running(Box<Running>),
     /// The node didn't respond. Holds the reason.
     Silent(String),
@@ -74,7 +74,7 @@ struct Node {
     is_named: bool,
     name: String,
     word: Word,
-    /// When the node first reported that it runs in a cell with a history.
+    /// When the node first reported that it runs in a bootstrapped cell.
     running_since: Option<Duration>,
 }
 
@@ -90,7 +90,7 @@ pub struct FirstStart {
 }
 
 impl FirstStart {
-    /// Creates the core from the flags and from anything that this directory's member has already reported to others.
+    /// Creates the decision logic from the flags and from any reports that this member sent before a restart.
     #[must_use]
     pub fn new(founding: Founding, own: Own, told: Told) -> Self {
         let mut core = Self { founding, own, told, nodes: BTreeMap::new(), leaning: None };
@@ -196,7 +196,7 @@ impl FirstStart {
         if self.founding.joins { (Step::Wait(self.silent()), true) } else { self.found_with_others() }
     }
 
-    /// Decides the next step when no cell with a history has responded.
+    /// Decides the next step when no member of a bootstrapped cell has responded.
     fn found_with_others(&self) -> (Step, bool) {
         let wait = |waits| (Step::Wait(waits), true);
         let (own_id, holds) = (self.founding.identity.member_id, !self.told.founders.is_empty());
@@ -256,7 +256,7 @@ impl FirstStart {
         }
     }
 
-    /// Returns all members with their disk numbers, sorted by ID.
+    /// Returns all members with the random IDs of their data directories, sorted by member ID.
     fn list(&self, others: &[&Standing]) -> Vec<Founder> {
         let founder = |member: &Member| {
             let other = others.iter().find(|standing| standing.name == member.name);

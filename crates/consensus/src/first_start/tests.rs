@@ -1,4 +1,4 @@
-//! Decisions of empty members, without sockets.
+//! Tests the decisions of members that start with an empty data directory. Uses no sockets.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ fn standing(slot: usize, founders: Vec<Founder>) -> Standing {
     Standing { name: name(slot), disk: slot as u64 + 10, cluster_id: CLUSTER, state, founders }
 }
 
-/// A running member of a cell that has a history and these members.
+/// Returns the response of a running member whose cell is bootstrapped and consists of `members`.
 fn running(slot: usize, leader: Option<usize>, members: Vec<Member>) -> Running {
     let group = GroupView {
         id: MemberId(slot as u64 + 1),
@@ -160,7 +160,7 @@ fn a_member_that_has_started_before_is_refused_with_the_commands_that_replace_it
     }
 }
 
-/// The cell was founded with this member's previous disk, which may have voted before it published anything.
+/// This member helped to create the cell with its previous disk, and may have voted before it published anything.
 #[test]
 fn a_founding_member_with_another_disk_is_refused_though_it_has_published_nothing() {
     let mut core = core(2, false, Told { disk: 99, founders: Vec::new() });
@@ -248,7 +248,7 @@ fn a_cell_can_be_founded_with_members_of_an_older_version() {
     assert!(refusal(core.next(SETTLING * 4)).contains("already been bootstrapped"));
 }
 
-/// A process with its disk, in a random walk.
+/// A simulated process and its disk, for the randomized test.
 struct Disk {
     slot: usize,
     told: Told,

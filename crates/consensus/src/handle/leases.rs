@@ -88,7 +88,8 @@ impl Consensus {
     /// member's currently applied state.
     ///
     /// # Errors
-    /// `Refused` with the reason; `TooManyRequests`, `Stopped`.
+    /// Fails with `Refused` and the reason if access is denied, `TooManyRequests` if the queue is full, or `Stopped` if
+    /// this member is stopping.
     pub async fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Result<(), ProposeError> {
         Ok(self.ask_apply(|reply| Question::CheckLease(caller, right, id, reply)).await??)
     }

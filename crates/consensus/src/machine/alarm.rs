@@ -9,7 +9,8 @@ use super::{Machine, encode, header, quota};
 use crate::{Answer, ApplyError};
 
 impl Machine {
-    /// A NOSPACE alarm on any member rejects commands that need space. A CORRUPT alarm rejects every data change.
+    /// Rejects a command if an alarm on any member forbids it. NOSPACE forbids commands that need space, and CORRUPT
+    /// forbids every data change.
     pub(super) fn refuse_for_alarms(&self, command: &Command) -> Result<(), ApplyError> {
         if self.alarms.is_empty() {
             return Ok(());
@@ -54,7 +55,7 @@ impl Machine {
         Answer::Alarm(pb::AlarmResponse { header: header(self.state.revision), alarms })
     }
 
-    /// Raises an alarm. If it is already raised, nothing changes, but it is still returned.
+    /// Raises an alarm and returns it. An alarm that is already raised is returned unchanged.
     fn activate(&mut self, member: u64, kind: AlarmKind) -> Vec<Alarm> {
         let alarm = Alarm { member: MemberId(member), kind };
         if self.alarms.insert(alarm) {

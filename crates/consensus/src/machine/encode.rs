@@ -48,7 +48,7 @@ const LEASE: &[u8] = b"lease/";
 const MEMBER: &[u8] = b"member/";
 const REMOVED: &[u8] = b"removed/";
 const ALARM: &[u8] = b"alarm/";
-/// Also the prefix of users and roles.
+/// The key of the auth row, and the key prefix of the user and role rows.
 pub(super) const AUTH: &[u8] = b"auth";
 const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";

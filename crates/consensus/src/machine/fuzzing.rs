@@ -80,7 +80,7 @@ fn loaded(index: KeyIndex, state: LogState, rows: &BTreeMap<Vec<u8>, Vec<u8>>) -
 /// would accept. Returns `true` if the revision advanced.
 ///
 /// # Panics
-/// The members differ, or an invariant of the machine is broken.
+/// Panics if the members behave differently, or if an invariant of the machine is broken.
 #[must_use]
 pub fn same_everywhere(commands: Vec<Sent>, restart_every: usize) -> bool {
     let (mut one, mut other) = (Member::new(), Member::new());
@@ -102,7 +102,7 @@ pub fn same_everywhere(commands: Vec<Sent>, restart_every: usize) -> bool {
 /// Checks that state rows from a backup survive a round trip. Returns `false` if they can't be decoded.
 ///
 /// # Panics
-/// The state differs after it is written and read again.
+/// Panics if the state differs after it is written and read again.
 #[must_use]
 pub fn stored_rows(rows: &[(Bytes, Bytes)]) -> bool {
     let Ok(stored) = StoredState::from_rows(LogState::default(), rows) else { return false };

@@ -29,7 +29,7 @@ impl Machine {
         Step { begin: self.state.revision, sub: 0 }
     }
 
-    /// Makes the step's revision current if it holds an event.
+    /// Finishes the revision being built. It becomes the current revision only if it contains an event.
     pub(super) fn end(&mut self, step: &Step) -> Revision {
         self.state.revision = step.revision();
         self.state.revision
@@ -155,7 +155,7 @@ impl Machine {
         self.attach(&meta.key, meta.lease, LeaseId(0));
     }
 
-    /// Locates a key's last version before the revision being built, given its newest version.
+    /// Given a key's newest version, locates the version that the key had before the current command.
     fn before(&self, step: &Step, newest: &KeyMeta) -> Option<(Revision, u32)> {
         if newest.mod_revision <= step.begin {
             return Some((newest.mod_revision, newest.sub));

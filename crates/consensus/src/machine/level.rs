@@ -39,7 +39,7 @@ pub(super) const PASSWORDS_LEVEL: u32 = 2;
 /// Checks the format level of a stored state before any other row is decoded.
 ///
 /// # Errors
-/// A newer release wrote the state. The message gives the level and the remedy.
+/// Fails if a newer release wrote the state at an unsupported level. The message gives the level and the remedy.
 pub(super) fn check_supported(rows: &[(Bytes, Bytes)]) -> Result<(), StorageError> {
     let row = rows.iter().find(|(key, _)| key == encode::LEVEL);
     // Skip the format byte.

@@ -1,4 +1,4 @@
-//! The state machine alone, for measurements.
+//! Runs the state machine in isolation, for benchmarks.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Applying {
     /// Applies a put. A full batch is dropped at the point where a real member would write it.
     ///
     /// # Panics
-    /// The machine rejects the put.
+    /// Panics if the machine rejects the put.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
         self.apply(Command::Put(PutRequest { key, value, ..Default::default() }));
     }

@@ -24,7 +24,8 @@ pub(crate) struct Cell {
 }
 
 impl Machine {
-    /// Founds the history. A second bootstrap changes nothing, since two leaders may each have proposed one.
+    /// Sets the history ID, the cluster ID and the initial members. A second bootstrap command is ignored, since two
+    /// leaders may each have proposed one.
     pub(super) fn bootstrap(&mut self, request: write::Bootstrap) -> Result<Answer, MachineError> {
         if self.bootstrapped() || request.history_id == 0 {
             return Ok(Answer::Done);
@@ -77,7 +78,7 @@ impl Machine {
         Answer::Done
     }
 
-    /// Adds a member. Here and below, the checks run in the same order as in etcd.
+    /// Adds a member. As with the other membership changes, the checks run in the same order as in etcd.
     pub(super) fn member_add(&mut self, request: write::MemberAdd) -> Result<Answer, ApplyError> {
         let member = request.member.map(member).ok_or(ApplyError::MemberNotFound)?;
         if self.removed.contains(&member.id) || member.id == MemberId(0) {

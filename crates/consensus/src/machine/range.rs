@@ -72,9 +72,9 @@ impl Machine {
     }
 }
 
-/// Returns how many keys to fetch. One more than the limit shows whether there are more; sorting or filtering needs all
-/// keys. A sort target without a sort order doesn't count here, so only the lowest keys get sorted. This matches a
-/// quirk of etcd.
+/// Returns how many keys to fetch. Fetching one key beyond the limit reveals whether more keys exist. A request that
+/// sorts or filters needs all keys. A sort target without a sort order doesn't count as sorting here, so only the
+/// lowest keys are fetched and then sorted. This matches a quirk of etcd.
 fn fetch_limit(request: &pb::RangeRequest, limit: usize) -> usize {
     let filtered = request.min_mod_revision != 0
         || request.max_mod_revision != 0

@@ -16,7 +16,7 @@ mod level;
 
 const TTL_ABOVE_MAX: i64 = 9_000_000_001;
 
-/// Rows by (revision, sub), and the state rows.
+/// In-memory storage: the events by revision and sub-revision, and the state rows.
 #[derive(Default)]
 struct Memory {
     events: HashMap<(Revision, u32), Arc<Event>>,

@@ -37,7 +37,7 @@ impl Machine {
         Ok(Answer::Txn(response))
     }
 
-    /// All compares, nested ones too, see the state before the txn.
+    /// Chooses the branches to execute. All compares, including nested ones, see the state before the txn.
     fn path(&self, values: &dyn Values, txn: &pb::TxnRequest) -> Result<Path, StorageError> {
         let mut path = Path { succeeded: true, nested: Vec::new() };
         for compare in &txn.compare {

@@ -19,32 +19,32 @@ pub trait Disk: Send + Sync + 'static {
     /// Creates an empty file.
     ///
     /// # Errors
-    /// `AlreadyExists`, or a device error.
+    /// Fails if the file exists (`AlreadyExists`), or if the device reports an error.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound`, or a device error.
+    /// Fails if the file is missing (`NotFound`), or if the device reports an error.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// The names in the directory, sorted.
     ///
     /// # Errors
-    /// Any device error.
+    /// Fails if the device reports an error.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Renames a file, replacing any existing file with the new name.
     ///
     /// # Errors
-    /// Any device error.
+    /// Fails if the device reports an error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Unlinks a file. Open handles can still read it.
     ///
     /// # Errors
-    /// Any device error.
+    /// Fails if the device reports an error.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes all names durable.
+    /// Makes all earlier file creations, renames and removals durable.
     ///
     /// # Errors
-    /// Any device error.
+    /// Fails if the device reports an error.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
@@ -53,33 +53,34 @@ pub trait DiskFile: Send + Sync {
     /// Bytes in the file.
     ///
     /// # Errors
-    /// Any device error.
+    /// Fails if the device reports an error.
     fn size(&self) -> io::Result<u64>;
     /// Writes all bytes; a gap between the old end and `offset` reads as zeros.
     ///
     /// # Errors
-    /// Any device error; some of the bytes may have been written.
+    /// Fails if the device reports an error. Some of the bytes may have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Fills `buffer` from `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file is too short, or a device error.
+    /// Fails if the file is too short (`UnexpectedEof`), or if the device reports an error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
     /// Makes content and length durable.
     ///
     /// # Errors
-    /// Any device error. Earlier writes are then in an unknown state, so the file must not be used again.
+    /// Fails if the device reports an error. Earlier writes are then in an unknown state, so the file must not be used
+    /// again.
     fn sync(&self) -> io::Result<()>;
     /// Preallocates zero-filled space, so that writes up to `len` bytes don't extend the file. Returns the new length.
     /// The file stays shorter if the device is full or can't preallocate. A later write then extends it or fails.
     ///
     /// # Errors
-    /// Any other device error.
+    /// Fails if the device reports any other error.
     fn reserve(&self, len: u64) -> io::Result<u64>;
     /// Truncates the file to `len` bytes.
     ///
     /// # Errors
-    /// Any device error.
+    /// Fails if the device reports an error.
     fn truncate(&self, len: u64) -> io::Result<()>;
 }
 
@@ -93,7 +94,7 @@ impl RealDisk {
     /// Opens the directory. If it is missing, creates it and syncs its parent.
     ///
     /// # Errors
-    /// Any file system error.
+    /// Fails if a file system operation fails.
     pub fn new(dir: impl Into<PathBuf>) -> io::Result<Self> {
         let dir = dir.into();
         std::fs::create_dir_all(&dir)?;

@@ -44,13 +44,13 @@ pub enum RaftLogError {
     /// The requested entries are below the first index.
     #[error("entries below {first_index} are trimmed")]
     Compacted {
-        /// The first index held.
+        /// The first index in the log.
         first_index: u64,
     },
     /// The requested entries are above the last index.
     #[error("no entries above {last_index}")]
     Unavailable {
-        /// The last index held.
+        /// The last index in the log.
         last_index: u64,
     },
     /// An earlier write or sync failed. The files' contents are unknown until the log is reopened.

@@ -17,7 +17,7 @@ pub(super) const PAYLOAD_BYTES_SOFT_MAX: usize = 16 << 20;
 
 const TAG: [u8; 3] = *b"twr";
 const FLAG_HARD_STATE: u8 = 1;
-/// Term, type, length of context, length of data.
+/// The size in bytes of an entry header, which holds the term, type, context length and data length.
 const ENTRY_HEADER_BYTES: usize = 17;
 
 /// The kind of a record; the fourth byte of its tag.
@@ -216,7 +216,7 @@ pub(super) fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_HEADER_BYTES + entry.context.len() + entry.data.len()
 }
 
-/// Appends one of the small records to `out`.
+/// Appends a record whose payload consists only of `numbers` to `out`.
 pub(super) fn put_numbers(out: &mut Vec<u8>, salt: u64, base: u64, kind: Kind, numbers: &[u64]) {
     put_record(out, salt, base, kind, |out| {
         for number in numbers {
@@ -305,7 +305,7 @@ pub(super) fn find_mark_above(bytes: &[u8], from: usize, above: usize, salt: u64
     None
 }
 
-/// Takes numbers and slices off the front of bytes.
+/// Reads numbers and slices from the front of a byte buffer.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {

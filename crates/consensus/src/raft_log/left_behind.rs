@@ -1,5 +1,5 @@
-//! Members that this member left behind with `--force-new-cluster`. They weren't removed, and their cell may still be
-//! running. So they must not be told that they were removed, which would stop them permanently.
+//! Tracks the peers that this member left behind with `--force-new-cluster`. These peers weren't removed, and their
+//! cell may still be running. They must never get a removal notice, which would stop them permanently.
 //!
 //! Each is recorded as an empty file named `left-behind-` followed by its ID in 16 hex digits.
 
@@ -12,15 +12,15 @@ impl RaftLog {
     /// Records that this member continues without `members`. Durable on return.
     ///
     /// # Errors
-    /// `Io`, after which the log takes no more writes; `Failed`.
+    /// Fails with `Io` if a disk operation fails, after which all writes fail with `Failed`.
     pub fn note_left_behind(&mut self, members: &[u64]) -> Result<(), RaftLogError> {
         self.guarded(|log| members.iter().try_for_each(|id| note(&*log.disk, &format!("{PREFIX}{id:016x}"))))
     }
 
-    /// The members that were left behind.
+    /// Returns the IDs of the members that `--force-new-cluster` left behind.
     ///
     /// # Errors
-    /// `Io`.
+    /// Fails with `Io` if the directory can't be read.
     pub fn left_behind(disk: &dyn Disk) -> Result<Vec<u64>, RaftLogError> {
         let names = disk.list().map_err(RaftLogError::io("", "list"))?;
         let id = |name: &String| u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok();

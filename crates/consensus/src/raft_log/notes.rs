@@ -60,7 +60,8 @@ impl Synced {
         Ok(read(disk, SYNCED, SYNCED_BYTES)?.and_then(|bytes| Self::decode(&bytes)))
     }
 
-    /// Overwrites the file without syncing. An older version is still correct; it just covers less of the log.
+    /// Overwrites the file without syncing. If the write is lost, the old contents are still correct, but cover less of
+    /// the log.
     pub(super) fn write(&self, file: &dyn DiskFile) -> Result<(), RaftLogError> {
         file.write_at(0, &self.encode()).map_err(RaftLogError::io(SYNCED, "write"))
     }
@@ -80,8 +81,8 @@ pub(super) struct Promised {
     pub(super) commit: u64,
 }
 
-/// Durably records that this member may have lost acknowledged data. Called before the log is cut, so that the record
-/// survives a crash in between.
+/// Durably records that this member may have lost acknowledged data. Called before the end of the log is discarded, so
+/// that a crash between the two steps can't hide the loss.
 pub(super) fn note_doubt(disk: &dyn Disk, promised: Promised) -> Result<(), RaftLogError> {
     let before = read_doubt(disk)?.unwrap_or_default();
     let file = open_or_create(disk, DOUBT)?;

@@ -29,7 +29,8 @@ impl FoundLog {
     /// Reads a log. An empty directory yields an empty log.
     ///
     /// # Errors
-    /// `Corrupt` or `Missing` if synced data is damaged or gone and can't be discarded; `Io`.
+    /// Fails with `Corrupt` or `Missing` if synced data is damaged or gone and can't be discarded, or with `Io` if a
+    /// disk operation fails.
     pub fn read(disk: Arc<dyn Disk>, config: RaftLogConfig) -> Result<Self, RaftLogError> {
         let Replayed { shared, newest, lost, headless, doubtful } = replay(&*disk, &config)?;
         let view = RaftLogView { shared: Arc::new(Mutex::new(shared)) };
@@ -51,7 +52,7 @@ impl FoundLog {
     /// Opens the log for writing: discards invalid data and makes the rest durable.
     ///
     /// # Errors
-    /// `Io`.
+    /// Fails with `Io` if a disk operation fails.
     pub fn open(self) -> Result<(RaftLog, Recovered), RaftLogError> {
         let Self { disk, config, view, newest, lost, headless, doubtful } = self;
         remove_temporary(&*disk)?;

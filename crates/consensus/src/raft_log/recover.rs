@@ -17,14 +17,14 @@ use super::{RaftLogConfig, RaftLogError};
 pub struct Recovered {
     /// The last hard state; the default in a new log.
     pub hard_state: HardState,
-    /// The first index held; one above `last_index` when the log is empty.
+    /// The first index in the log; `last_index + 1` if the log is empty.
     pub first_index: u64,
-    /// The last index held.
+    /// The last index in the log.
     pub last_index: u64,
     /// The part that was cut off the end, if any.
     pub cut: Option<Cut>,
-    /// Whether this or an earlier open discarded more than a torn mark, and the cell hasn't yet confirmed that nothing
-    /// was lost.
+    /// Whether the log may lack acknowledged data. Set when a recovery discards anything other than a partly written
+    /// sync mark. Stays set across restarts until the cell confirms that nothing was lost.
     pub doubtful: bool,
 }
 
@@ -72,9 +72,9 @@ pub(super) struct Newest {
     /// Whether the previous run synced these bytes and wrote nothing after them.
     pub(super) is_synced: bool,
     pub(super) cut: Option<Cut>,
-    /// Whether the cut is more than a torn mark.
+    /// Whether the discarded bytes include anything other than a partly written sync mark.
     pub(super) cuts_promises: bool,
-    /// Why the log ends here even though more was synced.
+    /// Describes the damage, if the valid records end before the synced data does.
     pub(super) damage: Option<String>,
 }
 
@@ -266,7 +266,7 @@ fn without_room(bytes: &[u8]) -> &[u8] {
     &bytes[..len]
 }
 
-/// Returns the mark that would be written at `offset` after a sync up to that offset.
+/// Returns the sync mark that would be written at `offset` after a sync up to that offset.
 fn mark_at(offset: u64, salt: u64) -> Vec<u8> {
     let mut mark = Vec::with_capacity(MARK_BYTES);
     put_numbers(&mut mark, salt, offset, Kind::Mark, &[offset]);
@@ -337,7 +337,7 @@ fn replay_trim(shared: &mut Shared, point: LogPoint) -> Result<(), String> {
     Ok(())
 }
 
-/// Each entry above the trim point must have been found.
+/// Checks that every entry above the trim point was found.
 fn check_complete(shared: &mut Shared, headers: &[SegmentHeader], has_lost: bool) -> Result<(), RaftLogError> {
     let Some(oldest) = headers.first().filter(|_| shared.last.index > shared.trim.index) else { return Ok(()) };
     let (first_index, found) = (shared.trim.index + 1, shared.places.first().map(|place| place.first_index));

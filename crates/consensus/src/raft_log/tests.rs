@@ -56,7 +56,7 @@ fn hard(term: u64, commit: u64) -> HardState {
     HardState { term, vote: 2, commit }
 }
 
-/// Stages and appends; not synced.
+/// Stages and appends a batch without syncing it.
 fn put(log: &mut RaftLog, batch: &[Entry], state: Option<&HardState>) {
     log.view().stage(batch);
     log.append(batch, state).unwrap();

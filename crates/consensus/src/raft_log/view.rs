@@ -16,7 +16,8 @@ use crate::term_table::TermTable;
 /// Roughly the memory that malloc adds to an allocation: its header and the rounding.
 const ALLOCATION_BYTES: usize = 16;
 
-/// A byte range in a segment that contains the entries from `first_index` up to the next place, among other records.
+/// A byte range in a segment. It contains the entries from `first_index` up to the start of the next `Place`, and may
+/// also contain other records.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     pub(super) first_index: u64,
@@ -56,10 +57,11 @@ pub(super) struct Shared {
     pub(super) earlier: TermTable,
     /// The newest entries, up to `last`, contiguous.
     recent: VecDeque<Entry>,
-    /// Memory taken by `recent`. Small entries are mostly overhead, so their bytes alone would not bound it.
+    /// Memory used by `recent`, including overhead. Small entries are mostly overhead, so counting only their data
+    /// wouldn't limit memory use.
     pub(super) recent_bytes: usize,
     recent_bytes_max: usize,
-    /// Records within this many bytes share one place, and are found by scanning it.
+    /// Records within this many bytes of each other share one `Place`, and are found by scanning its byte range.
     place_bytes: u64,
     /// Entries up to this index are rarely or never read again.
     released: u64,
@@ -270,7 +272,7 @@ impl RaftLogView {
     /// [appended](super::RaftLog::append) them, so the caller must limit the writer's backlog.
     ///
     /// # Panics
-    /// If the entries aren't consecutive, leave a gap after the last index, or start at or below the trim point.
+    /// Panics if the entries aren't consecutive, leave a gap after the last index, or start at or below the trim point.
     pub fn stage(&self, entries: &[Entry]) {
         self.shared.lock().stage(entries);
     }
@@ -313,7 +315,7 @@ impl RaftLogView {
         self.shared.lock().trim.index + 1
     }
 
-    /// The last index, staged ones included.
+    /// The index of the last entry, including staged entries.
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.shared.lock().last.index
@@ -362,7 +364,7 @@ impl RaftLogView {
     /// Never reads a file.
     ///
     /// # Errors
-    /// `Compacted`, `Unavailable`.
+    /// Fails with `Compacted` if `index` is below that range, or with `Unavailable` if it is above.
     pub fn term(&self, index: u64) -> Result<u64, RaftLogError> {
         self.shared.lock().term(index)
     }
@@ -371,7 +373,8 @@ impl RaftLogView {
     /// empty. Entries that are no longer in memory are read from the files and verified.
     ///
     /// # Errors
-    /// `Compacted`, `Unavailable`; `Io` or `Corrupt` when reading the files.
+    /// Fails with `Compacted` if entries in the range were trimmed, `Unavailable` if the range extends beyond the log,
+    /// and `Io` or `Corrupt` if the files can't be read.
     pub fn entries(&self, low: u64, high: u64, bytes_max: Option<u64>) -> Result<Vec<Entry>, RaftLogError> {
         let bytes_max = bytes_max.unwrap_or(u64::MAX);
         if low >= high {
@@ -406,7 +409,7 @@ impl RaftLogView {
 }
 
 impl Shared {
-    /// Returns the place that contains `index`, the first index that the place no longer covers, and its segment.
+    /// Returns the `Place` that contains `index`, the first index after that `Place`, and the segment that it is in.
     fn place_of(&self, index: u64) -> (Place, u64, Segment) {
         let after = self.places.partition_point(|place| place.first_index <= index);
         assert!(after > 0 && index <= self.written, "entry {index} is neither in memory nor in a file");
@@ -418,7 +421,7 @@ impl Shared {
     }
 }
 
-/// Reads entries `low..high` of one place; true when `taken` is full.
+/// Reads entries `low..high` from `place` into `taken`. Returns `true` if `taken` is full.
 fn read_place(segment: &Segment, place: Place, low: u64, high: u64, taken: &mut Taken) -> Result<bool, RaftLogError> {
     let len = usize::try_from(place.end - place.start).expect("a place is bounded by a batch's bytes");
     let mut bytes = vec![0; len];

@@ -39,9 +39,9 @@ pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
     /// The leader or term changed. Sent as a job so that it reaches the tail in order.
     Leader(Option<MemberId>, Term),
-    /// Questions are waiting in [`Shared::questions`].
+    /// Client queries are waiting in [`Shared::questions`].
     Questions,
-    /// Folding has caught up with the compacted revision.
+    /// The background cleanup after a compaction (folding) has reached the compacted revision.
     Folded,
     /// Switch to a copied state, and reply once the switch is durable.
     Install(Box<Staged>, oneshot::Sender<Result<(), InstallError>>),
@@ -56,7 +56,7 @@ pub(crate) struct Applier {
     pub(crate) shared: Arc<Shared>,
     pub(crate) machine: Machine,
     pub(crate) events: EventLog,
-    /// Created once the history is known.
+    /// The stream of changes for readers. Created once the history ID is known.
     pub(crate) tail: Option<Tail>,
     /// Passes the tail to the startup code once it is created.
     pub(crate) tail_made: channel::Sender<Tail>,
@@ -64,24 +64,25 @@ pub(crate) struct Applier {
     pub(crate) peers: Arc<dyn PeerTransport>,
     /// The position of the installed copy. Entries up to here are skipped if they still arrive.
     installed: Position,
-    /// The latest leader fact passed to the tail.
+    /// The latest leader update published to the tail.
     leader: Option<Fact>,
     /// Membership changes from entries that haven't been written yet.
     cells: Vec<(u64, Cell)>,
-    /// Facts to publish at the end of the round.
+    /// Metadata updates to publish at the end of the round.
     facts: Vec<Fact>,
     answers: Vec<Answered>,
-    /// Pending physical compactions, each with the fold point that completes it, in ascending order.
+    /// Pending physical compactions in ascending order, each with the revision that background cleanup (folding) must
+    /// reach to complete it.
     physical: VecDeque<(Revision, Answered)>,
     /// Used to look up the terms of entries.
     log: RaftLogView,
-    /// Entries applied and not yet written, and their bytes.
+    /// The number of entries that are applied but not yet written. The next field is their size in bytes.
     entries: usize,
     entry_bytes: usize,
 }
 
 impl Applier {
-    /// Starts from the loaded state. If the history is already founded, the tail is created immediately.
+    /// Starts from the loaded state. If the cell is already bootstrapped, the tail is created immediately.
     pub(crate) fn new(
         shared: Arc<Shared>,
         machine: Machine,
@@ -253,7 +254,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Writes, publishes and responds, in that order, so that a client with a response can always read its effects.
+    /// Writes, publishes and responds, in that order, so that a client that gets a response can always read its
+    /// command's effects.
     fn finish(&mut self) -> Result<(), StorageError> {
         let output = self.machine.take_output();
         let entry_bytes = std::mem::take(&mut self.entry_bytes);
@@ -359,7 +361,8 @@ impl Applier {
         Ok(Ok(()))
     }
 
-    /// Responds to the physical compactions that have been folded. Later compactions may still be pending.
+    /// Responds to the physical compactions whose background cleanup (folding) is done. Later compactions may still be
+    /// pending.
     fn answer_physical(&mut self) {
         let fold_point = self.events.state().fold_point;
         while let Some((_, (waiter, position, answer))) =

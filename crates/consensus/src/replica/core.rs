@@ -47,7 +47,7 @@ const INFLIGHT_MESSAGES_MAX: usize = 32;
 /// Maximum bytes of committed entries passed to the apply thread at once.
 const COMMITTED_BYTES_MAX: u64 = 16 << 20;
 
-/// Receives the answer to a barrier.
+/// The channel for the response to a barrier: the position that a linearizable read must wait for.
 pub(crate) type BarrierWaiter = oneshot::Sender<Result<Position, ProposeError>>;
 
 /// The core's settings and initial state.
@@ -65,7 +65,7 @@ pub(crate) struct CoreConfig {
     pub(crate) now: u64,
     /// Identifies this run of the member.
     pub(crate) run_id: u64,
-    /// Whether the log was cut, and the cell hasn't yet confirmed that nothing was lost.
+    /// Whether the end of the log was discarded, and the cell hasn't yet confirmed that nothing was lost.
     pub(crate) doubtful: bool,
     /// An index that this member knew to be committed before its log was cut; 0 if it knew none.
     pub(crate) lost_commit: u64,
@@ -84,7 +84,7 @@ pub(crate) struct Standing {
 /// Changes to make durable, in the order given.
 #[derive(Debug)]
 pub(crate) struct Append {
-    /// Reported back through [`ReplicaCore::on_persisted`].
+    /// The append's sequence number, which is reported back through [`ReplicaCore::on_persisted`].
     pub(crate) number: u64,
     /// If set, the log is reset to this point before the entries are appended.
     pub(crate) reset: Option<LogPoint>,
@@ -107,16 +107,16 @@ pub(crate) struct Outputs {
     pub(crate) committed: Vec<Entry>,
     /// Rejected proposals, each with the reason.
     pub(crate) refused: Vec<(u64, ProposeError)>,
-    /// The index of a committed entry that this member has lost. The log thread records it, so that the doubt survives
-    /// a restart.
+    /// The index of a committed entry that this member has lost. The log thread records the index, so that the member
+    /// still knows of the loss after a restart.
     pub(crate) doubts: Option<u64>,
-    /// Whether the doubt about the log has ended. Sent to the log thread after `doubts`.
+    /// Whether the log has just been confirmed to lack no acknowledged entries. Sent to the log thread after `doubts`.
     pub(crate) settled: bool,
     /// Whether the log has just caught up with an installed copy. Sent to the apply thread.
     pub(crate) installed: bool,
 }
 
-/// The core. One owner: the replica thread.
+/// The replica's raft logic, without IO. It is owned by the replica thread.
 pub(crate) struct ReplicaCore {
     node: RawNode<RaftStore>,
     config: CoreConfig,
@@ -131,11 +131,11 @@ pub(crate) struct ReplicaCore {
     heard: BTreeMap<u64, u64>,
     /// The tick at which each lagging member was last asked to copy the state.
     snapshots: BTreeMap<u64, u64>,
-    /// Peers whose past differs from this leader's.
+    /// Peers whose committed logs have diverged from this leader's log.
     strays: BTreeMap<u64, Stray>,
-    /// The ID and term of a leader whose past differs from this member's.
+    /// The ID and term of a leader whose log has diverged from this member's committed log.
     refused_leader: Option<(u64, u64)>,
-    /// Whether that leader has sent a message since the last `take_refused`.
+    /// Whether `refused_leader` has sent a message since the last `take_refused`.
     refused_heard: bool,
     /// The newest entry that another member has reported as committed.
     known: Option<Known>,
@@ -143,9 +143,10 @@ pub(crate) struct ReplicaCore {
     stands_aside: bool,
     /// Set while this member's log may be missing acknowledged entries.
     doubt: Option<Doubt>,
-    /// The commit index that a member in doubt must persist, if it has changed since the last outputs.
+    /// The commit index to persist after this member has lost entries. `None` if it hasn't changed since the outputs
+    /// were last taken.
     doubt_note: Option<u64>,
-    /// Requests from members in doubt, waiting for a leadership confirmation.
+    /// Requests from members that may have lost entries. The requests are answered after a leadership confirmation.
     doubters: Vec<Message>,
     doubters_in_flight: Vec<Message>,
     /// Outgoing messages created by the core rather than by raft-rs.
@@ -153,24 +154,24 @@ pub(crate) struct ReplicaCore {
     /// A copied state that hasn't been passed to raft yet. `installing` then holds its index while the log is reset.
     install: Option<Install>,
     installing: Option<u64>,
-    /// Committed entries, from a membership change onwards, that are held back until their commit index is durable.
-    /// Each batch has the number of the append that persists the index.
+    /// Committed entries that are held back until their commit index is durable: a membership change and all entries
+    /// after it. Each batch is paired with the sequence number of the log append that persists its commit index.
     committed: VecDeque<(u64, Vec<Entry>)>,
     /// Whether the applied membership lists this member as removed.
     removed: bool,
-    /// A leader's request to campaign, deferred until this member is able to.
+    /// A leader's request that this member campaign, deferred until campaigning is possible.
     campaign_due: Option<Message>,
     /// Why this member must stop.
     failure: Option<String>,
     /// The state copy that the leader has asked this member to fetch.
     catch_up: Option<CatchUp>,
-    /// The number of the last append issued, and of the last append that is durable.
+    /// The sequence number of the last append issued. `persisted` is that of the last durable append.
     appended: u64,
     persisted: u64,
-    /// Number of the last append with entries.
+    /// The sequence number of the last append that contained entries.
     batch: u64,
     pace: Pace,
-    /// The commit index last sent to the log, and whether a tick has passed since it was checked.
+    /// The commit index last sent to the log. `note_due` says whether a tick has passed since that index was checked.
     noted: u64,
     note_due: bool,
     applied: Position,
@@ -278,7 +279,8 @@ impl ReplicaCore {
         self.node.raft.raft_log.committed
     }
 
-    /// Whether the leader has applied the first entry of its term and the history was founded.
+    /// Whether this member can serve as leader: it has applied the first entry of its term, and the cell is
+    /// bootstrapped.
     pub(crate) fn serves(&self) -> bool {
         self.bootstrapped && self.caught_up()
     }
@@ -290,7 +292,7 @@ impl ReplicaCore {
         self.serves() && self.node.raft.prs().is_singleton() && self.node.raft.prs().iter().count() == 1
     }
 
-    /// Whether this member is the leader and has applied an entry of its term, but no history has been founded.
+    /// Whether this member is the leader and has applied an entry of its term, but the cell isn't bootstrapped yet.
     pub(crate) fn needs_bootstrap(&self) -> bool {
         !self.bootstrapped && self.caught_up()
     }
@@ -343,7 +345,7 @@ impl ReplicaCore {
         self.node.store().view.stage_trim(index.min(applied))
     }
 
-    /// The number of the newest append reported as durable.
+    /// The sequence number of the newest append reported as durable.
     pub(crate) fn persisted(&self) -> u64 {
         self.persisted
     }

@@ -51,8 +51,8 @@ use crate::peers::send_all;
 use crate::turned_away::Misfits;
 use crate::{Difference, Past, PeerTransport, ProposeError, Rank, Stranger};
 
-/// A sync that takes at least this long is slow enough to justify waiting for the next requests of the clients just
-/// served.
+/// If a sync takes at least this long, the next batch is delayed so that the clients just served can add their next
+/// requests to it.
 const SLOW_SYNC: Duration = Duration::from_millis(4);
 /// After a slow sync, the next batch collects commands for the sync's duration divided by this number. Otherwise
 /// clients split into two alternating sets, and no batch ever includes more than half of them.
@@ -76,10 +76,11 @@ pub(crate) struct Driver {
     /// Jobs that didn't fit in the apply thread's queue, oldest first.
     pub(crate) backlog: VecDeque<ApplyJob>,
     pub(crate) peers: Arc<dyn PeerTransport>,
-    /// The encoded bootstrap command, in case this member has to found the history.
+    /// The encoded bootstrap command, in case this member has to bootstrap the cell.
     pub(crate) bootstrap: Bytes,
     pub(crate) standing: Standing,
-    /// Term in which bootstrap was proposed, and in which the lessor was promoted.
+    /// The term in which the bootstrap command was proposed. The next field is the term in which the lessor was
+    /// promoted.
     pub(crate) bootstrap_term: u64,
     pub(crate) promoted_term: u64,
     /// Consecutive ticks for which this member has led a cell that supports the next format level.

@@ -27,7 +27,7 @@ pub(crate) fn is_readable(command: &write::Command) -> bool {
 /// The commands of an entry, in order. A change of raft's configuration holds one command in its context.
 ///
 /// # Errors
-/// [`MachineError::Unreadable`] names the entry.
+/// Fails if a command can't be decoded. The error, [`MachineError::Unreadable`], identifies the entry.
 pub(crate) fn commands(entry: &Entry) -> Result<Vec<write::Command>, MachineError> {
     each_command(entry)?.into_iter().map(|command| command.map_err(|reason| unreadable(entry, &reason))).collect()
 }

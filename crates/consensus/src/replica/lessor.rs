@@ -34,7 +34,7 @@ struct Lease {
     waiting: Vec<oneshot::Sender<()>>,
 }
 
-/// The keepalives of one lease that wait for their barrier.
+/// The keepalives for one lease that are waiting for a leadership confirmation.
 #[derive(Debug)]
 struct Announced {
     count: u32,
@@ -49,8 +49,8 @@ pub(crate) enum Renewal {
     Renewed {
         /// The granted TTL in seconds.
         ttl: i64,
-        /// Whether a checkpoint records a shorter time. It must be cleared before the keepalive is answered, or a new
-        /// leader would expire the lease too early.
+        /// Whether the lease has a checkpoint with less than the full TTL. The checkpoint must be cleared before the
+        /// keepalive is answered, or a new leader would expire the lease too early.
         checkpointed: bool,
     },
     /// The lease has expired and is being revoked. The receiver resolves once it is gone. If the sender is dropped, the
@@ -69,8 +69,9 @@ pub(crate) struct Lessor {
     /// Ordered by expiry tick, turn and ID.
     by_expiry: BTreeSet<(u64, u64, LeaseId)>,
     by_checkpoint: BTreeSet<(u64, LeaseId)>,
-    /// Keepalives waiting for their barrier, which take priority over expiry. Stored separately from the leases, so
-    /// that the count stays correct if a lease is granted or revoked while a keepalive is pending.
+    /// Keepalives that are waiting for a leadership confirmation. They take priority over expiry. They are stored
+    /// separately from the leases, so that the count stays correct if a lease is granted or revoked while a keepalive
+    /// is pending.
     announced: BTreeMap<LeaseId, Announced>,
     /// The last `turn` value assigned.
     turns: u64,
@@ -119,8 +120,8 @@ impl Lessor {
         }
     }
 
-    /// Replaces all leases after a state is loaded or installed. Each item is an ID, a TTL and the checkpointed
-    /// seconds. Announced keepalives are kept.
+    /// Replaces all leases after a state is loaded or installed. Each item is an ID, a TTL and the seconds left at the
+    /// last checkpoint. Pending keepalives are kept.
     pub(crate) fn replace(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
         self.demote();
         self.leases.clear();
@@ -210,7 +211,7 @@ impl Lessor {
         announced.until = self.now.saturating_add(ticks_max);
     }
 
-    /// Ends an announced keepalive, whether or not it renewed the lease.
+    /// Ends a keepalive that was registered with `announce`, whether or not it renewed the lease.
     pub(crate) fn give_up(&mut self, id: LeaseId) {
         let announced = self.announced.get_mut(&id).expect("given up as often as announced");
         announced.count -= 1;

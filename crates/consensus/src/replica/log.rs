@@ -11,7 +11,7 @@ use crate::PeerTransport;
 use crate::peers::send_all;
 use crate::raft_log::{LogPoint, RaftLog};
 
-/// Maximum number of further jobs that share a sync with the first.
+/// Maximum number of jobs that share one sync, not counting the first job.
 const APPENDS_MAX: usize = 64;
 
 /// A job for the log thread.

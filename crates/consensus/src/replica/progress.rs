@@ -2,16 +2,16 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A counter that one thread raises. The replica thread reads it whenever it wakes, but is woken for it only if it is
-/// waiting for progress. Most of the time nothing depends on the counter, and a wake-up would cost more than the
-/// resulting work.
+/// A counter that one thread raises, and that the replica thread reads whenever it wakes. Raising the counter wakes the
+/// replica thread only if that thread is waiting for progress. Most of the time nothing depends on the counter, and a
+/// wake-up would cost more than the resulting work.
 pub(crate) struct Progress {
     reached: AtomicU64,
     awaited: AtomicBool,
 }
 
 impl Progress {
-    /// Creates a counter that is awaited until the replica thread calls `set_awaited`.
+    /// Creates a counter. The replica thread is assumed to be waiting for progress until it first calls `set_awaited`.
     pub(crate) fn new(reached: u64) -> Self {
         Self { reached: AtomicU64::new(reached), awaited: AtomicBool::new(true) }
     }
@@ -28,8 +28,8 @@ impl Progress {
         self.awaited.load(Ordering::SeqCst)
     }
 
-    /// Sets whether the replica thread is waiting for a value above `seen`. Returns `true` if it is, and the counter is
-    /// already higher.
+    /// Sets whether the replica thread is waiting for a value above `seen`. Returns `true` if the thread is waiting and
+    /// the counter is already above `seen`.
     pub(crate) fn set_awaited(&self, awaited: bool, seen: u64) -> bool {
         self.awaited.store(awaited, Ordering::SeqCst);
         awaited && self.get() > seen

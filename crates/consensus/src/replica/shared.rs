@@ -40,7 +40,7 @@ pub(crate) struct Inbox {
     pub(crate) trim: u64,
     /// Whether upkeep has requested a new segment of the raft log.
     pub(crate) roll: bool,
-    /// A copied state that the apply thread has switched to, after all of `cells`.
+    /// A copied state that the apply thread has switched to. The switch came after all the changes in `cells`.
     pub(crate) install: Option<Install>,
     /// Peers to which a message was lost.
     pub(crate) unreachable: Vec<MemberId>,
@@ -59,7 +59,8 @@ pub(crate) struct Waiter {
     pub(crate) bytes: usize,
 }
 
-/// Shared by the handle and all threads. Each lock guards a leaf and is held for a few instructions.
+/// State shared by the handle and all threads. Each lock is a leaf in the lock order, and is held for only a few
+/// instructions.
 pub(crate) struct Shared {
     pub(crate) config: ConsensusConfig,
     /// Identifies this run of the process, so that it only responds to its own proposals.
@@ -77,7 +78,7 @@ pub(crate) struct Shared {
     pub(crate) lessor: Mutex<Lessor>,
     /// Pending questions for the apply thread. Cleared when a stop is requested.
     pub(crate) questions: Mutex<Vec<Question>>,
-    /// Number of the newest durable append.
+    /// The sequence number of the newest durable append.
     pub(crate) persisted: Progress,
     pub(crate) applied: Progress,
     /// An upper bound on the position that tail readers have seen. May briefly be ahead of `applied`.
@@ -94,14 +95,14 @@ pub(crate) struct Shared {
     pub(crate) syncs: AtomicU64,
     /// How long the last sync of the raft log took.
     pub(crate) sync_micros: AtomicU64,
-    /// Whether a compaction waits to be folded.
+    /// Whether a compaction is waiting for its background cleanup (folding).
     pub(crate) fold_wanted: AtomicBool,
     pub(crate) status: Mutex<ConsensusStatus>,
     /// The applied membership, for use by the handle.
     pub(crate) cell: Mutex<Cell>,
     /// Members that were left behind by `--force-new-cluster`.
     pub(crate) left_behind: Vec<u64>,
-    /// Members with a different past.
+    /// Members whose committed logs have diverged from the local log.
     pub(crate) strangers: Mutex<BTreeMap<MemberId, Heard>>,
     /// Data mismatches that the core has detected, as of the last tick.
     pub(crate) misfits: Mutex<Misfits>,

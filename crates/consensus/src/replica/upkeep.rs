@@ -15,7 +15,7 @@ use crate::raft_log::RaftLogView;
 
 /// The interval between upkeep rounds.
 const PERIOD: Duration = Duration::from_millis(20);
-/// Events folded in one step.
+/// Number of events processed in one step of the cleanup after a compaction (folding).
 const FOLD_EVENTS: usize = 1000;
 /// For a slow peer, the raft log may grow to this multiple of its size limit.
 const SLOW_PEER_FACTOR: u64 = 4;
@@ -28,7 +28,7 @@ pub(crate) struct Upkeep {
     pub(crate) events: EventLog,
     pub(crate) view: RaftLogView,
     pub(crate) apply: Sender<ApplyJob>,
-    /// Whether the state hasn't been flushed with a history yet.
+    /// Whether the first flush after the cell's bootstrap is still to come.
     pub(crate) is_new: bool,
     /// Disconnects when the thread should stop.
     pub(crate) end: channel::Receiver<()>,
@@ -36,9 +36,10 @@ pub(crate) struct Upkeep {
     pub(crate) purge: Option<Purge>,
 }
 
-/// The removal of applied entries from the disk after a defragmentation, because they may hold deleted values.
+/// Tracks the removal of applied raft entries from the disk. They are removed after a defragmentation, because they may
+/// contain deleted values.
 pub(crate) struct Purge {
-    /// The last entry that must go.
+    /// The index of the last entry to remove.
     index: u64,
     /// The position up to which this purge has flushed the state.
     durable: u64,
@@ -111,7 +112,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Folds some compacted history, and returns the delay before the next round.
+    /// Runs one step of the cleanup after a compaction (folding), and returns the delay before the next round.
     fn fold(&self) -> Result<Duration, String> {
         let Self { shared, events, .. } = self;
         if !shared.fold_wanted.swap(false, Ordering::AcqRel) {

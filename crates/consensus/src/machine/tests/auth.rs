@@ -1,4 +1,4 @@
-//! Auth commands, and commands under auth.
+//! Tests auth commands, and the permission checks on other commands.
 
 use tailwater_api::authpb;
 use tailwater_api::authpb::permission::Type;
@@ -277,8 +277,8 @@ fn auth_state_is_published_once_per_batch() {
     assert!(world.machine.auth.token_secret().is_empty());
 }
 
-/// This includes setting the same hash again, and recreating a user with it. The revision isn't written below format
-/// level 2.
+/// A password gets a new revision even if the same hash is set again, or the user is recreated with that hash. The
+/// revision isn't written below format level 2.
 #[test]
 fn each_password_has_the_revision_that_it_was_set_at() {
     let mut world = World::with_auth();

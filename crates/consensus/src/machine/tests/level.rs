@@ -1,4 +1,4 @@
-//! The format level, and the table of terms.
+//! Tests the format level and the table of terms.
 
 use tailwater_model::ELECTIONS_MAX;
 
@@ -77,8 +77,8 @@ fn the_newest_elections_are_kept() {
     assert_eq!((at(first + 9), at(first + 10), at(last)), (None, Some(first + 10), Some(last)));
 }
 
-/// Those releases know nothing about the level's row. But they read every row under their own prefixes, and stop at a
-/// row that they can't decode.
+/// Releases that predate format levels don't know the row that stores the level. But they read every row under the key
+/// prefixes that they know, and stop at a row that they can't decode.
 #[test]
 fn releases_without_levels_find_the_level_and_cannot_read_it() {
     let key = encode::LEVEL;

@@ -5,7 +5,7 @@ use super::*;
 /// The size of a seal record.
 const SEAL_BYTES: usize = format::RECORD_HEADER_BYTES + 16;
 
-/// A log of several segments, with a conflict and a trim, every batch synced; its process was killed.
+/// Returns the log of a killed process. The log has several segments, a conflict and a trim, and every batch is synced.
 fn killed() -> (SimDisk, Vec<Entry>) {
     let disk = SimDisk::new(SyncMode::Honest);
     let (mut log, _) = open(&disk).unwrap();

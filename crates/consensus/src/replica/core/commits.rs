@@ -9,8 +9,8 @@ use raft::eraftpb::{Entry, EntryType};
 use super::{Append, ReplicaCore};
 
 impl ReplicaCore {
-    /// Returns an append that records the commit index, if the log is idle and its index is stale. At most once per
-    /// tick.
+    /// Returns an append that records the commit index, if the log is idle and the recorded commit index is out of
+    /// date. Returns at most one append per tick.
     pub(super) fn commit_note(&mut self) -> Option<Append> {
         let is_idle = self.persisted >= self.appended && !self.node.has_ready();
         if !is_idle || !std::mem::take(&mut self.note_due) || self.committed() <= self.noted {
@@ -41,7 +41,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Takes the held entries whose commit index is now durable.
+    /// Takes the entries that `hold_changes` delayed and whose commit index is now durable.
     pub(super) fn durably_committed(&mut self) -> Vec<Entry> {
         let mut committed = Vec::new();
         while let Some((_, entries)) = self.committed.pop_front_if(|(number, _)| *number <= self.persisted) {

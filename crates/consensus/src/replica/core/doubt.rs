@@ -29,7 +29,7 @@ struct LogEnd {
     index: u64,
 }
 
-/// What a member in doubt has learned so far.
+/// The recovery progress of a member that may have lost acknowledged entries.
 pub(super) struct Doubt {
     /// The log ends that voters have reported since this member started.
     ends: BTreeMap<u64, LogEnd>,
@@ -41,8 +41,8 @@ pub(super) struct Doubt {
     /// The index and voters of the newest configuration that another member has applied. It is committed, and the
     /// members that committed it have all earlier entries. So there is no need to wait for voters that have since left.
     cell: (u64, Vec<u64>),
-    /// Members that asked for this member's vote or log end. All the voters that this member knows may have left, and
-    /// then only newer members can report the current voters.
+    /// Members that asked for this member's vote or for the end of its log. If every voter known to this member has
+    /// left the cell, only these newer members can report the current voters.
     callers: BTreeSet<u64>,
 }
 
@@ -63,13 +63,14 @@ impl ReplicaCore {
         }
     }
 
-    /// If this member is in doubt, returns the position that it must reach, as far as that is known.
+    /// If this member may have lost entries, returns the position that its log must reach, as far as that is known.
     pub(crate) fn missing(&self) -> Option<Position> {
         let doubt = self.doubt.as_ref()?;
         Some(Position(doubt.wanted.map_or(doubt.lost_commit, |(_, index)| index)))
     }
 
-    /// Filters an incoming message. While this member is in doubt, unsafe messages are dropped or adjusted.
+    /// Filters an incoming message. While this member's log may lack acknowledged entries, unsafe messages are dropped
+    /// or adjusted.
     pub(super) fn doubted(&mut self, mut message: Message) -> Option<Message> {
         if self.doubt.is_none() {
             return Some(message);
@@ -105,8 +106,8 @@ impl ReplicaCore {
         LogEnd { term: log.last_term(), index: log.last_index() }
     }
 
-    /// Whether all voters have reported their log ends, none is later than `end`, and no known committed entry is
-    /// beyond it.
+    /// Whether all voters have reported where their logs end, and neither those logs nor any known committed entry go
+    /// beyond `end`.
     fn is_newest(&self, end: LogEnd) -> bool {
         let (own, own_end) = (self.config.member_id.0, self.log_end());
         let Some(doubt) = &self.doubt else { return true };
@@ -151,10 +152,12 @@ impl ReplicaCore {
         }
     }
 
-    /// Asks the voters whether this member was removed. A voter that knows of the removal rejects the request with that
-    /// reason. A member that knows of its own removal asks on every tick, because the cell may need it until another
-    /// member durably knows too. A member without leader contact for an election timeout asks periodically, because a
-    /// learner would otherwise send nothing.
+    /// Asks the voters whether this member was removed. A voter that knows of the removal rejects the request and gives
+    /// the removal as the reason.
+    ///
+    /// A member that already knows of its removal asks on every tick, because the cell may need it until another member
+    /// has durably recorded the removal. A member that has had no contact with a leader for an election timeout asks
+    /// periodically, because a learner would otherwise send nothing.
     pub(super) fn ask_whether_removed(&mut self) {
         let raft = &self.node.raft;
         let is_time = self.ticks.is_multiple_of(self.config.election_ticks as u64);
@@ -171,9 +174,9 @@ impl ReplicaCore {
         }
     }
 
-    /// Handles a request from a member in doubt. The leader responds after its next leadership confirmation. Any other
-    /// member responds with its log end, because it might never send a vote request: it may not know yet that it is a
-    /// voter.
+    /// Handles a request from a member that may have lost entries. The leader responds after its next leadership
+    /// confirmation. Any other member reports where its log ends. A vote request would carry the same information, but
+    /// a member that doesn't know yet that it is a voter never sends one.
     pub(super) fn on_doubter(&mut self, question: Message) {
         if question.entries.is_empty() {
             // An empty request asks about removal, which the transport answers.
@@ -207,7 +210,7 @@ impl ReplicaCore {
         self.own_messages.push(with_type(answer, MessageType::MsgReadIndexResp));
     }
 
-    /// Responds to requests from members in doubt, now that leadership is confirmed.
+    /// Responds to requests from members that may have lost entries, now that leadership is confirmed.
     pub(super) fn answer_doubters(&mut self, confirmed: Vec<Message>) {
         let (term, index) = (self.node.raft.term, self.node.raft.raft_log.last_index());
         for question in confirmed {
@@ -246,7 +249,8 @@ impl ReplicaCore {
         }
     }
 
-    /// Ends the doubt if it is resolved. Returns `true` only from the call that ends it.
+    /// Clears `doubt` once the log is known to lack no acknowledged entries. Returns `true` only from the call that
+    /// clears it.
     pub(super) fn settle(&mut self) -> bool {
         let Some(doubt) = &self.doubt else { return false };
         let raft = &self.node.raft;

@@ -11,8 +11,8 @@ use tailwater_model::Term;
 use super::ReplicaCore;
 use super::store::RaftStore;
 
-/// The latest time, in the year 2242, from which a term is derived. Up to then, terms are exact in floating point. A
-/// later time is assumed to be wrong and is ignored.
+/// The maximum clock time from which a term is derived, in the year 2242. Terms derived up to that time fit exactly in
+/// a floating-point number. A later time is assumed to be wrong and is ignored.
 const SECONDS_MAX: u64 = (1 << 33) - 1;
 
 /// Returns the term for an election after `term`, as described at [`Term`]. `now` is in seconds since 1970. Even if the
@@ -54,8 +54,8 @@ impl ReplicaCore {
         }
     }
 
-    /// Picks a wait of one to two election timeouts, plus up to one more for a candidate if disks are slow. Raft-rs
-    /// would use a global random generator, which a simulation couldn't reproduce.
+    /// Picks a random delay before the next election: one to two election timeouts, plus up to one more for a candidate
+    /// if disks are slow. Raft-rs would use a global random generator, which a simulation couldn't reproduce.
     fn choose_election_timeout(&mut self) {
         let patience = self.patience();
         let raft = &mut self.node.raft;

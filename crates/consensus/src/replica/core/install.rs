@@ -22,8 +22,9 @@ impl ReplicaCore {
         self.install = Some(install);
     }
 
-    /// Passes a pending installed state to raft. Any state's index is committed, but raft accepts that only from a
-    /// leader. So this waits for a leader whose term is at least the state's.
+    /// Passes a newly installed state to raft, if one is pending. The state's index is always committed, but raft
+    /// accepts a commit index only from a leader. The state therefore stays pending until there is a leader whose term
+    /// is at least the state's term.
     pub(super) fn take_over(&mut self) {
         let raft = &self.node.raft;
         let Some(Install { index, term, .. }) = self.install else { return };

@@ -30,7 +30,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// `None` for a command that changes nothing in raft's configuration.
+    /// Returns the command's change to raft's configuration, or `None` if it makes no change.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         match command {
             Command::MemberAdd(add) => {

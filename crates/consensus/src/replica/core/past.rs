@@ -1,6 +1,6 @@
-//! Handles members whose pasts differ: one has committed entries that the other lacks or has replaced. This never
-//! happens while disks keep their synced data. It does happen if disks are rolled back and the cell continues from
-//! there.
+//! Handles members whose committed logs (their *pasts*) have diverged: one member has committed entries that the other
+//! lacks or has replaced. This never happens while disks keep their synced data. It does happen if disks are rolled
+//! back and the cell continues from the older data.
 //!
 //! A member never replaces an entry that it knows to be committed. If a leader has a different entry at that index, the
 //! member rejects the leader and keeps its data. Nor does it vote for a candidate that lacks such an entry.
@@ -16,7 +16,7 @@ use tailwater_model::{MemberId, Position, Term};
 
 use super::ReplicaCore;
 
-/// A peer whose past differs from its leader's.
+/// A peer whose committed log has diverged from its leader's log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stray {
     /// The term in which the leader detected the difference.
@@ -93,7 +93,7 @@ impl ReplicaCore {
         compared.find(|(_, own, others)| *own > 0 && own != others)
     }
 
-    /// Whether the leader must ignore this response because the peer has a different past.
+    /// Whether the leader must ignore this response because the peer's log has diverged.
     pub(super) fn is_of_stray(&mut self, answer: &Message) -> bool {
         let raft = &self.node.raft;
         let kind = answer.msg_type();
@@ -130,7 +130,7 @@ impl ReplicaCore {
         !is_new
     }
 
-    /// Returns the peers with a different past, each with its commit index. Empty unless this member is the leader.
+    /// Returns the peers whose logs have diverged, each with its commit index. Empty unless this member is the leader.
     pub(crate) fn strays(&self) -> Vec<(MemberId, Position)> {
         let raft = &self.node.raft;
         let is_known = |stray: &Stray| stray.term == raft.term && raft.state == StateRole::Leader;
@@ -138,8 +138,8 @@ impl ReplicaCore {
         strays.map(|(member, stray)| (MemberId(*member), Position(stray.committed))).collect()
     }
 
-    /// The highest commit index that any member can have while this member is the leader. The first entry of its term
-    /// stays the last in the log until it is committed.
+    /// Returns the highest commit index that any member can have while this member is the leader. This relies on the
+    /// leader appending nothing after the first entry of its term until that entry is committed.
     fn committed_anywhere(&self) -> u64 {
         let raft = &self.node.raft;
         match raft.commit_to_current_term() {
@@ -157,8 +157,8 @@ impl ReplicaCore {
         }
     }
 
-    /// Drops all messages except heartbeats to peers with a different past. They might mistake the leader's entries for
-    /// a continuation of their own logs.
+    /// Drops messages to peers whose logs have diverged, except for heartbeats. Those peers might mistake the leader's
+    /// entries for a continuation of their own logs.
     pub(super) fn spare_strays(&mut self, messages: &mut Vec<Message>) {
         let raft = &self.node.raft;
         let term = raft.term;

@@ -125,8 +125,9 @@ impl ReplicaCore {
         self.failure.take()
     }
 
-    /// Resumes replication to a peer that was asked to copy the state, once its commit index reaches this log. The peer
-    /// may have caught up some other way, but raft would keep waiting for the exact snapshot position.
+    /// Resumes replication to a peer that was asked to copy the state, once the leader's log has all entries after the
+    /// peer's commit index. The peer may have caught up some other way, but raft would keep waiting for the exact
+    /// snapshot position.
     fn resume(&mut self, id: u64) {
         let (committed, first) = (self.committed(), self.node.store().view.first_index());
         let raft = &mut self.node.raft;

@@ -24,7 +24,7 @@ pub(crate) struct Pending {
 }
 
 impl ReplicaCore {
-    /// Queues a command; it is proposed once this member leads and serves.
+    /// Queues a command, which is proposed once this member is the leader and ready to serve.
     pub(crate) fn propose(&mut self, pending: Pending) {
         match pending.change {
             Some(_) => self.changes.push_back(pending),
@@ -39,7 +39,7 @@ impl ReplicaCore {
         self.node.skip_bcast_commit(about_to_propose);
     }
 
-    /// Proposes a command that founds the history; everything else waits for it.
+    /// Proposes the command that bootstraps the cell. All other commands wait for it.
     pub(crate) fn propose_bootstrap(&mut self, command: Bytes) {
         let pending = Pending { proposal_id: 0, command, change: None };
         // If the proposal is dropped, the history is still missing, so bootstrap is proposed again in the next term.
@@ -60,10 +60,12 @@ impl ReplicaCore {
         self.gathering = gathering;
     }
 
-    /// Proposes one batch at a time. Commands that arrive during its sync form the next batch. Appends without entries
-    /// don't block a batch: if the disk hangs on one, only new entries can reveal that the followers are ahead and that
-    /// one of them should lead. Raft accepts nothing during a leadership transfer, so queued commands wait for the
-    /// outcome.
+    /// Proposes queued commands, one batch at a time. Commands that arrive while a batch is being synced form the next
+    /// batch.
+    ///
+    /// A pending append without entries doesn't block a batch. If the disk hangs on such an append, only new entries
+    /// can reveal that the followers are ahead and that one of them should lead. Raft accepts no proposals during a
+    /// leadership transfer, so queued commands wait for its outcome.
     pub(super) fn propose_queued(&mut self) {
         let nothing = self.queue.is_empty() && self.changes.is_empty();
         let handing_over = self.node.raft.lead_transferee.is_some();

@@ -1,11 +1,11 @@
-//! How elections are affected by the pasts that other members report when they connect.
+//! Restricts elections based on what other members report about their committed logs (their *pasts*) when they connect.
 //!
 //! *Entries known to be committed can't be outvoted.* A majority may lack entries because its disks were rolled back.
 //! As long as one voter with the same past remembers the entries, no member without them is elected. With reliable
 //! disks this rule excludes no candidate, because any member that can win has all committed entries.
 //!
-//! *A member stands aside* while a cell with a different past continues instead of its own. It neither leads nor votes,
-//! and keeps its data.
+//! *A member stands aside* while its cell is outranked by a cell with a different past. The member keeps its data, but
+//! neither leads nor votes.
 
 use raft::StateRole;
 use raft::eraftpb::Message;
@@ -22,8 +22,8 @@ pub(crate) struct Known {
 }
 
 impl ReplicaCore {
-    /// Records a committed entry reported by a member with the same past. Reports from learners are ignored: a learner
-    /// can't lead, so the cell would wait for it forever.
+    /// Records a committed entry reported by a member whose log agrees with the local log. Reports from learners are
+    /// ignored: a learner can't lead, so the cell would wait for it forever.
     pub(crate) fn learn_committed(&mut self, known: Known) {
         let is_voter = self.node.store().conf_state.voters.contains(&known.from);
         let is_newer = self.known.is_none_or(|before| (before.term, before.index) < (known.term, known.index));
@@ -41,7 +41,7 @@ impl ReplicaCore {
         }
     }
 
-    /// Whether this member's log lacks an entry that another one knows to be committed.
+    /// Whether this member's log lacks an entry that another member knows to be committed.
     pub(super) fn lacks_known(&self) -> bool {
         let Some(known) = self.known.filter(|known| known.index > self.committed()) else { return false };
         self.node.raft.raft_log.term(known.index).ok() != Some(known.term)
@@ -52,7 +52,7 @@ impl ReplicaCore {
         self.known.is_some_and(|known| request.index < known.index || request.log_term < known.term)
     }
 
-    /// Sets whether this member stands aside for a cell with a different past.
+    /// Sets whether this member must stop leading and voting because a cell with a diverged log outranks its own cell.
     pub(crate) fn stand_aside(&mut self, stands_aside: bool) {
         let before = std::mem::replace(&mut self.stands_aside, stands_aside);
         if stands_aside && !before {

@@ -18,8 +18,8 @@ use tailwater_model::MemberId;
 
 use super::ReplicaCore;
 
-/// Once this many appends are pending, responses that come with nothing to write are dropped. The log thread's queue
-/// holds twice as many.
+/// Once this many appends are pending, further appends that carry only responses and no data are dropped. The log
+/// thread's queue holds twice this many appends.
 const WAITING_MAX: usize = 128;
 
 /// Tracks how well this member's disk is keeping up.
@@ -27,7 +27,7 @@ const WAITING_MAX: usize = 128;
 pub(super) struct Pace {
     /// The term and vote last sent to the log.
     promised: (u64, u64),
-    /// The number of the append that contains them, and the tick at which it was issued.
+    /// The sequence number of the append that persists `promised`, and the tick at which that append was issued.
     promise: (u64, u64),
     /// Appends that aren't durable yet.
     pub(super) waiting: VecDeque<u64>,

@@ -12,7 +12,7 @@ pub(super) struct RaftStore {
     pub(super) hard_state: HardState,
     /// The configuration at `applied`.
     pub(super) conf_state: ConfState,
-    /// The applied index, or that of a newer change of configuration.
+    /// The applied index, or the index of the latest configuration change if that is higher.
     pub(super) applied: u64,
 }
 

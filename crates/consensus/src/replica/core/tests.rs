@@ -1,4 +1,5 @@
-//! Three cores that exchange messages by hand; appends are persisted, and entries applied, when the test says so.
+//! Tests a cell of three cores. Each test controls when messages are delivered, appends are persisted and entries are
+//! applied.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -20,7 +21,7 @@ struct Node {
     core: ReplicaCore,
     log: RaftLog,
     dir: tempfile::TempDir,
-    /// Committed and not applied.
+    /// Entries that are committed but not yet applied.
     committed: VecDeque<Entry>,
     /// Commands of applied entries.
     applied: Vec<Vec<u8>>,
@@ -125,7 +126,7 @@ impl Node {
         copy
     }
 
-    /// The commit index that a restart would know.
+    /// The commit index that the member would recover after a restart.
     fn remembered(&self) -> u64 {
         let copy = self.saved_disk();
         let disk = RealDisk::new(copy.path().join("raft")).unwrap();
@@ -272,7 +273,7 @@ fn a_vote_rejection_from_an_earlier_term_still_advances_the_commit_index() {
     assert_eq!(node.applied, [data(b"a")]);
 }
 
-/// Leaders of an earlier release send this.
+/// Leaders that run an earlier release can send an append without the term of the preceding entry.
 #[test]
 fn an_append_without_the_term_of_the_entry_before_is_ignored() {
     let mut cell = Cell::new();

@@ -1,4 +1,4 @@
-//! A cell that shrinks to one voter under load.
+//! Tests a cell that shrinks to one voter under load.
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;

@@ -159,7 +159,7 @@ impl World {
         }
     }
 
-    /// A member is added, promoted or removed, as long as enough are left.
+    /// Adds, promotes or removes a member, as long as enough members remain.
     fn change(&mut self) {
         let Some(leader) = self.cluster.leading() else { return };
         let cell = self.cluster.node(leader).consensus.shared.cell.lock().clone();

@@ -21,7 +21,7 @@ use crate::{Chosen, FORMAT_LEVEL, Parts, PeerTransport, SourceReady, assemble};
 /// Messages that were sent but not delivered yet.
 type Mail = Arc<Mutex<VecDeque<(u64, u64, Bytes)>>>;
 
-/// The format levels that programs of earlier releases support, by member.
+/// The format level supported by each member that runs an earlier release.
 type Levels = Arc<Mutex<BTreeMap<u64, u32>>>;
 
 struct Wire {
@@ -350,7 +350,7 @@ impl Cluster {
         panic!("no leader");
     }
 
-    /// Returns the leader with the highest term among those that have a history.
+    /// Returns the bootstrapped leader with the highest term.
     pub(super) fn leading(&self) -> Option<u64> {
         let leading = |(id, node): (&u64, &Node)| {
             let status = node.consensus.status();
@@ -413,7 +413,7 @@ impl Cluster {
         self.ask(id, put(key.to_owned(), 0)).unwrap();
     }
 
-    /// A copy of one member's state in the staging directory of another.
+    /// Copies the state of member `from` into the staging directory of member `to`.
     pub(super) fn copy(&mut self, from: u64, to: u64) -> Staged {
         let source = self.node(from).consensus.events.clone();
         copy(&source, &self.node(to).consensus.events)
@@ -445,7 +445,7 @@ impl Cluster {
     }
 }
 
-/// A copy of one state in the staging directory of another.
+/// Copies the state of `source` into the staging directory of `target`.
 pub(super) fn copy(source: &EventLog, target: &EventLog) -> Staged {
     let mut staging = target.staging().unwrap();
     let hold = source.copy_begin(Duration::from_secs(60));

@@ -1,4 +1,5 @@
-//! Crashes under load. The data directory is copied while writers run, to mimic a power loss, and the copy is opened.
+//! Tests crashes under load. The data directory is copied while writers run, to mimic a power loss, and the copy is
+//! opened.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

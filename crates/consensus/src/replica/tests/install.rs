@@ -1,4 +1,4 @@
-//! A follower that needs entries which the leader has trimmed is asked to copy the state, and continues from the copy.
+//! Tests that a follower catches up by copying the state when the leader has trimmed the entries that it needs.
 
 use tailwater_model::Position;
 

@@ -1,4 +1,4 @@
-//! Lease operations through a member's handle.
+//! Tests lease operations through a member's handle.
 
 use tailwater_api::write::Caller;
 

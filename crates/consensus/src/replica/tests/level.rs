@@ -1,4 +1,4 @@
-//! A cell's format level, and the table of terms that level 2 introduces.
+//! Tests a cell's format level, and the table of terms that level 2 introduces.
 
 use tailwater_api::write;
 use tailwater_model::{Position, TailError};
@@ -8,7 +8,7 @@ use super::*;
 use crate::Past;
 use crate::machine::member_message;
 
-/// Longer than the leader waits before it raises the level.
+/// More ticks than the leader waits before it raises the format level.
 const LONG: usize = 70;
 
 fn all() -> Vec<Member> {
@@ -19,7 +19,7 @@ fn levels(cluster: &Cluster) -> Vec<u32> {
     cluster.nodes.values().map(|node| node.consensus.status().format_level).collect()
 }
 
-/// The stored rows of the table.
+/// Returns the stored rows of a member's table of terms.
 fn term_rows(cluster: &mut Cluster, id: u64) -> Vec<(Bytes, Bytes)> {
     cluster.node(id).consensus.events.state_scan(b"term/").unwrap()
 }

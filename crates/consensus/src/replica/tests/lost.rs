@@ -1,4 +1,4 @@
-//! Logs that have lost acknowledged entries, as after a repair of the file system or an incomplete copy.
+//! Tests logs that have lost acknowledged entries, for example through a file system repair or an incomplete copy.
 
 use tailwater_api::write;
 
@@ -90,7 +90,7 @@ fn a_lone_member_refuses_to_start_without_its_log() {
     assert_eq!(cluster.node(1).tail().end().revision, Revision(41));
 }
 
-/// This holds even if the member's log ends before its applied position.
+/// The member recovers the entries even if its log ends before its applied position.
 #[test]
 fn a_member_recovers_lost_entries_from_its_cell_before_it_votes() {
     for is_flushed in [false, true] {

@@ -1,4 +1,4 @@
-//! Cells with several members: elections, replication, membership changes, and members that fail or are in doubt.
+//! Tests cells with several members: elections, replication, membership changes, failures and possibly lost entries.
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

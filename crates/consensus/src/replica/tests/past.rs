@@ -1,4 +1,4 @@
-//! Tail readers and members whose past differs from the cell's.
+//! Tests tail readers and members whose data has diverged from the cell's committed log.
 
 use tailwater_model::TailError;
 
@@ -79,7 +79,7 @@ fn a_healthy_cell_accepts_every_reader() {
     assert!(terms.len() > 4 && !terms.contains(&0), "{terms:?}");
 }
 
-/// Three members, and older disks of the first two, which lack the newest writes.
+/// Returns a three-member cell, and older copies of the first two members' disks. The copies lack the newest writes.
 fn with_older_disks() -> (Cluster, Vec<Member>, Vec<SimDisk>) {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
@@ -91,8 +91,8 @@ fn with_older_disks() -> (Cluster, Vec<Member>, Vec<SimDisk>) {
     (cluster, (1..=3).map(member).collect(), disks)
 }
 
-/// Two members' disks are rolled back. Before its first step, each gets a report from the third member, which has the
-/// newest writes, and then from the other.
+/// Two members' disks are rolled back. Before its first step, each of the two gets a report from the third member,
+/// which has the newest writes, and then a report from the other rolled-back member.
 #[test]
 fn a_member_uses_all_reports_that_arrive_before_its_next_step() {
     let (mut cluster, all, disks) = with_older_disks();
@@ -113,7 +113,8 @@ fn a_member_uses_all_reports_that_arrive_before_its_next_step() {
     assert!((1..=3).all(|id| cluster.node(id).tail().end().revision == kept));
 }
 
-/// The others have advanced so far that they merely look ahead to this member. Only they can detect the difference.
+/// The other members have advanced so far that this member mistakes their diverged logs for a continuation of its own.
+/// Only the other members can detect the difference.
 #[test]
 fn a_member_stands_aside_for_others_that_have_gone_further() {
     let (mut cluster, all, disks) = with_older_disks();

@@ -1,4 +1,4 @@
-//! A member that exhausts its storage quota, and how it recovers.
+//! Tests how a member exhausts its storage quota and recovers.
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 

@@ -1,4 +1,4 @@
-//! Trims the raft log while it is being read for a joining member, a returning member or a campaign.
+//! Tests trimming the raft log while it is being read for a joining member, a returning member or a campaign.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -30,7 +30,7 @@ fn cell(members: u64) -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// Grows the log until it is trimmed even if a peer still needs it.
+/// Makes the log so large that upkeep will trim it even if a peer still needs the entries.
 fn write_much(cluster: &mut Cluster, leader: u64) {
     for n in 0..10 {
         let put = pb::PutRequest { key: format!("k{n}").into(), value: vec![7; 50 << 10].into(), ..Default::default() };

@@ -1,4 +1,4 @@
-//! Reports to operators about members that don't take part because of their data.
+//! Tests the reports that show operators which members are excluded because of their data.
 
 use tailwater_model::Position;
 

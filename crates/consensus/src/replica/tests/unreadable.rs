@@ -1,4 +1,4 @@
-//! Entries that an older or a newer version left in a raft log, and that the usual decoder can't read.
+//! Tests raft entries that an older or newer version wrote, and that the usual decoder can't read.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::raft_log::{RaftLog, RaftLogConfig};
 use crate::replica::core::{ENTRY_FORMAT, one_command};
 use crate::replica::entry::tests::nested_txn;
 
-/// Returns a killed lone member that has the key "before". Its log ends with an entry containing `data`, and a put of
-/// "after".
+/// Returns a single-member cell whose member stored the key "before" and was then killed. Its log ends with an entry
+/// containing `data`, followed by a put of "after".
 fn killed_with(data: Vec<u8>) -> (Cluster, u64) {
     let mut cluster = Cluster::new(1);
     assert_eq!(cluster.leader(), 1);

@@ -1,4 +1,4 @@
-//! Members whose disks were rolled back, and the state that survives a restart.
+//! Tests members whose disks were rolled back, and the state that survives a restart.
 
 use raft::eraftpb::MessageType;
 

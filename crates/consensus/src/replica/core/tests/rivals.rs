@@ -1,4 +1,4 @@
-//! How members' knowledge of each other's pasts affects elections.
+//! Tests how elections are affected by what members know about each other's committed logs.
 
 use super::*;
 

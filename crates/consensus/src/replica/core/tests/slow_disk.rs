@@ -1,4 +1,4 @@
-//! Members whose disks sync slowly.
+//! Tests members whose disks sync slowly.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Each election has a unique term, even if members forget earlier terms.
+//! Tests that each election has a unique term, even if members forget earlier terms.
 
 use super::*;
 
