@@ -1,4 +1,4 @@
-//! The error messages that fanouts or clients need as well as the gateway. Clients match them word for word.
+//! Error messages that the gateway shares with fanouts or clients. Clients match them word for word.
 //!
 //! The gateway's `status` module has all of etcd's other messages, and maps each error to its gRPC code.
 

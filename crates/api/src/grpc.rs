@@ -26,7 +26,7 @@ pub fn put_prefix(out: &mut impl BufMut, len: usize) {
 /// Reads the message length from a prefix.
 ///
 /// # Errors
-/// `Compressed` and `Flag`.
+/// Fails with `Compressed` if the compression flag is 1, and with `Flag` if it is neither 0 nor 1.
 pub fn message_len(prefix: [u8; PREFIX_BYTES]) -> Result<usize, FrameError> {
     let [flag, len @ ..] = prefix;
     match flag {
@@ -64,9 +64,9 @@ pub enum FrameError {
     Transport(String),
 }
 
-/// Splits a byte stream into messages. A message that arrives in one piece is not copied. Otherwise each piece is
-/// copied on arrival, because a piece counts as in flight until it is dropped, and a sender in the same process may
-/// wait for that before it sends the rest.
+/// Splits a byte stream into messages. A message that arrives in one buffer is not copied. If a message spans several
+/// buffers, each is copied and dropped on arrival. A buffer counts as in flight until it is dropped, so keeping it
+/// could stop a sender in the same process from sending the rest.
 #[derive(Debug)]
 pub struct FrameDecoder {
     /// Bytes that were copied, prefixes included. They come before `front`.
@@ -92,10 +92,11 @@ impl FrameDecoder {
     }
 
     /// Returns the next complete message, or `None` if more bytes are needed. After `None`, the decoder holds no
-    /// reference to any piece.
+    /// reference to any buffer that was passed to `push`.
     ///
     /// # Errors
-    /// `Oversize`, `Compressed` or `Flag`, as soon as the prefix has arrived. The stream is unusable after an error.
+    /// Fails with `Oversize`, `Compressed` or `Flag` as soon as an unacceptable prefix has arrived. The stream is
+    /// unusable after an error.
     pub fn next_message(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(prefix) = self.prefix() else {
             self.copy_up_to(PREFIX_BYTES);
@@ -120,7 +121,7 @@ impl FrameDecoder {
         Ok(Some(framed))
     }
 
-    /// Whether the stream may end here.
+    /// Whether the stream could end now without cutting off a message.
     #[must_use]
     pub fn is_at_boundary(&self) -> bool {
         self.partial.is_empty() && self.front.is_empty()
@@ -210,7 +211,7 @@ where
     /// Discards the remaining input until the client closes its side.
     ///
     /// # Errors
-    /// `Transport`.
+    /// Fails with `Transport` if the body can't be read.
     async fn drain(&mut self) -> Result<(), FrameError> {
         std::future::poll_fn(|cx| {
             while !self.ended {
@@ -226,8 +227,8 @@ where
     }
 }
 
-/// Reads the message of a unary call. Any data after it is ignored, as in grpc-go. The body is still read to the end,
-/// or the transport would reset a stream whose last frame is merely still in flight.
+/// Reads the message of a unary call. Any data after it is ignored, as in grpc-go. The body is still read to the end.
+/// Otherwise the transport would reset the stream if its last frame had not arrived yet.
 ///
 /// # Errors
 /// See [`FrameError`].
@@ -335,7 +336,8 @@ mod tests {
         }
     }
 
-    /// A sender in this process may wait until its pieces are dropped before it sends the rest of a message.
+    /// A sender in this process may wait until the buffers it has sent are dropped before it sends the rest of a
+    /// message.
     #[test]
     fn no_piece_is_held_while_the_rest_of_a_message_is_awaited() {
         /// Bytes with a reference count that shows when they are dropped.

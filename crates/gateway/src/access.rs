@@ -13,8 +13,8 @@ pub struct OverTls;
 pub struct AccessControl {
     /// Origins whose pages may read responses. `*` allows all.
     pub origins: Vec<String>,
-    /// Host names allowed in requests without TLS. An empty list or `*` allows all. This stops DNS rebinding, because
-    /// such a page sends its own host name.
+    /// Host names allowed in requests without TLS. An empty list or `*` allows all. The list stops DNS rebinding
+    /// attacks, because requests from the attacker's page carry the attacker's host name.
     pub hosts: Vec<String>,
 }
 

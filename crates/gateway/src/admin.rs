@@ -55,7 +55,7 @@ impl Gateway {
         })
     }
 
-    /// `Maintenance.Alarm`. Listing alarms is a read. The other actions are proposals.
+    /// `Maintenance.Alarm`. Listing alarms is a read. The other actions go through the raft log.
     pub(crate) async fn alarm(
         &self,
         credentials: &Credentials,

@@ -1,11 +1,12 @@
 //! Authenticates and authorizes clients.
 //!
-//! Every process checks against the auth state from its own tail. Credentials are a token or, if the listener requires
-//! client certificates, the certificate's common name. The resulting identity is valid as of that state's position.
+//! Every process checks clients against its own copy of the auth state, which arrives with the stream of changes (the
+//! tail). Credentials are a token or, if the listener requires client certificates, the certificate's common name. The
+//! resulting identity is valid as of that copy's position.
 //!
 //! Writes are checked again when they are applied, so rejecting them here only keeps them out of the raft log. The
-//! local state may not yet include a permission that was granted through another node. So a write is only rejected
-//! after a barrier and a second check.
+//! local state may not yet include a permission that was granted through another node. So before it rejects a write,
+//! the node catches up with the leader (a barrier) and checks a second time.
 
 use std::sync::Arc;
 
@@ -143,8 +144,8 @@ impl Gateway {
         Ok((caller, view))
     }
 
-    /// Like `authorize_here`, for use after a wait. The state may have changed since the call arrived, so the token may
-    /// need to be looked up first.
+    /// Like `authorize_here`, for use after a wait. The auth state may have changed since the call arrived, so another
+    /// node may first have to verify the token.
     pub(crate) async fn authorize_settled(
         &self,
         credentials: &Credentials,
@@ -154,8 +155,8 @@ impl Gateway {
         self.authorize_here(credentials, check)
     }
 
-    /// Runs `check` against the local auth state. If that fails, retries with a state that is at least as recent as
-    /// this call.
+    /// Runs `check` against the local auth state. If the check fails, repeats it once the state includes every change
+    /// made before this call.
     pub(crate) async fn authorize(
         &self,
         credentials: &Credentials,

@@ -49,7 +49,8 @@ impl Answer {
         Self::with_lists(message, WriteLists::default())
     }
 
-    /// Encodes a message that may contain lists. Their memory stays reserved until the message has been sent.
+    /// Encodes a message that may contain lists of keys. The memory in `lists` stays reserved until the message has
+    /// been sent.
     ///
     /// # Errors
     /// See [`check_len`].
@@ -60,7 +61,7 @@ impl Answer {
 }
 
 /// # Errors
-/// The message exceeds gRPC's send limit, which is the same as in etcd.
+/// Fails if the message exceeds gRPC's send limit, which is the same as in etcd.
 pub(crate) fn check_len(len: usize) -> Result<(), Fault> {
     let len_max = i32::MAX as usize;
     if len > len_max {
@@ -94,7 +95,7 @@ pub(crate) struct CallBody {
     answer: Answer,
     /// The client's deadline. Used for streams.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Taken when the trailers are sent.
+    /// Records the call's metrics. `None` once the trailers have been sent.
     observation: Option<Observation>,
 }
 

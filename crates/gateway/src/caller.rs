@@ -41,7 +41,7 @@ impl Caller {
     /// Makes a unary call and waits for the response.
     ///
     /// # Errors
-    /// The error that the method returns.
+    /// Fails if the called method returns an error.
     pub(crate) async fn unary<A: Message + Default>(
         &self,
         path: &'static str,
@@ -56,7 +56,7 @@ impl Caller {
     /// Makes a call and returns its response stream.
     ///
     /// # Errors
-    /// The error that the method returns, if it fails immediately.
+    /// Fails if the called method returns an error immediately.
     pub(crate) async fn stream(&self, path: &'static str, request: &impl Message) -> Result<Answers, Fault> {
         let mut call = call_of(path, framed_body(&request.encode_to_vec()));
         call.headers_mut().extend(self.headers.clone());
@@ -99,7 +99,7 @@ pub(crate) struct Answers {
 
 impl Answers {
     /// # Errors
-    /// The response consists only of an error status.
+    /// Fails if the response consists only of an error status.
     pub(crate) fn of(response: Response<Body>) -> Result<Self, Fault> {
         let (head, body) = response.into_parts();
         if let Some(status) = status_of(&head.headers) {
@@ -111,7 +111,7 @@ impl Answers {
     /// Returns the next message, or `None` at the end.
     ///
     /// # Errors
-    /// The response ended with an error status.
+    /// Fails if the response ended with an error status.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(message) = self.decoder.next_message()? {
@@ -124,11 +124,11 @@ impl Answers {
         }
     }
 
-    /// Returns the next raw piece of the response, or `None` at the end. For callers that parse the framing themselves.
-    /// The sender may wait for the previous piece to be dropped before it produces the next.
+    /// Returns the next raw chunk of the response, or `None` at the end. For callers that parse the framing themselves.
+    /// The sender may wait for the previous chunk to be dropped before it produces the next.
     ///
     /// # Errors
-    /// The response ended with an error status.
+    /// Fails if the response ended with an error status.
     pub(crate) async fn next_piece(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(ended) = &self.ended {
@@ -153,7 +153,7 @@ impl Answers {
     /// Waits for the response to end.
     ///
     /// # Errors
-    /// The response ended with an error status.
+    /// Fails if the response ended with an error status.
     pub(crate) async fn end(&mut self) -> Result<(), Fault> {
         while self.next_piece().await?.is_some() {}
         Ok(())

@@ -1,4 +1,4 @@
-//! Checks that need nothing but the request, in etcd's order.
+//! Request validation that needs no state. The checks run in the same order as in etcd.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,7 +9,7 @@ use crate::status::{Code, Fault};
 /// Checks a range request.
 ///
 /// # Errors
-/// `EmptyKey`, `InvalidSortOption`.
+/// Fails if the key is empty (`EmptyKey`), or if the sort order or target is unknown (`InvalidSortOption`).
 pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), Fault> {
     if request.key.is_empty() {
         return Err(Fault::EmptyKey);
@@ -25,7 +25,8 @@ pub(crate) fn range(request: &pb::RangeRequest) -> Result<(), Fault> {
 /// Checks a streaming range request. Its results are always in key order and unfiltered.
 ///
 /// # Errors
-/// The errors of [`range`], and etcd's errors for custom sort orders and revision filters.
+/// Fails if [`range`] does. Also fails, with etcd's errors, if the request has a custom sort order or a revision
+/// filter.
 pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), Fault> {
     range(request)?;
     let is_default = match pb::range_request::SortOrder::try_from(request.sort_order) {
@@ -47,7 +48,8 @@ pub(crate) fn range_stream(request: &pb::RangeRequest) -> Result<(), Fault> {
 /// Checks a put request.
 ///
 /// # Errors
-/// `EmptyKey`, `ValueProvided`, `LeaseProvided`.
+/// Fails if the key is empty (`EmptyKey`), if a value is given with `ignore_value` (`ValueProvided`), or if a lease is
+/// given with `ignore_lease` (`LeaseProvided`).
 pub(crate) fn put(request: &pb::PutRequest) -> Result<(), Fault> {
     if request.key.is_empty() {
         return Err(Fault::EmptyKey);
@@ -64,16 +66,16 @@ pub(crate) fn put(request: &pb::PutRequest) -> Result<(), Fault> {
 /// Checks a delete request.
 ///
 /// # Errors
-/// `EmptyKey`.
+/// Fails with `EmptyKey` if the key is empty.
 pub(crate) fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Fault> {
     if request.key.is_empty() { Err(Fault::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a txn: its size, each of its parts, then that no key is written twice.
+/// Checks a txn's size and each of its parts, and then checks that no key is written twice.
 ///
 /// # Errors
-/// `TooManyOps`, `EmptyKey`, the errors of the individual operations, `KeyNotFound` for an operation without a request,
-/// and `DuplicateKey`.
+/// Fails if the txn is too large (`TooManyOps`), a key is empty (`EmptyKey`), an operation fails its own check, an
+/// operation has no request (`KeyNotFound`), or a key is written twice (`DuplicateKey`).
 pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault> {
     txn_parts(request, ops_max)?;
     intervals(&request.success)?;
@@ -105,7 +107,7 @@ fn operation(op: &pb::RequestOp, ops_max: usize) -> Result<(), Fault> {
     }
 }
 
-/// Keys put and ranges deleted by a list of operations, nested ones included.
+/// The keys that a list of operations puts and the ranges that it deletes, including those of nested txns.
 #[derive(Default)]
 struct Written<'a> {
     puts: HashSet<&'a [u8]>,

@@ -19,8 +19,8 @@ const PERIOD_MAX: Duration = Duration::from_secs(3600);
 /// Number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
-/// Compacts as configured whenever `own` is the leader. Runs until dropped. `newest` returns the newest revision known
-/// to this node.
+/// Compacts as configured whenever this member, whose ID is `own`, is the leader. Runs until dropped. `newest` returns
+/// the newest revision known to this node.
 pub async fn run_auto_compaction(
     mode: AutoCompaction,
     write_plane: Arc<dyn WritePlane>,

@@ -15,9 +15,9 @@ pub struct GatewayConfig {
     pub request_bytes_max: usize,
     /// Maximum number of operations in a txn, counted as in etcd. Default 128.
     pub txn_ops_max: usize,
-    /// How long a read may wait for its position before it fails. Default 5 s + 2 × election timeout.
+    /// How long a read may wait for this node to catch up before it fails. Default 5 s + 2 × election timeout.
     pub request_timeout: Duration,
-    /// Streams that require a leader end after three election timeouts without one.
+    /// The raft election timeout. Streams that require a leader end after three such timeouts without a leader.
     pub election_timeout: Duration,
     /// Unary calls that take longer than this are logged. Default 300 ms.
     pub slow_request: Duration,

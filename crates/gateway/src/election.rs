@@ -1,4 +1,5 @@
-//! The Election service. The first key in a queue is the leader's, and holds the proclaimed value. See [`crate::lock`].
+//! The Election service. Each candidate has a key in a queue (see [`crate::lock`]). The oldest key belongs to the
+//! leader and holds the value that the leader proclaimed.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

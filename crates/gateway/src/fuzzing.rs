@@ -1,5 +1,5 @@
-//! Checks that must hold for any client input. They are called by the fuzz targets and by the tests that replay earlier
-//! findings.
+//! Checks that must hold for any client input. They are called by the fuzz targets, and by the tests that replay inputs
+//! found by fuzzing.
 
 use http::{HeaderMap, HeaderValue};
 use tailwater_api::etcdserverpb as pb;
@@ -46,8 +46,8 @@ pub fn is_let_through(command: &Command) -> bool {
     passes && check_limits(command).is_ok()
 }
 
-/// Compares the duplicate key check with a naive version of etcd's, which compares every pair of keys. Returns `true`
-/// if the txn is accepted.
+/// Compares our duplicate key check with a naive version of etcd's check that looks at every pair of keys. Returns
+/// `true` if the txn is accepted.
 ///
 /// # Panics
 /// If the two checks disagree.
@@ -61,7 +61,7 @@ pub fn txn(request: &pb::TxnRequest) -> bool {
     found.is_ok()
 }
 
-/// Keys put, and ranges deleted, by a list of operations.
+/// The keys that a list of operations puts, and the ranges that it deletes.
 type Written = (Vec<bytes::Bytes>, Vec<KeyRange>);
 
 /// The naive duplicate key check. Returns `None` if a key is written twice.

@@ -29,8 +29,9 @@ mod answered;
 
 /// Serves the etcd API on top of the write and read planes. Clones share their state, none of which survives a restart.
 ///
-/// *Invariant*: `answered` never decreases while the fanout keeps the same past. No read, watch creation header or
-/// watch "from now on" uses an earlier position.
+/// *Invariant*: `answered`, the highest position that clients have seen, never decreases unless the fanout switches to
+/// a diverging log (another *past*). An earlier position is never used for a read, for the header of a watch's create
+/// response, or to start a watch that has no start revision.
 #[derive(Clone)]
 pub struct Gateway {
     shared: Arc<Shared>,
@@ -60,7 +61,7 @@ struct Shared {
     /// Cache of the most recently decoded auth state.
     auth: ArcSwap<AuthView>,
     answered: Answered,
-    /// Whether the leader's position was below this node's at the last barrier.
+    /// Whether the leader's position was below this node's when the leader last confirmed a linearizable read.
     is_ahead: AtomicBool,
     serving: watch::Sender<bool>,
     /// The reason why calls are rejected, or `None` if the node is ready.
@@ -145,8 +146,8 @@ impl Gateway {
         self.fanout().share_for_socket()
     }
 
-    /// Ends the watches on a client connection with UNAVAILABLE, so that the client resumes them on another. Requests
-    /// carry their connection's address as an extension.
+    /// Ends the watches on a client connection with UNAVAILABLE, so that the client resumes them on another connection.
+    /// `peer` is the client's address, which each request carries as an extension.
     pub fn end_streams_of(&self, peer: SocketAddr) {
         self.fanout().end_streams_of(peer);
     }
@@ -157,16 +158,16 @@ impl Gateway {
         self.shared.serving.send_replace(false);
     }
 
-    /// Starts rejecting calls with UNAVAILABLE and the given reason, or resumes serving if it is `None`. Health checks
-    /// report the same state. A node whose tail is not live must not serve stale data, so its clients have to use
-    /// another node. Use [`Fanout::end_streams`] to end open streams.
+    /// Starts rejecting calls with UNAVAILABLE and the given reason, or resumes serving if `reason` is `None`. Health
+    /// checks report the same state. A node that isn't receiving current changes must not serve stale data, so its
+    /// clients have to use another node. Use [`Fanout::end_streams`] to end open streams.
     pub fn set_unready(&self, reason: Option<&'static str>) {
         *self.shared.unready.write() = reason;
         self.shared.serving.send_replace(reason.is_none() && !self.shared.draining.load(Ordering::SeqCst));
     }
 
-    /// Resets the highest position seen by clients. This happens automatically when the fanout replaces its state with
-    /// one from another history or past.
+    /// Resets the highest position seen by clients. This happens automatically when the fanout loads a state from
+    /// another history, or from a log that has diverged from the one it followed.
     pub fn forget_answered(&self) {
         self.shared.answered.forget();
     }
@@ -189,7 +190,7 @@ impl Gateway {
         &self.shared.tokens
     }
 
-    /// Returns the forwarder for logins, which is used when this node has only marks instead of secrets.
+    /// Returns the forwarder for logins, which is used when this node has only placeholders for the auth secrets.
     pub(crate) fn logins(&self) -> &OnceLock<VouchForwarder> {
         &self.shared.logins
     }
@@ -267,9 +268,10 @@ impl Gateway {
         self.reach(confirmed.max(self.answered())).await
     }
 
-    /// Returns the position that a linearizable read must reflect, as confirmed by the leader. A node's position before
-    /// the barrier should never be higher. If it is, either the members' disks were rolled back or this node belongs to
-    /// another past. The node then has writes that the leader lacks, and may be missing others.
+    /// Returns the position that a linearizable read must reflect, as confirmed by the leader. The position that this
+    /// node had before asking should never be higher. If it is, either the members' disks were rolled back or this
+    /// node's log has diverged from theirs. The node then has writes that the leader lacks, and may lack some of the
+    /// leader's.
     async fn confirmed(&self) -> Result<Position, Fault> {
         let shown = self.fanout().snapshot().cursor.position;
         let confirmed = self.shared.write_plane.barrier().await;
@@ -312,8 +314,8 @@ impl Gateway {
         self.shared.forwarder.get()
     }
 
-    /// Waits until this node reaches the place that a forwarding gateway's clients have already seen. Ignores places
-    /// from another history or a discarded past.
+    /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't
+    /// wait if that position belongs to another history or was discarded by a rollback.
     pub(crate) async fn reach_place(&self, place: Place) -> Result<(), Fault> {
         let here = self.fanout().snapshot().cursor;
         if here.history != place.history || place.is_given_up(here) {
@@ -322,14 +324,14 @@ impl Gateway {
         self.reach(place.position).await
     }
 
-    /// Returns the newest place that any response from this gateway has reflected.
+    /// Returns the highest position that any response from this gateway has reflected, with its history ID and term.
     pub(crate) fn place(&self) -> Place {
         let snapshot = self.fanout().snapshot();
         let Cursor { history, term, .. } = snapshot.cursor;
         Place { history, position: self.shared.answered.position(snapshot.past), term }
     }
 
-    /// Waits until `position` is visible here.
+    /// Waits until `position` is visible on this node.
     pub(crate) async fn reach(&self, position: Position) -> Result<(), Fault> {
         if self.is_visible(position) {
             return Ok(());
@@ -340,7 +342,7 @@ impl Gateway {
         }
     }
 
-    /// Whether everything up to `position` is visible here.
+    /// Whether everything up to `position` is visible on this node.
     pub(crate) fn is_visible(&self, position: Position) -> bool {
         self.shared.fanout.snapshot().cursor.position >= position
     }
@@ -382,7 +384,7 @@ impl Gateway {
         self.settle_proposal(past, self.shared.write_plane.propose(command).await).await
     }
 
-    /// Returns the result of a proposal, once it is visible here.
+    /// Returns the result of a proposal once its effect is visible on this node.
     async fn settle_proposal(&self, past: u64, proposed: Result<Applied, ProposeError>) -> Result<Answer, Fault> {
         if let Err(error) = &proposed
             && !matches!(error, ProposeError::Refused(_) | ProposeError::TooLarge)

@@ -44,8 +44,8 @@ impl Check {
 }
 
 impl AccessControl {
-    /// Applies the rules for every request on a client port that is not gRPC: allowed hosts, CORS, websocket origins
-    /// and canonical paths. `serve` handles the requests that pass.
+    /// Applies the rules that all non-gRPC requests on a client port must follow: allowed hosts, CORS, websocket
+    /// origins and canonical paths. `serve` handles the requests that pass.
     pub async fn guard<F: Future<Output = Response<Body>>>(
         &self,
         request: Request<Body>,
@@ -264,7 +264,7 @@ async fn read_one(gateway: &Gateway, serializable: bool) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Builds a query for any one key without its value, or only for the key count.
+/// Builds a query that returns one arbitrary key without its value or, with `count_only`, just the number of keys.
 pub(crate) fn one_key(count_only: bool) -> RangeQuery {
     RangeQuery {
         range: KeyRange::all(),
@@ -286,7 +286,7 @@ pub(crate) fn register_checks() {
     }
 }
 
-/// Runs the checks of the probe (`livez` or `readyz`), or the one that `path` names.
+/// Runs all checks of a probe (`livez` or `readyz`), or the single check that `path` names.
 async fn run_checks(
     gateway: &Gateway,
     path: &str,

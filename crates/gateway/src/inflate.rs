@@ -32,7 +32,7 @@ pub(crate) fn tell(headers: &mut HeaderMap) {
 /// message.
 ///
 /// # Errors
-/// The request uses an unsupported encoding.
+/// Fails if the request uses an unsupported encoding.
 pub(crate) fn inflated(mut request: Request<Body>, message_bytes_max: usize) -> Result<Request<Body>, Fault> {
     let Some(encoding) = request.headers_mut().remove(ENCODING) else { return Ok(request) };
     match encoding.as_bytes() {

@@ -33,7 +33,7 @@ use split::Splitter;
 
 /// Prefix of the HTTP headers that are passed on as gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// How many times larger a message may be in JSON, which encodes bytes as base64.
+/// How many times larger a message may be in JSON than in protobuf. JSON encodes bytes as base64.
 const JSON_PER_BYTE: usize = 2;
 
 /// Whether a path belongs to the JSON gateway.
@@ -154,7 +154,7 @@ fn requests(body: Body, codec: Codec, bytes_max: usize) -> Body {
 /// A stream of requests.
 struct Requests {
     body: BodyDataStream,
-    /// `None` after invalid input.
+    /// Splits the body into JSON values. `None` after invalid input.
     splitter: Option<Splitter>,
 }
 
@@ -163,7 +163,7 @@ impl Requests {
     /// because reading is the only way to notice a disconnect.
     ///
     /// # Errors
-    /// The client has disconnected.
+    /// Fails if the client has disconnected.
     async fn next(&mut self, codec: &Codec) -> Result<Option<Vec<u8>>, axum::Error> {
         if let Some(splitter) = &mut self.splitter {
             let mut gone = None;

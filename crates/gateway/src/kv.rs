@@ -66,8 +66,8 @@ impl Gateway {
         }
     }
 
-    /// `KV.Compact`. Returns once the compaction is applied, and so in effect for every reader. A physical compaction
-    /// also waits until the log is folded below its revision.
+    /// `KV.Compact`. Returns once the compaction is applied, at which point it affects every reader. A physical
+    /// compaction also waits until the store has cleaned up (folded) its log below the compacted revision.
     pub(crate) async fn compact(
         &self,
         credentials: &Credentials,

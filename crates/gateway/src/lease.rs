@@ -22,7 +22,7 @@ use crate::kv::mismatched;
 use crate::methods::Method;
 use crate::status::Fault;
 
-/// Maximum attempts to grant a lease with a random ID. Even two collisions in a row won't happen by chance.
+/// Maximum attempts to grant a lease with a random ID. Even two ID collisions in a row are practically impossible.
 const ID_ATTEMPTS_MAX: usize = 4;
 /// Maximum number of renewals from one stream in a batch.
 const RENEWALS_MAX: usize = 1024;
@@ -153,8 +153,8 @@ impl Gateway {
         Renewed { responses: framed_all(responses), fault: refused }
     }
 
-    /// Checks write permission for each lease's keys. Returns the number of leases before the first failure, and that
-    /// failure.
+    /// Checks write permission for each lease's keys. Returns how many leases passed before the first failure, along
+    /// with the error, if any.
     async fn check_leases(&self, credentials: &Credentials, ids: &[i64]) -> (usize, Option<Fault>) {
         // A client with full access needs no per-lease checks.
         match self.limited_caller(credentials).await {
@@ -178,7 +178,7 @@ impl Gateway {
 
 /// The result of a batch of renewals.
 struct Renewed {
-    /// The framed responses to the renewals before the fault, in request order.
+    /// The framed responses to the renewals that came before any error, in request order.
     responses: Bytes,
     /// The error that ends the stream after these responses.
     fault: Option<Fault>,

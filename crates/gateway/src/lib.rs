@@ -1,4 +1,4 @@
-//! The etcd v3 API in front of the write plane and the read plane.
+//! Serves the etcd v3 API on top of the write plane (the path to the leader) and the read plane (a fanout).
 //!
 //! [`Gateway::serve`] handles one HTTP request: a gRPC call, or a health, version or metrics request on the same port.
 //! Writes and barriers go to the consensus crate, and lists and watches go to the fanout crate. One table ([`Fault`])
@@ -9,8 +9,8 @@
 //!
 //! Invariants:
 //!
-//! * No read, watch creation header or watch "from now on" uses a position below the highest one that this gateway's
-//!   clients have seen.
+//! * The gateway never goes back below the highest position that its clients have seen. This holds for reads, for the
+//!   header of a watch's create response, and for watches that have no start revision.
 //! * No request is read from a stream until there is room for its response.
 
 mod access;

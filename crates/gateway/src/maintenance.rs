@@ -79,8 +79,8 @@ impl Gateway {
         }
     }
 
-    /// `Maintenance.Downgrade`. Prepares for replacing the members with the previous version. A downgrade only has to
-    /// be announced, and ends when the cluster version reaches the target.
+    /// `Maintenance.Downgrade`. Prepares for switching the members to the previous version. The only preparation needed
+    /// is to announce the downgrade, which ends when the cluster version reaches the target.
     pub(crate) async fn downgrade(
         &self,
         by: &Credentials,

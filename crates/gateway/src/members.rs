@@ -87,7 +87,8 @@ impl Gateway {
         Ok(pb::MemberPromoteResponse { header: Some(self.header(Revision(0))), members })
     }
 
-    /// `Maintenance.MoveLeader`. This is local to the leader, so followers reject it and the response has no header.
+    /// `Maintenance.MoveLeader`. The leader handles this call locally, so followers reject it and the response has no
+    /// header.
     pub(crate) async fn move_leader(&self, request: pb::MoveLeaderRequest) -> Result<pb::MoveLeaderResponse, Fault> {
         // A node without a store forwards the request instead.
         if self.storage().is_some() && self.write_plane().status().leader.0 != self.config().member_id {

@@ -155,7 +155,7 @@ impl Calls {
         self.slow_barriers.increment(1);
     }
 
-    /// Records how long a list took.
+    /// Records how long a range request took.
     pub(crate) fn range(&self, duration: Duration, is_success: bool) {
         self.ranges.increment(1);
         self.range_seconds[usize::from(is_success)].record(duration);
@@ -193,7 +193,7 @@ fn handled(method: &Method, code: i32) -> Counter {
         "grpc_code" => code_name(code))
 }
 
-/// Counts the messages in a response, however it is split into pieces.
+/// Counts the messages in a response, regardless of how the response is split into chunks.
 #[derive(Debug, Default)]
 struct Meter {
     /// Number of bytes of the current prefix seen so far.
@@ -205,7 +205,7 @@ struct Meter {
 }
 
 impl Meter {
-    /// Returns the number of messages that start in `piece`, and its size without prefixes.
+    /// Returns the number of messages that start in `piece`, and the size of `piece` without the gRPC prefixes.
     fn push(&mut self, mut piece: &[u8]) -> (u64, u64) {
         let (mut messages, mut payload_bytes) = (0, 0);
         while let Some((&byte, rest)) = piece.split_first() {
@@ -261,7 +261,7 @@ impl Observation {
         self.gateway.calls().received(&self.method, bytes);
     }
 
-    /// Counts a piece of the response.
+    /// Counts the messages and bytes in a chunk of the response.
     pub(crate) fn sent(&mut self, piece: &[u8]) {
         let (messages, payload_bytes) = self.sent.push(piece);
         self.sent_bytes += payload_bytes;

@@ -1,7 +1,8 @@
 //! Range requests. A validated request becomes a query, and the response is assembled from pre-encoded events.
 //!
-//! A put event's bytes *are* a `RangeResponse.kvs` field, so no `mvccpb` message is built. The body is the header, the
-//! concatenated events and the trailing fields. The total length is known before the first byte is sent.
+//! The bytes of a put event are already a valid `RangeResponse.kvs` field, so no `mvccpb` message is built. The body is
+//! the header, the concatenated events and the trailing fields. The total length is known before the first byte is
+//! sent.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -78,7 +79,7 @@ impl Gateway {
         Ok(RangeMessage::new(header, answer, request.keys_only))
     }
 
-    /// Runs `request` at `revision`. `beside` is the number of bytes held by other lists in the same response.
+    /// Runs `request` at `revision`. `beside` is the number of bytes held by other range results in the same response.
     pub(crate) async fn read(
         &self,
         request: &pb::RangeRequest,
@@ -158,7 +159,7 @@ fn sort(events: &mut [Arc<Event>], by: SortBy) {
 
 /// A `RangeResponse` that is not encoded yet.
 pub(crate) struct RangeMessage {
-    /// In a streamed list, only the last message has a header.
+    /// The response header. In a `KV.RangeStream` call, only the last message has one.
     header: Option<pb::ResponseHeader>,
     events: Vec<Arc<Event>>,
     keys_only: bool,
@@ -192,7 +193,7 @@ impl RangeMessage {
     /// Converts the message into response chunks.
     ///
     /// # Errors
-    /// The message exceeds gRPC's size limit.
+    /// Fails if the message exceeds gRPC's size limit.
     pub(crate) fn into_chunks(self) -> Result<RangeChunks, Fault> {
         self.framed(false)
     }
@@ -267,8 +268,8 @@ fn write_key_only(event: &Event, out: &mut BytesMut) {
 /// Extra capacity for the last field of a keys-only chunk. A longer field makes the buffer grow.
 const KEY_ONLY_BYTES: usize = 512;
 
-/// A list that is being sent to a client. Chunks are built when the transport asks for them, and events are released
-/// once they are sent.
+/// A range response that is being sent to a client. Chunks are built when the transport asks for them, and events are
+/// released once they are sent.
 pub(crate) struct RangeChunks {
     /// The message, with its events moved to `events`.
     message: RangeMessage,
@@ -298,7 +299,7 @@ enum ChunkState {
 }
 
 impl RangeChunks {
-    /// The next piece of the framed message.
+    /// Returns the next chunk of the framed message.
     pub(crate) fn next_chunk(&mut self) -> Option<Bytes> {
         if self.state == ChunkState::Ended {
             return None;

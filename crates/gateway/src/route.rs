@@ -66,7 +66,8 @@ const READS: &[&str] = &[
 
 /// Forwards gRPC calls. Clones share the list of replicas.
 ///
-/// *Invariant*: the highest position served never decreases within a history, and every call must reach it.
+/// *Invariant*: the highest position served never decreases within a history, and a replica must reach that position
+/// before it serves a call.
 #[derive(Clone)]
 pub struct Forwarder {
     shared: Arc<Shared>,
@@ -241,8 +242,8 @@ impl Forwarder {
         last.map(|call| self.deliver(call))
     }
 
-    /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and lists
-    /// off the leader's machine.
+    /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and range
+    /// reads off the leader's machine.
     fn pick(&self, ranges: &[KeyRange], excluded: &[u64]) -> Option<Arc<Replica>> {
         let is_fit =
             |replica: &&Arc<Replica>| replica.is_ready() && !excluded.contains(&replica.id()) && replica.covers(ranges);

@@ -25,7 +25,7 @@ use crate::{Gateway, inflate};
 
 const AUTH: &str = "etcdserverpb.Auth";
 const RANGE: &str = "/etcdserverpb.KV/Range";
-/// The methods that a learner serves, as in etcd. Ranges must also be serializable.
+/// The methods that a learner serves, as in etcd. It only serves range requests if they are serializable.
 const SERVED_BY_LEARNERS: &[&str] = &[
     RANGE,
     "/etcdserverpb.Maintenance/Status",

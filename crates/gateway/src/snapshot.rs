@@ -1,8 +1,8 @@
 //! `Maintenance.Snapshot`: exports a member's store at one revision, as a file that etcd's tools can read.
 //!
-//! A thread reads the store twice, first to compute sizes and then to write, and produces pieces as the client consumes
-//! them. So a snapshot of any size uses bounded memory and never blocks writes. [`restore`](mod@restore) does the
-//! reverse: it builds a store from one of our snapshots or one of etcd's.
+//! A thread reads the store twice, first to compute sizes and then to write, and produces messages as the client
+//! consumes them. So a snapshot of any size uses bounded memory and never blocks writes. [`restore`](mod@restore) does
+//! the reverse: it builds a store from one of our snapshots or one of etcd's.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -36,8 +36,8 @@ const PIECES_MAX: usize = 4;
 const SNAPSHOTS_MAX: usize = 4;
 /// A snapshot is aborted if its client reads nothing for this long.
 const STALL_MAX: Duration = Duration::from_secs(300);
-/// Maximum attempts per snapshot. If the state is replaced or folded before anything has been sent, the snapshot
-/// restarts.
+/// Maximum attempts per snapshot. If the store's state is replaced, or its compacted history is cleaned up (folded),
+/// before anything has been sent, the snapshot restarts.
 const ATTEMPTS_MAX: usize = 3;
 /// The schema version recorded in the file. etcd 3.5 and later can read it.
 const STORAGE_VERSION: &str = "3.6.0";
@@ -56,7 +56,8 @@ pub struct Snapshots {
 enum Ended {
     /// The client has disconnected or stopped reading.
     Gone,
-    /// The store's state was replaced or folded during the snapshot. A retry may succeed.
+    /// During the snapshot, the store's state was replaced or its compacted history was cleaned up (folded). A retry
+    /// may succeed.
     Moved(CopyError),
     /// An error to report to the client.
     Failed(Fault),
@@ -72,7 +73,7 @@ impl Snapshots {
     /// Starts a snapshot of the current state. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// Too many snapshots are in progress.
+    /// Fails if too many snapshots are in progress.
     pub fn open(&self) -> Result<SnapshotPieces, Fault> {
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot =

@@ -25,7 +25,8 @@ pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
     operations(request).all(|op| matches!(op.request, Some(pb::request_op::Request::RequestRange(_))))
 }
 
-/// Whether the txn can be served without a barrier. This is true of a txn that only has comparisons.
+/// Whether the txn can be served without confirmation from the leader. That is the case if all of its range requests
+/// are serializable, or if it has none.
 fn is_serializable(request: &pb::TxnRequest) -> bool {
     ranges(operations(request)).all(|range| range.serializable)
 }

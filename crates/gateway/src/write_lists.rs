@@ -1,13 +1,13 @@
-//! Reserves memory for lists in write responses.
+//! Reserves memory for the lists of keys that a write can return.
 //!
 //! A txn that writes may also read ranges, and a delete can return the deleted keys. Members read these lists while
 //! applying the command. All members must get the same result, so none may reject a list for lack of memory.
 //!
-//! So the node that received the request checks beforehand. It reads the lists at the current revision, and reserves
-//! their share of `--list-memory-bytes` until the response has been sent.
+//! Instead, the node that received the request checks the memory before it proposes the command. It reads the lists at
+//! the current revision, and reserves their share of `--list-memory-bytes` until the response has been sent.
 //!
-//! Single values are counted together, and only if a txn may return several. Kubernetes' txns return at most one, so
-//! they skip the check.
+//! Single-key results share one reservation, which is only made if a txn may return several values. Kubernetes' txns
+//! return at most one value, so they skip the check.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::status::{Code, Fault};
 #[derive(Default)]
 pub(crate) struct WriteLists {
     permits: Vec<Arc<ListPermit>>,
-    /// Bytes of single values and small lists, which hold no memory of their own.
+    /// Total size in bytes of the single values and small lists that have no separate memory reservation.
     loose_bytes: usize,
 }
 
@@ -58,8 +58,8 @@ impl Gateway {
     /// Reserves memory for the lists in the response to `command`.
     ///
     /// # Errors
-    /// The caller isn't authorized for the command, other responses hold too much memory, or the lists exceed gRPC's
-    /// message size limit.
+    /// Fails if the caller isn't authorized for the command, other responses hold too much memory, or the lists exceed
+    /// gRPC's message size limit.
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
         let mut lists = WriteLists::default();
         let has_lists = match command {
@@ -129,7 +129,8 @@ fn values_max(request: &pb::TxnRequest) -> usize {
     of_branch(&request.success).max(of_branch(&request.failure))
 }
 
-/// If the operation returns values, returns the range request that reads them.
+/// Builds a range request that reads the values in the operation's response. Returns `None` if there are no such
+/// values.
 fn list(request: &Request) -> Option<pb::RangeRequest> {
     match request {
         Request::RequestRange(range) if !range.count_only => Some(range.clone()),
@@ -141,7 +142,7 @@ fn list(request: &Request) -> Option<pb::RangeRequest> {
     }
 }
 
-/// If the delete returns previous values, returns the range request that reads them.
+/// Builds a range request for the keys that the delete removes. Returns `None` unless `prev_kv` is set.
 fn deleted(request: &pb::DeleteRangeRequest) -> Option<pb::RangeRequest> {
     let pb::DeleteRangeRequest { key, range_end, prev_kv } = request;
     prev_kv.then(|| pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 
 use crate::wake::SlotWaker;
 
-/// Once this many consumed bytes are unreported, the stream is woken just to return flow control credit.
+/// Once the service has consumed this many bytes, the stream is woken just to return their flow control credit to the
+/// client.
 const CREDIT_MIN: usize = 32 << 10;
 
 /// The client disconnected or cancelled the call.

@@ -35,8 +35,8 @@ const BLOCK_BYTES_MAX: usize = 64 << 10;
 const ROUNDS_MAX: usize = 16;
 /// How long a failed connection tries to send its GOAWAY.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How many streams to remember that we reset before the client closed them. Frames still in flight for these streams
-/// are ignored.
+/// Maximum length of the list of streams that we reset before the client closed them. Frames still in flight for these
+/// streams are ignored.
 const EARLY_MAX: usize = 256;
 /// Payload of the ping before the last GOAWAY.
 const LEAVING: [u8; 8] = *b"leaving.";
@@ -98,7 +98,7 @@ enum State {
     Leaving,
     /// The client has seen the GOAWAY. Open streams continue, but new ones are ignored.
     Left,
-    /// The connection has failed. It only flushes its output, which ends with the reason.
+    /// The connection has failed. It only flushes its output, which ends with a GOAWAY that gives the reason.
     Failed(Option<ConnectionError>, Pin<Box<Sleep>>),
 }
 
@@ -107,7 +107,8 @@ struct Slot<B> {
     waker: Arc<SlotWaker>,
     /// `waker` as a standard `Waker`, for polling the stream.
     task: Waker,
-    /// Whether the slot is on a wait list for buffer space or window. Keeps repeated wakeups from adding it twice.
+    /// Whether the slot is on a wait list for buffer space or for the send window to open. Keeps repeated wakeups from
+    /// adding the slot twice.
     is_waiting: bool,
 }
 
@@ -136,7 +137,7 @@ pub struct Connection<IO, S, B> {
     newest: u32,
     /// Streams that we reset before the client closed them, oldest first.
     early: VecDeque<u32>,
-    /// Set once `early` no longer lists all such streams.
+    /// Set once `early` has overflowed, and so no longer lists every stream that we reset early.
     forgets_early: bool,
     woken: Arc<Woken>,
     /// Slots that are ready to be polled.
@@ -356,7 +357,8 @@ where
         self.sending.out.frame(kind::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
-    /// Returns bytes to the connection's receive window. A WINDOW_UPDATE is sent once enough have accumulated.
+    /// Adds `bytes` back to the connection's receive window. A WINDOW_UPDATE is sent once enough bytes have
+    /// accumulated.
     fn release(&mut self, bytes: usize) {
         self.released += bytes;
         if self.released >= (self.config.connection_window_bytes / 4) as usize {

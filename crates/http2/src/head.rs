@@ -76,7 +76,7 @@ impl HeadBuilder {
     }
 
     /// # Errors
-    /// The request is malformed or its headers are too large.
+    /// Fails if the request is malformed or its headers are too large.
     pub(crate) fn finish(self) -> Result<Request<()>, Refused> {
         if let Some(refused) = self.refused {
             return Err(refused);

@@ -18,7 +18,7 @@ use field::STATIC;
 const TABLE_BYTES: usize = 4096;
 /// Bytes that the standard adds to each entry for bookkeeping.
 const ENTRY_BYTES: usize = 32;
-/// Maximum capacity of the string decoding buffers that is kept between blocks.
+/// Maximum capacity that the string decoding buffers keep between header blocks.
 const SCRATCH_BYTES_MAX: usize = 1024;
 /// The largest integer accepted. Header blocks are far smaller than this.
 const INTEGER_MAX: usize = 1 << 24;
@@ -53,7 +53,7 @@ impl Decoder {
     /// Decodes a complete block. Calls `on_field` with each field and its size, as counted for the header list limit.
     ///
     /// # Errors
-    /// The block is malformed, which is fatal for the connection.
+    /// Fails if the block is malformed, which is fatal for the connection.
     pub(crate) fn decode(&mut self, block: &[u8], mut on_field: impl FnMut(Field, usize)) -> Result<(), Malformed> {
         let mut rest = block;
         let mut is_begun = false;
@@ -116,7 +116,7 @@ impl Decoder {
         }
     }
 
-    /// Makes room for this many bytes.
+    /// Evicts entries from the dynamic table to make room for `bytes` bytes.
     fn evict(&mut self, bytes: usize) {
         while self.bytes + bytes > self.bytes_max
             && let Some((_, evicted)) = self.entries.pop_back()

@@ -1,8 +1,8 @@
 //! Rate limits for client pings, and keepalive pings to silent clients.
 //!
-//! The rate limit follows grpc-go. A ping counts as a strike if it comes too soon after the previous one, which means
-//! within two hours if no call is open. Sending any part of a response clears all strikes. The third strike closes the
-//! connection.
+//! The rate limit follows grpc-go. A ping counts as a strike if it comes too soon after the previous one. If no call is
+//! open, pings must be at least two hours apart. Sending any part of a response clears all strikes. The third strike
+//! closes the connection.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -99,7 +99,7 @@ pub(crate) struct Stream<B> {
     untold: usize,
     /// The part of `unreleased` that is padding, which the service never reads.
     pub(crate) padding: usize,
-    /// Response data that is waiting for window or buffer space.
+    /// Response data that is waiting for buffer space or for a send window to open.
     pending: Bytes,
     /// Whether `pending` is the end of the response.
     is_last: bool,
@@ -160,7 +160,8 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         credit
     }
 
-    /// Takes the increment for this stream's next WINDOW_UPDATE. Returns `None` while it is below `worth`.
+    /// Takes the increment for this stream's next WINDOW_UPDATE. Returns `None` while the increment is less than
+    /// `worth` bytes.
     pub(crate) fn take_untold(&mut self, worth: usize) -> Option<u32> {
         if self.client_ended || self.untold < worth {
             return None;
@@ -283,7 +284,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         }
     }
 
-    /// Sends as much of `pending` as fits. If any is left, returns the reason.
+    /// Sends as much of `pending` as fits. If data is left over, returns the reason why it couldn't be sent.
     fn send_pending(&mut self, sending: &mut Sending) -> Option<Turn> {
         while !self.pending.is_empty() {
             if self.window <= 0 {

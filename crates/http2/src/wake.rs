@@ -7,13 +7,13 @@ use std::task::{Context, Wake};
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// The streams of a connection that were woken.
+/// The set of woken streams on a connection.
 #[derive(Default)]
 pub(crate) struct Woken {
     /// The woken slots, without duplicates.
     slots: Mutex<Vec<usize>>,
     task: AtomicWaker,
-    /// Set while the connection is being polled. It checks `slots` again before it sleeps.
+    /// Set while the connection is being polled. The connection checks `slots` again before it sleeps.
     is_busy: AtomicBool,
 }
 

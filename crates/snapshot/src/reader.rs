@@ -9,9 +9,10 @@ use crate::bolt::{BoltFile, Limits, ReadAt, ReadError, Rows};
 use crate::schema::{Facts, FactsReader, RowError, RowKey, RowRevision, bucket};
 use crate::writer::TRAILER_BYTES;
 
-/// Maximum size of the facts held in memory. A Tailwater cluster's users and roles take at most half of this.
+/// Maximum size of the metadata (`Facts`) held in memory. A Tailwater cluster's users and roles take at most half of
+/// this limit.
 const FACTS_BYTES_MAX: usize = 1 << 30;
-/// A database's size is a multiple of this. etcd uses the remainder to detect a snapshot's trailer.
+/// A database's size is a multiple of this value. etcd detects a snapshot's trailer by the bytes that are left over.
 const SECTOR_BYTES: u64 = 512;
 
 /// Why a snapshot can't be read.
@@ -48,7 +49,7 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// Opens a snapshot without verifying its trailer or checking all of its pages.
     ///
     /// # Errors
-    /// See [`BoltFile::open`], and [`SnapshotError::NoBucket`] for another program's database.
+    /// Fails if [`BoltFile::open`] does, or with [`SnapshotError::NoBucket`] if the file is not an etcd database.
     pub fn open(source: R, limits: Limits) -> Result<Self, SnapshotError> {
         let bytes = source.bytes().map_err(ReadError::Source)?;
         let bolt = BoltFile::open(source, limits)?;
@@ -73,7 +74,8 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// Reads the file once, and compares its SHA-256 with the trailer.
     ///
     /// # Errors
-    /// [`SnapshotError::NoTrailer`], [`SnapshotError::Checksum`] and [`ReadError::Source`].
+    /// Fails if the trailer is missing ([`SnapshotError::NoTrailer`]) or doesn't match ([`SnapshotError::Checksum`]),
+    /// or if an IO error occurs ([`ReadError::Source`]).
     pub fn verify_trailer(&self) -> Result<(), SnapshotError> {
         if !self.has_trailer() {
             return Err(SnapshotError::NoTrailer);
@@ -98,7 +100,8 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// Reads everything except keys and leases.
     ///
     /// # Errors
-    /// [`SnapshotError::Read`], [`SnapshotError::Row`] and [`SnapshotError::FactsTooLong`].
+    /// Fails if the database can't be read ([`SnapshotError::Read`]), a row is malformed ([`SnapshotError::Row`]), or
+    /// the data exceeds the size limit ([`SnapshotError::FactsTooLong`]).
     pub fn facts(&self) -> Result<Facts, SnapshotError> {
         let mut reader = FactsReader::default();
         let mut held_bytes = 0;
@@ -124,7 +127,7 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// to that revision is not a delete.
     ///
     /// # Errors
-    /// [`SnapshotError::Read`].
+    /// Fails with [`SnapshotError::Read`] if the database can't be read.
     pub fn history(&self) -> Result<History<'_, R>, SnapshotError> {
         let bucket = self.bolt.bucket(bucket::KEY.as_bytes())?.ok_or(SnapshotError::NoBucket(bucket::KEY))?;
         Ok(History { rows: self.bolt.rows(&bucket) })
@@ -133,7 +136,7 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// Returns the leases in ID order.
     ///
     /// # Errors
-    /// [`SnapshotError::Read`].
+    /// Fails with [`SnapshotError::Read`] if the database can't be read.
     pub fn leases(&self) -> Result<Leases<'_, R>, SnapshotError> {
         let bucket = self.bolt.bucket(bucket::LEASE.as_bytes())?;
         Ok(Leases { rows: bucket.map(|bucket| self.bolt.rows(&bucket)) })
@@ -155,7 +158,7 @@ pub enum Change<'a> {
         /// The key.
         key: Vec<u8>,
     },
-    /// No key changed, but the revision was bumped to this row's.
+    /// No key changed. The row only raises the store's revision.
     Bump,
 }
 
@@ -169,8 +172,8 @@ impl<R: ReadAt> History<'_, R> {
     /// Returns the next row, or `None` at the end.
     ///
     /// # Errors
-    /// [`SnapshotError::Read`], or [`SnapshotError::Row`] if a row has no key or its revisions are inconsistent with
-    /// its position in the history.
+    /// Fails with [`SnapshotError::Read`] if the database can't be read. Fails with [`SnapshotError::Row`] if a row has
+    /// no key or its revisions are inconsistent with its position in the history.
     #[expect(clippy::should_implement_trait, reason = "a row borrows from the walk, which an iterator's item can't")]
     pub fn next(&mut self) -> Result<Option<(RowRevision, Change<'_>)>, SnapshotError> {
         let Some(row) = self.rows.next()? else { return Ok(None) };
@@ -206,7 +209,7 @@ impl<R: ReadAt> Leases<'_, R> {
     /// Returns the next lease, or `None` at the end.
     ///
     /// # Errors
-    /// [`SnapshotError::Read`] and [`SnapshotError::Row`].
+    /// Fails if the database can't be read ([`SnapshotError::Read`]) or a row is malformed ([`SnapshotError::Row`]).
     #[expect(clippy::should_implement_trait, reason = "the walk fails, and ends when it has failed")]
     pub fn next(&mut self) -> Result<Option<Lease>, SnapshotError> {
         let Some(rows) = &mut self.rows else { return Ok(None) };

@@ -1,4 +1,4 @@
-//! The facts about a file that `etcdutl snapshot status` shows.
+//! Computes the summary that `etcdutl snapshot status` shows for a file.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -29,7 +29,8 @@ impl<R: ReadAt> SnapshotReader<R> {
     /// Checks the whole file and summarizes it. Uses 16 bytes of memory per live key, and one bit per page.
     ///
     /// # Errors
-    /// The errors of [`BoltFile::check`](crate::bolt::BoltFile::check), and [`SnapshotError::Row`].
+    /// Fails if [`BoltFile::check`](crate::bolt::BoltFile::check) does, or with [`SnapshotError::Row`] if a row is
+    /// malformed.
     pub fn status(&self) -> Result<SnapshotStatus, SnapshotError> {
         self.bolt().check()?;
         let mut sum = Sum::default();

@@ -1,4 +1,4 @@
-//! In-memory round trips of whole snapshots.
+//! Tests in-memory round trips of whole snapshots.
 
 use proptest::prelude::*;
 use prost::Message;
@@ -53,7 +53,7 @@ fn write(events: &[Event], revision: i64, leases: &[Lease], facts: &Facts) -> Ve
     snapshot
 }
 
-/// The history, the bumped revision if any, the leases and the facts.
+/// A snapshot's history, its bumped revision (if any), its leases and its metadata.
 type Content = (Vec<Event>, Option<i64>, Vec<Lease>, Facts);
 
 /// Reads all contents of a snapshot, or returns the first error.

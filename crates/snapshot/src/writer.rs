@@ -35,7 +35,7 @@ impl SnapshotPlan {
 pub struct SnapshotPlanner(Snapshot<BoltPlanner>);
 
 impl SnapshotPlanner {
-    /// Starts planning a snapshot with these facts.
+    /// Starts planning a snapshot with the metadata in `facts`.
     ///
     /// # Errors
     /// See [`SnapshotWriter::new`].
@@ -104,7 +104,7 @@ impl<W: Write> SnapshotWriter<W> {
     /// Creates a writer, and writes the first pages to `sink`.
     ///
     /// # Errors
-    /// [`WriteError::Sink`].
+    /// Fails with [`WriteError::Sink`] if writing to the sink fails.
     pub fn new(sink: W, plan: SnapshotPlan, facts: &Facts) -> Result<Self, WriteError> {
         Ok(Self(Snapshot::new(BoltWriter::new(sink, plan.0)?, facts)?))
     }
@@ -112,8 +112,9 @@ impl<W: Write> SnapshotWriter<W> {
     /// Writes a put. `key_value` is the complete encoded `mvccpb.KeyValue`.
     ///
     /// # Errors
-    /// [`WriteError::OutOfOrder`], [`WriteError::ValueLength`], [`WriteError::Sink`], and [`WriteError::NotAsPlanned`]
-    /// as soon as the rows exceed the plan.
+    /// Fails if the row is out of order ([`WriteError::OutOfOrder`]) or too long ([`WriteError::ValueLength`]), or if
+    /// the sink can't be written ([`WriteError::Sink`]). Fails with [`WriteError::NotAsPlanned`] as soon as the rows
+    /// exceed the plan.
     ///
     /// # Panics
     /// If called after [`end_history`](Self::end_history).
@@ -158,7 +159,8 @@ impl<W: Write> SnapshotWriter<W> {
     /// Writes the remaining pages and the trailer. Doesn't flush the sink.
     ///
     /// # Errors
-    /// [`WriteError::Sink`], or [`WriteError::NotAsPlanned`] if the rows don't match the plan.
+    /// Fails if the sink can't be written ([`WriteError::Sink`]) or the rows don't match the plan
+    /// ([`WriteError::NotAsPlanned`]).
     ///
     /// # Panics
     /// If called before [`end_history`](Self::end_history).

@@ -6,8 +6,9 @@ use tailwater_snapshot::{
     SnapshotWriter,
 };
 
-/// `etcdctl snapshot save` of etcd 3.6.16: 7 keys put in turn, `k3` deleted, history compacted at 20, a key with a
-/// lease, users and roles with auth enabled, and a learner that never started.
+/// A file from `etcdctl snapshot save` with etcd 3.6.16. Seven keys were put in turn, `k3` was deleted, and the history
+/// was compacted at revision 20. The file also has a key with a lease, users and roles with auth enabled, and a learner
+/// that never started.
 const ETCD: &[u8] = include_bytes!("../testdata/etcd-3.6.16.db");
 
 #[test]
@@ -115,5 +116,6 @@ fn output_is_stable_byte_for_byte() -> Result<(), Box<dyn std::error::Error>> {
 
 /// The snapshot's hash, as etcdutl prints it.
 const HASH: u32 = 3_355_203_762;
-/// This changes when the page layout does. Validate the new layout against etcd (`tests/etcd`) before updating it.
+/// The digest of our own output, which changes when the page layout does. Validate a new layout against etcd
+/// (`tests/etcd`) before updating this value.
 const DIGEST: &str = "772df23fb5740445c97815375d7f8009f64df64340fb64c264aa19dd14ee2a05";

@@ -6,7 +6,7 @@
 pub(crate) enum Access {
     /// Any client.
     Anybody,
-    /// Clients that have logged in. The method then checks its request.
+    /// Clients that have logged in. The method itself then checks the permissions that depend on the request.
     Known,
     /// Users with the root role.
     Root,

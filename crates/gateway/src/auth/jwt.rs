@@ -77,7 +77,7 @@ struct Claimed {
 
 impl JwtTokens {
     /// # Errors
-    /// The method is unknown, or the keys are missing, are unreadable or don't match.
+    /// Fails if the signing method is unknown, or if the keys are missing, unreadable or mismatched.
     pub(super) fn new(config: &JwtConfig) -> Result<Self, String> {
         let method = config.sign_method.clone();
         let (signer, verifier) = match method.as_str() {

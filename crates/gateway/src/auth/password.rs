@@ -28,7 +28,7 @@ impl Passwords {
     /// Hashes a password. The result is in base64, as used in requests.
     ///
     /// # Errors
-    /// The password is too long.
+    /// Fails if the password is too long.
     pub(crate) async fn hash(&self, password: String) -> Result<String, Fault> {
         if password.len() > PASSWORD_BYTES_MAX {
             let text = format!("bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes");

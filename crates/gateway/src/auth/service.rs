@@ -1,5 +1,5 @@
-//! The Auth service. Reads wait for a barrier and then use the auth state from this process's tail. Changes are
-//! proposed, with passwords already hashed.
+//! The Auth service. Reads wait until this process has caught up with the leader, and then use its copy of the auth
+//! state. Changes go through the raft log, with passwords already hashed.
 
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
@@ -270,8 +270,8 @@ fn wrong_password(user: &str) -> Fault {
     Fault::AuthFailed
 }
 
-/// Proposes a token secret and returns the position from which one exists. A state that was restored with auth enabled
-/// has no secret, so the first login creates it.
+/// Proposes a secret for signing tokens, and returns a position at which the auth state has a secret. A state that was
+/// restored with auth enabled has none, so the first login creates it.
 pub(super) async fn choose_secret(write_plane: &dyn WritePlane) -> Result<Position, Fault> {
     let secret = write::AuthTokenSecret { token_secret: secret() };
     Ok(write_plane.propose(Command::AuthTokenSecret(secret)).await?.position)

@@ -5,9 +5,10 @@
 //! So a login needs no raft entry, a fanout accepts a member's token immediately, and tokens survive restarts. Changing
 //! a password, deleting a user or disabling auth invalidates all affected tokens.
 //!
-//! The same hash may be set again, or a deleted user may be recreated with it. So a token also contains the auth
-//! revision at which it was issued, and the user's password must not be newer. Tokens from the first release have
-//! random bytes in that field. Read as a number, they are far above any revision, so those tokens pass this check.
+//! Old tokens must stay invalid even if the same password hash is set again, or a deleted user is recreated with it. So
+//! a token also contains the auth revision at which it was issued, and is rejected if the user's password was set
+//! later. Tokens from the first release have random bytes in that field. Read as a number, those bytes are far above
+//! any revision, so such tokens pass this check.
 //!
 //! As in etcd, a token expires one TTL after this process issued it or last saw it. A monotonic clock measures that
 //! time. A token that is new to this process may come from a machine whose clock is wrong. So it is treated as fresh,
@@ -53,7 +54,7 @@ pub(crate) struct SimpleTokens {
 struct Known {
     /// SHA-256 of the whole token. Needed because this node can't verify the signature.
     digest: [u8; 32],
-    /// The user's mark when the token was vouched for.
+    /// The user's login mark when the token was vouched for. The mark changes with the password or the token secret.
     mark: LoginMark,
 }
 
@@ -78,7 +79,7 @@ impl<'a> Said<'a> {
     }
 
     /// Whether the token was signed with the current secret and the user's current password. Always false on a node
-    /// that only has their marks.
+    /// that only has placeholders (marks) for these secrets.
     fn is_true(&self, rules: &Auth) -> bool {
         let Some(key) = key(rules, &self.user) else { return false };
         hmac::verify(&key, self.signed.as_bytes(), &self.signature).is_ok()
@@ -137,7 +138,8 @@ impl SimpleTokens {
         known.is_some_and(|known| rules.login_mark(&said.user) == Some(known.mark))
     }
 
-    /// Caches a token that another node has verified. The entry is valid until the user's mark changes.
+    /// Caches a token that another node has verified. The entry is valid until the user's login mark changes, as it
+    /// does with a new password or token secret.
     pub(super) fn learn(&self, client: &Vouched, now: Moment) {
         let Some(said) = Said::read(&client.token) else { return };
         let mut vouched = self.vouched.lock();
@@ -240,7 +242,7 @@ mod tests {
         assert_eq!(elsewhere.assign(&rules_here, "stranger", moment(0)), None);
     }
 
-    /// Tools that manage users send hashes, and set the same one again to end all sessions of a user.
+    /// User management tools send password hashes, and set the same hash again to end all sessions of a user.
     #[test]
     fn setting_the_same_hash_again_invalidates_tokens() {
         let at = |revision, password_revision| {
@@ -263,7 +265,7 @@ mod tests {
         }
     }
 
-    /// The first release wrote random bytes where the revision is now.
+    /// Tokens from the first release have random bytes in the field that now holds the auth revision.
     #[test]
     fn tokens_from_the_first_release_are_accepted() {
         let rules = rules("s", &[("u", "hash")]);

@@ -25,7 +25,7 @@ impl Tokens {
     /// Issues a token for an authenticated user.
     ///
     /// # Errors
-    /// `AuthFailed` if the user has since been deleted, or `VerifyOnly`.
+    /// Fails with `AuthFailed` if the user has since been deleted, and with `VerifyOnly` if there is no signing key.
     pub(crate) fn assign(&self, rules: &Auth, user: &str) -> Result<String, Fault> {
         match self {
             Self::None => Err(Fault::AuthFailed),

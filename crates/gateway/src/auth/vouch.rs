@@ -1,6 +1,7 @@
-//! Lets one node authenticate clients for another. A fanout has marks in place of the password hashes and the token
-//! secret ([`Auth::without_secrets`]). It forwards logins to a node that has the secrets, and asks that node to verify
-//! each new token once. The result is valid until the user's mark changes.
+//! Lets one node authenticate clients for another. Instead of the password hashes and the token secret, a fanout has
+//! placeholders called marks, which change whenever the secrets do ([`Auth::without_secrets`]). The fanout forwards
+//! logins to a node that has the secrets, and asks that node to verify each new token once. The result is valid until
+//! the user's mark changes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub struct Voucher {
     write_plane: Arc<dyn WritePlane>,
     /// How long to wait for the auth state to reach a position.
     patience: Duration,
-    /// The most recent facts and their decoded form. Cached because there may be many users and many requests.
+    /// The most recent auth state, both as received and decoded. Cached because there may be many users and many
+    /// requests.
     last: Mutex<Option<(AuthFacts, Arc<Auth>)>>,
 }
 
@@ -49,7 +51,7 @@ impl Voucher {
     /// Identifies the user. Returns `None` if the token, user name or password is invalid.
     ///
     /// # Errors
-    /// This node doesn't reach position `at` in time, or doesn't have the secrets.
+    /// Fails if this node doesn't reach position `at` in time, or doesn't have the secrets.
     pub async fn vouch(&self, mut at: Position, shown: Shown) -> Result<Option<Vouched>, Fault> {
         for _ in 0..LOGINS_MAX {
             let rules = self.rules(at).await?;
@@ -104,7 +106,7 @@ impl Voucher {
 }
 
 impl Gateway {
-    /// Sets the forwarder that authenticates clients when this node has only marks instead of secrets.
+    /// Sets the forwarder that authenticates clients when this node has only placeholders for the auth secrets.
     ///
     /// # Panics
     /// If called more than once.
@@ -119,11 +121,11 @@ impl Gateway {
         forwarder(shown).await
     }
 
-    /// Has another node verify the client's token, unless this node can do so itself or has a cached result. Later
+    /// Asks another node to verify the client's token, unless this node can verify it or has a cached result. Later
     /// checks use the cache.
     ///
     /// # Errors
-    /// No node is available to verify the token.
+    /// Fails if no node is available to verify the token.
     pub(crate) async fn learn(&self, credentials: &Credentials) -> Result<(), Fault> {
         let Some(token) = &credentials.token else { return Ok(()) };
         let Some(token) = self.tokens().unknown(&self.auth().rules, token) else { return Ok(()) };
@@ -145,7 +147,7 @@ mod tests {
     use super::super::simple::SimpleTokens;
     use super::*;
 
-    /// A stub write plane. Nothing is proposed as long as a secret exists.
+    /// A stub write plane. Nothing is proposed to it as long as the auth state has a token secret.
     struct NoPlane;
 
     impl WritePlane for NoPlane {

@@ -1,7 +1,7 @@
 //! Converts responses to JSON as the client reads them.
 //!
-//! A response is read in the same pieces that a gRPC client would receive, and each piece is converted once there is
-//! room for it. So a stalled client costs one piece of text, plus the memory that the call holds for any slow client.
+//! A response is read in the same chunks (*pieces*) that a gRPC client would receive, and each piece is converted once
+//! there is room for it. So a stalled JSON client uses the same memory as any slow client, plus one piece of text.
 //!
 //! An error after the first piece can't change the HTTP status. The response is aborted instead, so that no client
 //! mistakes it for a complete one. With HTTP/1.1 the connection closes without the final chunk. With HTTP/2 the stream
@@ -20,7 +20,7 @@ use super::{error_line, fault_response, stream_refusal, success};
 use crate::caller::Answers;
 use crate::status::{Code, Fault};
 
-/// Lines up to this size are sent in one piece, even if they contain many events. This is enough for a txn of the
+/// Lines up to this size are sent as a single chunk, even if they contain many events. This is enough for a txn of the
 /// default maximum size, including all previous values.
 const LINE_BYTES: usize = 4 << 20;
 /// Extra capacity for the field names and numbers around short values.
@@ -41,8 +41,8 @@ pub(super) async fn unary(answers: Result<Answers, Fault>, codec: Codec, memory:
     }
 }
 
-/// Builds a streaming response with one line per message. The headers wait for the first message, so that they can
-/// report an early error.
+/// Builds a streaming response with one line per message. The headers are delayed until the first message arrives, so
+/// that the HTTP status can report an early error.
 pub(super) async fn stream(answers: Result<Answers, Fault>, codec: Codec, memory: TextMemory) -> Response<Body> {
     let begin = async {
         let mut text = Text::new(answers?, codec, memory, true);
@@ -74,7 +74,7 @@ impl Text {
         Self { answers, input: Bytes::new(), codec, memory, has_lines, message: None }
     }
 
-    /// Returns a stream of `first` followed by the remaining pieces.
+    /// Returns a stream of `first` followed by the rest of the JSON text.
     fn rest(self, first: Bytes) -> impl Stream<Item = Result<Bytes, String>> {
         futures_util::stream::unfold((Some(first), Some(self)), |(first, text)| async move {
             if let Some(first) = first {
@@ -97,8 +97,8 @@ impl Text {
         })
     }
 
-    /// Returns the next piece once the client has room for it, or `None` after the last message. The last piece of a
-    /// unary response is held back until the call has succeeded.
+    /// Returns the next chunk of text once the client has room for it, or `None` after the last message. The last chunk
+    /// of a unary response is held back until the call has succeeded.
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         std::future::poll_fn(|cx| self.memory.poll_room(cx)).await;
         let mut out = BytesMut::new();
@@ -134,8 +134,8 @@ impl Text {
         Ok(Some(self.memory.hand_out(out.freeze())))
     }
 
-    /// Whether the current line may continue in the same piece. Some clients treat each HTTP chunk as an event. So an
-    /// event is only split if slow clients hold so much memory that it doesn't fit.
+    /// Whether the current line may continue in the same chunk. Some clients treat each HTTP chunk as an event. So an
+    /// event is only split if slow clients have left too little memory to hold all of it.
     fn may_grow(&self, writer: &Writer, len: usize) -> bool {
         let is_cut_well = len >= LINE_BYTES && writer.is_after_item();
         self.has_lines && !is_cut_well && self.memory.may_grow_to(2 * len)

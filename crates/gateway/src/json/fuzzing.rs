@@ -1,4 +1,4 @@
-//! Checks that must hold for JSON messages with arbitrary input.
+//! Fuzzing checks for JSON messages. They must hold for arbitrary input.
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;

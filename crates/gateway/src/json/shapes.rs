@@ -18,7 +18,7 @@ pub(super) struct Field {
     pub(super) name: String,
     pub(super) kind: Kind,
     pub(super) is_list: bool,
-    /// Whether the field is written even if its value is zero. Encoders only send zero values for such fields.
+    /// Whether the field is written even if its value is zero. Protobuf encoders omit zero values for all other fields.
     pub(super) shows_zero: bool,
     /// Whether the field is part of a oneof, of which at most one field is present.
     pub(super) is_one_of: bool,
@@ -64,7 +64,7 @@ impl Shapes {
         &self.all[index]
     }
 
-    /// Returns the index of a type. A new type is added first, along with all types that it refers to.
+    /// Returns the index of a type. If the type isn't in the set yet, adds it along with all types that it refers to.
     ///
     /// # Panics
     /// If the type has a kind of field that no etcd response uses.

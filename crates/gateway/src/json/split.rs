@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _};
 
-/// Finds the ends of objects and arrays. Other values can't be messages, and end the stream.
+/// Finds the ends of JSON objects and arrays. Any other value can't be a message, so it ends the stream.
 pub(super) struct Splitter {
     buffer: BytesMut,
     bytes_max: usize,
@@ -24,7 +24,7 @@ impl Splitter {
     /// Returns the next value, or `None` at the end. Cancel safe if `pieces` is.
     ///
     /// # Errors
-    /// The input is not an object, is too long, or ends in the middle of an object.
+    /// Fails if the input is not an object, is too long, or ends in the middle of an object.
     pub(super) async fn next<E: std::fmt::Display>(
         &mut self,
         pieces: &mut (impl Stream<Item = Result<Bytes, E>> + Unpin),

@@ -1,4 +1,4 @@
-//! Rejects JSON that protojson rejects but our message parser accepts:
+//! Rejects JSON that our message parser would accept, but that etcd's parser (protojson) does not:
 //!
 //! * a duplicate field, even if it is null or uses the field's other name;
 //! * an invalid string in the value of an unknown field.
@@ -14,7 +14,7 @@ use serde_json::StreamDeserializer;
 /// Checks the first value in `json` as a message of this type.
 ///
 /// # Errors
-/// The input has a duplicate field or an invalid string, or is not JSON.
+/// Fails if the input has a duplicate field or an invalid string, or is not JSON.
 pub(super) fn check(json: &[u8], message: &MessageDescriptor) -> Result<(), serde_json::Error> {
     Message(Cow::Borrowed(message)).deserialize(&mut serde_json::Deserializer::from_slice(json))?;
     let mut values: StreamDeserializer<'_, _, IgnoredAny> = serde_json::Deserializer::from_slice(json).into_iter();

@@ -15,7 +15,8 @@ use http_body_util::BodyExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Web pages can't set websocket headers. Instead they request this subprotocol and pass their token as a second one.
+/// Web pages can't set websocket headers. Instead they request this subprotocol and pass their token as a second
+/// subprotocol.
 const BEARER: &str = "Bearer";
 
 /// Whether the client requests a websocket upgrade.

@@ -60,7 +60,7 @@ pub(super) struct Writer {
 
 struct Open {
     shape: &'static Shape,
-    /// Input offset at which the message ends, comparable to `at`.
+    /// Input offset at which the message ends, counted like `Writer::at`.
     end: usize,
     /// Field number of the most recent field.
     last: u32,
@@ -99,7 +99,7 @@ impl Writer {
     /// Consumes bytes from `input` and appends JSON to `out`.
     ///
     /// # Errors
-    /// The input is not a message of this type, or its fields are out of order.
+    /// Fails if the input is not a message of this type, or its fields are out of order.
     pub(super) fn write(&mut self, input: &mut Bytes, out: &mut BytesMut, room: Room) -> Result<Turn, Malformed> {
         loop {
             if matches!(self.state, State::Tag) && self.number.1 == 0 {

@@ -1,4 +1,5 @@
-//! `KV.RangeStream`: sends a list as several messages, each of which is read when the transport has room for it.
+//! `KV.RangeStream`: sends a range of keys as several messages. The keys for each message are read when the transport
+//! has room for it.
 //!
 //! As in etcd 3.7, all messages are from the same revision. The header, `more` and `count` are in the last message, so
 //! merging the messages gives the `KV.Range` response. The number of keys per message is not part of the contract.
@@ -59,7 +60,7 @@ fn may_read((key, range_end): &(Bytes, Bytes)) -> impl Fn(&Auth, &Caller) -> Res
     |rules, caller| rules.check_range(caller, Right::Read, key, range_end)
 }
 
-/// The client of a list, and the auth state that it was last authorized against.
+/// The client of a range stream, and the auth state that the client was last authorized against.
 struct Guard {
     credentials: Credentials,
     caller: Caller,
@@ -68,7 +69,7 @@ struct Guard {
 }
 
 impl Guard {
-    /// Ends the list if the client has lost its permission. As with a watch, the token only has to be valid at the
+    /// Ends the stream if the client has lost its permission. As with a watch, the token only has to be valid at the
     /// start.
     fn check(&mut self, gateway: &Gateway) -> Result<(), Fault> {
         if !gateway.is_auth_at(&self.view) {

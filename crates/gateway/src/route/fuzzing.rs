@@ -1,4 +1,4 @@
-//! Checks that must hold for forwarded responses with arbitrary input.
+//! Fuzzing checks for forwarded responses. They must hold for arbitrary input.
 
 use bytes::Bytes;
 use http::HeaderValue;
@@ -38,10 +38,10 @@ pub fn watch_head(data: &[u8], watch_id: i64) -> bool {
     true
 }
 
-/// Parses a place from a header value.
+/// Parses a `Place` (a history ID and a position) from a header value.
 ///
 /// # Panics
-/// If the place doesn't survive a round trip.
+/// If formatting the result and parsing it again gives a different `Place`.
 #[must_use]
 pub fn place(value: &HeaderValue) -> bool {
     let Some(found) = Place::parse(value) else { return false };

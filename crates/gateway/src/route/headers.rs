@@ -7,7 +7,8 @@ use crate::status::{Code, Fault};
 
 /// Maximum size of a request's headers over HTTP/2. It leaves room for a token of several kilobytes.
 pub const HEADERS_BYTES_MAX: u32 = 64 << 10;
-/// The rest of the limit is reserved for pseudo-headers and for the headers that forwarding adds.
+/// Maximum size of the client's headers in a forwarded call. The rest of `HEADERS_BYTES_MAX` is reserved for
+/// pseudo-headers and for the headers that forwarding adds.
 const FORWARDED_BYTES_MAX: usize = HEADERS_BYTES_MAX as usize - 1024;
 /// HTTP/2 counts this many extra bytes per header.
 const OVERHEAD_BYTES: usize = 32;

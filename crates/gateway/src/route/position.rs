@@ -1,8 +1,9 @@
-//! The minimum position that a replica must reach: the highest position served so far, which is sent with each call.
+//! Tracks the highest position served so far. It is sent with each call, and the replica must reach it before
+//! responding.
 //!
 //! If all members' disks are rolled back, the replicas might never again reach a position that was served earlier. So
-//! each call also carries the newest term known when that position was served. A replica with a newer term at a lower
-//! position knows that the place was discarded. It responds immediately and reports this.
+//! each call also carries the newest term known when that position was served. A replica that has a newer term but a
+//! lower position knows that the requested position was discarded. It responds immediately, with a header that says so.
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
@@ -14,7 +15,7 @@ pub(crate) const POSITION_MIN: &str = "tailwater-position-min";
 pub(crate) const POSITION: &str = "tailwater-position";
 /// Header with [`Place::term`] in decimal. Sent along with [`POSITION_MIN`], and in the response to such a request.
 const TERM: &str = "tailwater-position-term";
-/// Response header: the requested place, if it was discarded.
+/// Response header: repeats the requested position if a rollback has discarded it.
 const GIVEN_UP: &str = "tailwater-position-given-up";
 
 /// A position within a history. Headers encode it as "history/position", both in decimal.
@@ -22,19 +23,19 @@ const GIVEN_UP: &str = "tailwater-position-given-up";
 pub(crate) struct Place {
     pub(crate) history: HistoryId,
     pub(crate) position: Position,
-    /// The newest term that the responding node had seen, or 0 if unknown. The position's own term is no newer than
-    /// this.
+    /// The newest term that the responding node had seen, or 0 if unknown. The entry at `position` is from this term or
+    /// an earlier one.
     pub(crate) term: Term,
 }
 
 impl Place {
-    /// Reads the minimum place from a request's headers, if present.
+    /// Reads the required minimum position from a request's headers, if present.
     pub(crate) fn asked(headers: &HeaderMap) -> Option<Self> {
         let place = headers.get(POSITION_MIN).and_then(Self::parse)?;
         Some(Self { term: term_in(headers).unwrap_or_default(), ..place })
     }
 
-    /// Adds this place to the response headers if the request specified a minimum. `here` is the replica's cursor.
+    /// Adds this position to the response headers if the request specified a minimum. `here` is the replica's cursor.
     pub(crate) fn tell(self, answer: &mut HeaderMap, request: &HeaderMap, here: Cursor) {
         let Some(asked) = Self::asked(request) else { return };
         answer.insert(POSITION, self.to_header());
@@ -47,7 +48,7 @@ impl Place {
         }
     }
 
-    /// Whether this place was discarded, so that a replica at `here` can never reach it.
+    /// Whether a rollback has discarded this position, so that a replica at `here` can never reach it.
     pub(crate) fn is_given_up(self, here: Cursor) -> bool {
         self.history == here.history && self.position > here.position && self.term > Term(0) && self.term < here.term
     }
@@ -59,7 +60,7 @@ impl Place {
         Some(Self { history, position, term: Term(0) })
     }
 
-    /// Formats the place as a header value.
+    /// Formats the history ID and position as a header value.
     pub(crate) fn to_header(self) -> HeaderValue {
         let text = format!("{}/{}", self.history.0, self.position.0);
         HeaderValue::from_str(&text).expect("digits and a slash are a header's value")
@@ -70,7 +71,7 @@ fn term_in(headers: &HeaderMap) -> Option<Term> {
     headers.get(TERM)?.to_str().ok()?.parse().ok().map(Term)
 }
 
-/// The highest place served so far.
+/// The highest position served so far, with its history ID and term.
 #[derive(Debug, Default)]
 pub(super) struct Answered {
     place: Mutex<Place>,
@@ -81,14 +82,14 @@ impl Answered {
         *self.place.lock()
     }
 
-    /// Adds the minimum place to a request's headers.
+    /// Adds the minimum position that the replica must reach to a request's headers.
     pub(super) fn ask(&self, headers: &mut HeaderMap) {
         let place = self.place();
         headers.insert(POSITION_MIN, place.to_header());
         headers.insert(TERM, place.term.0.into());
     }
 
-    /// Removes the place headers from a response, then records and returns the place.
+    /// Removes the position headers from a response, then records and returns the position that they reported.
     pub(super) fn remember(&self, headers: &mut HeaderMap) -> Option<Place> {
         let term = term_in(headers).unwrap_or_default();
         headers.remove(TERM);
@@ -105,7 +106,7 @@ impl Answered {
         Some(shown)
     }
 
-    /// Records that a response reflected this place.
+    /// Records that a response reflected the position `shown`.
     pub(super) fn shown(&self, shown: Place) {
         let mut place = self.place.lock();
         // A restore starts a new history, whose positions are unrelated to the old ones.
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(Place::parse(&request[POSITION_MIN]), Some(answered.place()));
     }
 
-    /// The members' disks were rolled back. They are now at position 60, in a newer term.
+    /// The members' disks were rolled back. The members are now at position 60, in a newer term.
     #[test]
     fn a_discarded_place_is_forgotten() {
         let at = |position, term| Cursor {

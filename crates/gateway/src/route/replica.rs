@@ -20,10 +20,10 @@ use crate::status::{Code, Fault};
 
 /// Number of connections per replica. Calls are spread across them.
 const CONNECTIONS: usize = 4;
-/// How many bytes a replica may send ahead of the client on one call. This bounds the memory per call.
+/// How many bytes a replica may send on one call before the client reads them. This bounds the memory per call.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// The window of a whole connection. It exceeds the sum of the stream windows, so that stalled clients never block
-/// others.
+/// The flow control window of a whole connection. It exceeds the sum of the stream windows, so that stalled clients
+/// never block others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The header that marks calls of etcd's JSON gateway.
 const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
@@ -178,7 +178,7 @@ impl Replica {
         }
     }
 
-    /// Returns the highest place served by this process, or `None` for a remote replica.
+    /// Returns the highest position served by this process, or `None` for a remote replica.
     pub(super) fn place_here(&self) -> Option<Place> {
         match &self.link {
             Link::Here(gateway) => Some(gateway.place()),
@@ -218,13 +218,13 @@ impl Replica {
         ranges.iter().all(|range| self.scope.covers(range))
     }
 
-    /// Returns some key within the replica's scope.
+    /// Returns an arbitrary key within the ranges that the replica holds.
     pub(super) fn a_key(&self) -> Bytes {
         self.scope.spans().first().map(|span| span.start().clone()).unwrap_or_default()
     }
 
-    /// Estimates the load. This gateway's calls are added to the reported count, which lags, so they may be counted
-    /// twice.
+    /// Estimates the load as the stream count that the replica last reported plus this gateway's active calls. The
+    /// calls are added because the report lags, even though some may then be counted twice.
     pub(super) fn load(&self) -> u64 {
         self.streams.load(Ordering::Relaxed) + self.active.load(Ordering::Relaxed) as u64
     }
@@ -232,9 +232,10 @@ impl Replica {
     /// Sends a call and returns once the response headers arrive.
     ///
     /// # Errors
-    /// UNAVAILABLE if the replica is unreachable or resets the call. It may already have started to process the call.
-    /// An unreachable replica is marked as not ready until the next update. DEADLINE_EXCEEDED if the client's deadline
-    /// has passed.
+    /// Fails with UNAVAILABLE if the replica is unreachable or resets the call. The replica may already have started to
+    /// process the call. An unreachable replica is marked as not ready until the next update.
+    ///
+    /// Fails with DEADLINE_EXCEEDED if the client's deadline has passed.
     pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Fault> {
         let guard = ActiveCall::begin(&self.active);
         let channels = match &self.link {

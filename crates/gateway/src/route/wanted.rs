@@ -10,7 +10,7 @@ use crate::methods::Method;
 use crate::status::Fault;
 use crate::txn;
 
-/// The routing requirements of a call with a single request.
+/// The routing requirements of a call that sends a single request message.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Wanted {
     /// The replica must hold all of these ranges.
@@ -22,7 +22,7 @@ pub(super) struct Wanted {
 /// Decodes the routing requirements. A txn that writes has none, because it is evaluated on the leader.
 ///
 /// # Errors
-/// The message is not a valid request for the method.
+/// Fails if the message is not a valid request for the method.
 pub(super) fn ranges(method: &Method, message: &Bytes) -> Result<Wanted, Fault> {
     let malformed = |error: prost::DecodeError| Fault::malformed(&error);
     match method.path {

@@ -1,4 +1,4 @@
-//! Serves a client's watch stream through one upstream stream per replica that its watchers need.
+//! Serves a client's watch stream by opening one upstream stream to each replica that the client's watchers need.
 //!
 //! A single response body reads the client's requests and the replicas' responses, one message at a time and only when
 //! the client has room. Each of the client's watch IDs maps to an ID that we choose for the replica's stream, so IDs
@@ -6,7 +6,8 @@
 //!
 //! All guarantees that clients rely on are preserved:
 //!
-//! * Create responses arrive in request order. A create only goes to a different replica when no create is outstanding.
+//! * Create responses arrive in request order. A create request is only sent to a different replica once all earlier
+//!   ones have been answered.
 //! * The fragments of a response are contiguous.
 //! * A progress notification is correct for every watcher that it covers (see `progress`).
 //!
@@ -102,7 +103,7 @@ struct Upstream {
 struct Pending {
     /// The ID that the client chose, or 0 to assign the next free ID.
     wanted: i64,
-    /// The ID that we chose, or `None` if the request is only forwarded to be rejected.
+    /// The ID that we chose, or `None` if the request is only forwarded so that the replica can reject it.
     used: Option<i64>,
 }
 
@@ -118,7 +119,7 @@ enum Done {
 /// The outcome of trying to handle a request.
 enum Turn {
     Done,
-    /// The request must wait for a step, for room in a queue, or for outstanding responses.
+    /// The request must wait for a `Step` to finish, for room in a queue, or for outstanding responses.
     Later(RequestUnion),
 }
 
@@ -258,7 +259,8 @@ impl WatchBody {
         Turn::Done
     }
 
-    /// Returns the upstream for a new watcher. If none fits, starts opening one and returns `None`.
+    /// Returns the index of the upstream stream for a new watcher. If no stream is suitable, starts opening one and
+    /// returns `None`.
     fn upstream_for(&mut self, create: &pb::WatchCreateRequest) -> Option<usize> {
         let range = range_of(create);
         let covers = |upstream: &Upstream| upstream.replica.covers(std::slice::from_ref(&range));
@@ -328,8 +330,8 @@ impl WatchBody {
         })
     }
 
-    /// Waits until the replica reaches the highest position served so far. A watcher "from now on" must not start
-    /// before that position.
+    /// Waits until the replica reaches the highest position served so far. A watcher without a start revision must not
+    /// start before that position.
     fn reach(&self, at: usize) -> Step {
         let replica = Arc::clone(&self.upstreams[at].replica);
         let (forwarder, headers) = (self.forwarder.clone(), self.headers.clone());

@@ -10,11 +10,12 @@ use tailwater_snapshot::{Auth, ConfState, Facts, Lease, Member};
 use super::STORAGE_VERSION;
 use crate::status::{Code, Fault};
 
-/// Number of bytes of an overlong name to include in the error message.
+/// How many bytes of an overlong name the error message shows.
 const SHOWN_BYTES: usize = 32;
 
-/// Returns the facts and leases of a stored state. The cluster version is omitted, because etcd won't start if it is
-/// newer than its own version. etcd determines it again when it starts from the file.
+/// Returns the metadata (`Facts`) and leases of a stored state. The cluster version is omitted, because etcd won't
+/// start if the cluster version is newer than its own. etcd determines the cluster version again when it starts from
+/// the file.
 pub(super) fn facts(stored: &StoredState, numbers: &LogState) -> (Facts, Vec<Lease>) {
     let compacted = (numbers.compacted > Revision(0)).then_some(numbers.compacted.0);
     let facts = Facts {
@@ -45,7 +46,7 @@ pub(super) fn facts(stored: &StoredState, numbers: &LogState) -> (Facts, Vec<Lea
 /// accepted them.
 ///
 /// # Errors
-/// Names the user or role that must be deleted before a snapshot can be taken.
+/// Fails if a name is too long. The error says which user or role must be deleted before a snapshot can be taken.
 pub(super) fn check_names(auth: &Auth) -> Result<(), Fault> {
     let users = auth.users.iter().map(|user| ("user", &user.name));
     let mut names = users.chain(auth.roles.iter().map(|role| ("role", &role.name)));
@@ -68,7 +69,7 @@ fn auth(facts: &AuthFacts) -> Auth {
     }
 }
 
-/// Clears the field that etcd doesn't have.
+/// Clears the one field of `authpb::User` that etcd doesn't have.
 fn as_in_etcd(user: authpb::User) -> authpb::User {
     authpb::User { password_revision: 0, ..user }
 }

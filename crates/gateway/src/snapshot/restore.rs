@@ -2,7 +2,7 @@
 //!
 //! The file is read twice. The first pass finds the last gap in its history. etcd leaves gaps at and below the
 //! compacted revision, and where a restore has bumped the revision. The history after the last gap is complete and
-//! becomes the log. The keys that were live at that point become the base.
+//! becomes the store's log. The keys that were live where that log starts go into the `base` column family.
 
 use std::path::Path;
 
@@ -18,8 +18,8 @@ use tailwater_snapshot::{Auth, Change, Facts, ReadAt, RowRevision, SnapshotError
 pub struct Restoring<'a> {
     /// The directory for the new store. It must not exist yet.
     pub state_dir: &'a Path,
-    /// Amount to add to the newest revision. All earlier revisions are then compacted, so that watchers of the lost
-    /// cluster notice the restore. 0 leaves the revision unchanged.
+    /// Amount to add to the newest revision. All earlier revisions are then compacted, so that clients that were
+    /// watching the old cluster notice the restore. 0 leaves the revision unchanged.
     pub bump_revision: u64,
 }
 
@@ -91,7 +91,7 @@ struct Shape {
     /// The newest revision.
     revision: i64,
     compacted: i64,
-    /// Every record above this revision is present and complete.
+    /// The history above this revision is complete: no revision or event is missing.
     fold_point: i64,
 }
 

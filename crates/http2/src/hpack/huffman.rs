@@ -28,7 +28,7 @@ const LENGTHS: [u8; 257] = [
 #[derive(Clone, Copy)]
 struct Length {
     bits: u32,
-    /// A 32-bit window below this value starts with a code of at most this length.
+    /// If the next 32 bits of input are below this value, they start with a code of at most this length.
     below: u64,
     /// The first code of this length. `at` is the index of its symbol in [`Tables::symbols`].
     first: u32,
@@ -63,7 +63,7 @@ pub(crate) struct Malformed;
 /// Decodes `coded` and appends the result to `out`.
 ///
 /// # Errors
-/// The input contains the end symbol, or its padding is invalid. Valid padding is up to seven 1 bits.
+/// Fails if the input contains the end symbol, or its padding is invalid. Valid padding is up to seven 1 bits.
 pub(crate) fn decode(coded: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
     let tables = &*TABLES;
     // The low bits of `held` have been read but not yet decoded.

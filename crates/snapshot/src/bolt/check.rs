@@ -45,7 +45,7 @@ impl<R: ReadAt> BoltFile<R> {
     /// page.
     ///
     /// # Errors
-    /// The first problem found.
+    /// Fails if the file is inconsistent or can't be read. The error describes the first problem found.
     pub fn check(&self) -> Result<(), ReadError> {
         let mut seen = PageSet::new(self.meta.pages);
         for meta in [PageId(0), PageId(1)] {

@@ -32,8 +32,8 @@ impl Row<'_> {
     }
 }
 
-/// The rows of a bucket. Holds one page per level, each up to
-/// [`page_buffer_bytes_max`](super::Limits::page_buffer_bytes_max), and one row.
+/// A cursor over the rows of a bucket. It keeps one row in memory, plus one page per tree level. At most
+/// [`page_buffer_bytes_max`](super::Limits::page_buffer_bytes_max) bytes of each page are buffered.
 #[derive(Debug)]
 pub struct Rows<'f, R> {
     file: &'f BoltFile<R>,
@@ -83,7 +83,8 @@ impl<'f, R: ReadAt> Rows<'f, R> {
     /// Returns the next row, or `None` at the end or after an error.
     ///
     /// # Errors
-    /// [`ReadError::Page`], [`ReadError::ValueTooLong`] and [`ReadError::Source`].
+    /// Fails if a page is corrupt ([`ReadError::Page`]), a value exceeds the limit ([`ReadError::ValueTooLong`]), or an
+    /// IO error occurs ([`ReadError::Source`]).
     #[expect(clippy::should_implement_trait, reason = "a row borrows from the walk, which an iterator's item can't")]
     pub fn next(&mut self) -> Result<Option<Row<'_>>, ReadError> {
         match self.advance() {
@@ -273,8 +274,9 @@ impl Node {
         Ok(element)
     }
 
-    /// Returns the offset of element `index`'s key within the page. Keys and values must be stored in element order, as
-    /// bbolt always does. So no byte is returned twice, even if the offsets are corrupt.
+    /// Returns the offset of element `index`'s key within the page. Requires keys and values to be stored in element
+    /// order, as they always are in bbolt's files. This ensures that no byte is returned twice, even if the offsets are
+    /// corrupt.
     fn data_at(&self, index: u16, offset: u32, key_bytes: u32) -> Result<u64, ReadError> {
         let at = table_bytes(index) + u64::from(offset);
         if key_bytes == 0 || key_bytes as usize > KEY_BYTES_MAX {

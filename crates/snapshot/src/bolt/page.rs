@@ -1,4 +1,4 @@
-//! Encodes and decodes page headers, elements and metas. Does no file IO.
+//! Encodes and decodes page headers, elements and meta pages. Does no file IO.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ pub(crate) const HEADER_BYTES: usize = 16;
 pub(crate) const ELEMENT_BYTES: usize = 16;
 /// Size of a bucket's leaf value, excluding any inline page.
 pub(crate) const BUCKET_BYTES: usize = 16;
-/// Size of a meta, including its checksum but not its page header.
+/// Size of a meta page's contents, including the checksum but not the page header.
 pub(crate) const META_BYTES: usize = 64;
 /// bbolt's maximum key length.
 pub(crate) const KEY_BYTES_MAX: usize = 32_768;

@@ -9,7 +9,7 @@ use super::cursor::Rows;
 use super::page::{BUCKET_BYTES, Header, META_BYTES, Meta, NO_FREELIST, PageId, u64_at};
 use super::source::ReadAt;
 
-/// Page sizes that bbolt tries when the first meta is not valid.
+/// The range of page sizes that bbolt tries when the first meta page is not valid.
 const PAGE_BYTES_MIN: u32 = 1024;
 const PAGE_BYTES_MAX: u32 = 1 << 25;
 
@@ -22,12 +22,12 @@ pub enum ReadError {
     /// Neither meta page is valid: not a bbolt file, or its first pages are damaged.
     #[error("not a bbolt database: neither meta page is valid")]
     NoMeta,
-    /// The file is shorter than its meta says.
+    /// The file is shorter than its meta page specifies.
     #[error("the database has {bytes} bytes, but its meta page specifies {expected}")]
     Truncated {
         /// The actual size in bytes.
         bytes: u64,
-        /// The size according to the meta, in bytes.
+        /// The size according to the meta page, in bytes.
         expected: u64,
     },
     /// A page is corrupt.
@@ -98,11 +98,12 @@ pub struct BoltFile<R> {
 }
 
 impl<R: ReadAt> BoltFile<R> {
-    /// Opens the last complete commit, which is the valid meta with the higher transaction ID. So this also works for a
+    /// Opens the last complete commit, using the valid meta page with the higher transaction ID. This also works for a
     /// database that wasn't closed or was copied after a crash. Bytes after the last page are ignored.
     ///
     /// # Errors
-    /// [`ReadError::NoMeta`], [`ReadError::Truncated`] and [`ReadError::Source`].
+    /// Fails if neither meta page is valid ([`ReadError::NoMeta`]), the file is too short ([`ReadError::Truncated`]),
+    /// or an IO error occurs ([`ReadError::Source`]).
     pub fn open(source: R, limits: Limits) -> Result<Self, ReadError> {
         let bytes = source.bytes()?;
         let meta = newest_meta(&source, bytes)?.ok_or(ReadError::NoMeta)?;
@@ -185,7 +186,7 @@ fn newest_meta(source: &impl ReadAt, bytes: u64) -> Result<Option<Meta>, ReadErr
     Ok(None)
 }
 
-/// The meta of the page at `offset`, if it is valid.
+/// Reads the meta page at `offset`. Returns `None` if it is not valid.
 fn meta_at(source: &impl ReadAt, bytes: u64, offset: u64) -> Result<Option<Meta>, ReadError> {
     const HEADER: u64 = 16;
     if bytes < offset + HEADER + META_BYTES as u64 {

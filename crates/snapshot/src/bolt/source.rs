@@ -9,13 +9,13 @@ pub trait ReadAt {
     /// Fills `buffer` with the bytes starting at `offset`.
     ///
     /// # Errors
-    /// Any IO error, or `UnexpectedEof` if the source is too short.
+    /// Fails if an IO error occurs. If the source is too short, the error is `UnexpectedEof`.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Returns the total size in bytes.
     ///
     /// # Errors
-    /// Any IO error.
+    /// Fails if an IO error occurs.
     fn bytes(&self) -> io::Result<u64>;
 }
 

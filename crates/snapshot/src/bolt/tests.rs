@@ -1,4 +1,4 @@
-//! In-memory round trips, and files with flipped bytes.
+//! Tests in-memory round trips, and reading files with corrupted bytes.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Builds a B+ tree from sorted rows. Leaves are emitted as they fill, and each level above them has one open branch.
 //!
-//! Leaf boundaries depend only on key and value lengths. So a planning pass over the lengths, with [`Pages`] that only
-//! count, yields the same pages and IDs as the pass that writes the rows.
+//! Leaf boundaries depend only on key and value lengths. So a planning pass that sees only the lengths yields the same
+//! pages and IDs as the pass that writes the rows. It uses an implementation of [`Pages`] that only counts.
 //!
 //! bbolt relies on two invariants when it later modifies the file: every branch has at least two children, and only a
 //! root leaf may be empty.
@@ -134,8 +134,8 @@ impl Leaf {
     }
 }
 
-/// The open branch of one level. It holds the entries that fit in its page plus at most one more, so that the next page
-/// always starts with at least two.
+/// The branch page that is being filled at one tree level. It holds the entries that fit in the page plus at most one
+/// more, so that the next page always starts with at least two entries.
 #[derive(Debug, Default)]
 struct Level {
     entries: Vec<Entry>,
@@ -174,7 +174,7 @@ impl Level {
         }
     }
 
-    /// The last one or two pages of this level.
+    /// Returns the entries of this level's last one or two pages.
     fn finish(mut self) -> Vec<Vec<Entry>> {
         // A branch needs two entries. Move a second entry to the last page, or keep all three in one page.
         if self.entries.len() - self.fitting == 1 && self.fitting > 2 {
@@ -250,7 +250,8 @@ impl Tree {
         }
     }
 
-    /// Emits the remaining pages. With `may_inline`, a tree that is one small leaf is returned instead.
+    /// Emits the remaining pages. If `may_inline` is set and the tree is a single small leaf, returns that leaf instead
+    /// of emitting it.
     pub(crate) fn finish(mut self, may_inline: bool, pages: &mut impl Pages) -> Result<Finished, WriteError> {
         if self.levels.is_empty() {
             if may_inline && self.leaf.page_bytes() <= INLINE_BYTES_MAX {

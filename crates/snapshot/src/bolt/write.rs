@@ -1,9 +1,9 @@
 //! Writes a bbolt file sequentially, with its size known in advance.
 //!
-//! bbolt's metas come first, but contain the root page and the page count, which are only known at the end. So there
-//! are two passes: a [`BoltPlanner`] gets the row lengths, then a [`BoltWriter`] gets the plan and the rows. Both run
-//! the same code with a different destination for pages. The plan is therefore exact, and the receiver can be told how
-//! many bytes remain.
+//! bbolt's meta pages come first, but contain the root page's ID and the page count, which are only known at the end.
+//! So there are two passes: a [`BoltPlanner`] gets the row lengths, then a [`BoltWriter`] gets the plan and the rows.
+//! Both run the same code with a different destination for pages. The plan is therefore exact, and the receiver can be
+//! told how many bytes remain.
 //!
 //! The alternatives are worse. A spool file needs as much disk space as the database, and still needs a second pass for
 //! its checksum. Overestimating the size and padding with free pages makes files up to twice as large.
@@ -23,7 +23,7 @@ use super::page::{
 };
 use super::tree::{Entry, Finished, Leaf, Pages, Tree, Value, WriteError};
 
-/// Number of pages used by the metas and the freelist.
+/// Number of pages at the start of the file: two meta pages and the freelist.
 const FRONT_PAGES: u64 = 3;
 const FREELIST: PageId = PageId(2);
 
@@ -54,7 +54,8 @@ impl BoltPlanner {
     /// Ends the current bucket and starts bucket `name`. Buckets may come in any order.
     ///
     /// # Errors
-    /// [`WriteError::BucketTwice`] and [`WriteError::KeyLength`].
+    /// Fails if the name was already used ([`WriteError::BucketTwice`]), or is empty or too long
+    /// ([`WriteError::KeyLength`]).
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         self.file.bucket(name, &mut self.pages)
     }
@@ -62,7 +63,8 @@ impl BoltPlanner {
     /// Adds a row with a value of `value_bytes` to the current bucket.
     ///
     /// # Errors
-    /// [`WriteError::KeyLength`], [`WriteError::ValueLength`] and [`WriteError::OutOfOrder`].
+    /// Fails if the key is empty or too long ([`WriteError::KeyLength`]), the value is too long
+    /// ([`WriteError::ValueLength`]), or the key is not greater than the previous key ([`WriteError::OutOfOrder`]).
     ///
     /// # Panics
     /// If no bucket has been started.
@@ -91,10 +93,10 @@ pub struct BoltWriter<W> {
 }
 
 impl<W: Write> BoltWriter<W> {
-    /// Creates a writer, and writes the metas and the freelist.
+    /// Creates a writer, and writes the meta pages and the freelist.
     ///
     /// # Errors
-    /// [`WriteError::Sink`].
+    /// Fails with [`WriteError::Sink`] if writing to the sink fails.
     pub fn new(sink: W, plan: BoltPlan) -> Result<Self, WriteError> {
         let mut pages = WrittenPages { sink, plan, next: FRONT_PAGES, digest: Sha256::new(), page: Vec::new() };
         pages.front()?;
@@ -104,7 +106,8 @@ impl<W: Write> BoltWriter<W> {
     /// Ends the current bucket and starts bucket `name`.
     ///
     /// # Errors
-    /// See [`BoltPlanner::bucket`]; also [`WriteError::Sink`] and [`WriteError::NotAsPlanned`].
+    /// Fails in the same cases as [`BoltPlanner::bucket`]. Also fails if the sink can't be written
+    /// ([`WriteError::Sink`]) or the rows exceed the plan ([`WriteError::NotAsPlanned`]).
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
         self.file.bucket(name, &mut self.pages)
     }
@@ -112,7 +115,8 @@ impl<W: Write> BoltWriter<W> {
     /// Adds a row to the current bucket.
     ///
     /// # Errors
-    /// See [`BoltPlanner::put`]; also [`WriteError::Sink`] and [`WriteError::NotAsPlanned`].
+    /// Fails in the same cases as [`BoltPlanner::put`]. Also fails if the sink can't be written ([`WriteError::Sink`])
+    /// or the rows exceed the plan ([`WriteError::NotAsPlanned`]).
     ///
     /// # Panics
     /// If no bucket has been started.
@@ -125,7 +129,8 @@ impl<W: Write> BoltWriter<W> {
     /// Returns the sink and the SHA-256 of everything written to it.
     ///
     /// # Errors
-    /// [`WriteError::Sink`], or [`WriteError::NotAsPlanned`] if the rows don't match the plan.
+    /// Fails if the sink can't be written ([`WriteError::Sink`]) or the rows don't match the plan
+    /// ([`WriteError::NotAsPlanned`]).
     pub fn finish(mut self) -> Result<(W, [u8; 32]), WriteError> {
         let root = self.file.finish(&mut self.pages)?;
         let WrittenPages { sink, plan, next, digest, .. } = self.pages;
@@ -163,7 +168,7 @@ impl<W: Write> Pass for BoltWriter<W> {
     }
 }
 
-/// Builds the buckets of a file. The caller passes the destination for pages to each call.
+/// Builds the buckets of a file. Each method takes the destination for finished pages as an argument.
 #[derive(Debug, Default)]
 struct FileBuilder {
     open: Option<(Vec<u8>, Tree)>,

@@ -1,4 +1,5 @@
-//! Everything except keys and leases. This data is small enough to hold in memory as one value.
+//! A snapshot's metadata, which is everything except keys and leases. It is small enough to hold in memory as one
+//! value.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +76,7 @@ impl Facts {
         self.scheduled_compaction.max(self.finished_compaction)
     }
 
-    /// Returns the facts as rows. Includes every bucket in [`bucket::FACTS`], even if empty.
+    /// Returns the metadata as database rows. Includes every bucket in [`bucket::FACTS`], even if empty.
     pub(crate) fn rows(&self) -> FactRows {
         let mut rows: FactRows = bucket::FACTS.into_iter().map(|name| (name, BTreeMap::new())).collect();
         let mut put = |bucket: &'static str, key: &[u8], value: Vec<u8>| {
@@ -131,7 +132,7 @@ impl Facts {
     }
 }
 
-/// etcd prints ids in hexadecimal without leading zeros.
+/// Formats a member ID as etcd does: in hexadecimal, without leading zeros.
 fn member_key(id: u64) -> String {
     format!("{id:x}")
 }

@@ -134,7 +134,7 @@ fn an_etcd_snapshot_round_trips_through_our_reader_and_writer() -> anyhow::Resul
     })
 }
 
-/// Copies a database that etcdutl has bumped, and checks that etcd serves the copy at the bumped revision.
+/// Copies a database whose revision etcdutl has bumped, and checks that etcd serves the copy at that revision.
 fn bumped_revisions_are_kept(tools: &Tools, dir: &Path, database: &Path, revision: i64) -> anyhow::Result<()> {
     let reader = open(database)?;
     assert_eq!(reader.facts()?.scheduled_compaction, Some(revision));

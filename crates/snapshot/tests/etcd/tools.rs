@@ -69,7 +69,7 @@ impl Tools {
         output(Command::new(&self.etcdctl).args(user).arg(to)).map(drop)
     }
 
-    /// The revision of a server without auth.
+    /// Returns the current revision of a server that has auth disabled.
     pub(crate) fn revision(&self, endpoint: &str) -> anyhow::Result<i64> {
         let get = ["--endpoints", endpoint, "get", "k", "-w", "json"];
         let answer: Value = serde_json::from_str(&output(Command::new(&self.etcdctl).args(get))?)?;

@@ -96,7 +96,7 @@ async fn a_failed_response_gets_an_error_status_or_is_aborted() {
     }
 }
 
-/// A watch's sender waits until its previous pieces have been consumed.
+/// The sender of a watch stream waits until its previous chunks have been consumed.
 #[tokio::test]
 async fn each_line_is_sent_immediately_in_one_piece() {
     let response = |value_bytes| pb::WatchResponse {

@@ -45,7 +45,7 @@ impl WatchBody {
         Turn::Done
     }
 
-    /// Handles a replica's progress notification for all of its watchers.
+    /// Handles a progress notification that covers all of the watchers on one replica.
     pub(super) fn progress_of(&mut self, at: usize, head: &ResponseHead, message: &Bytes) {
         let is_alone = self.upstreams.iter().enumerate().all(|(other, it)| other == at || it.ids.is_empty());
         if is_alone {
