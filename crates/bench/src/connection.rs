@@ -50,7 +50,7 @@ impl Access {
     /// Opens `count` connections, round-robin across the endpoints.
     ///
     /// # Errors
-    /// An endpoint is unreachable, or rejects the certificate or the user.
+    /// Fails if an endpoint is unreachable, or rejects the certificate or the user.
     pub(crate) async fn connect(&self, endpoints: &[String], count: usize) -> anyhow::Result<Vec<Connection>> {
         let tls = ClientTls::new(TlsConfig {
             cert_file: self.cert.clone(),
@@ -93,7 +93,7 @@ async fn authenticate(connection: Connection, user: &str) -> anyhow::Result<Head
     Ok(token)
 }
 
-/// HTTP/2 flow control windows: the unread bytes that a server may send per stream and per connection.
+/// HTTP/2 flow control windows: how many bytes a server may send ahead of the reader, per stream and per connection.
 const STREAM_WINDOW: u32 = 2 << 20;
 const CONNECTION_WINDOW: u32 = 5 << 20;
 
@@ -119,9 +119,9 @@ impl Open {
     }
 }
 
-/// A connection to an endpoint that reconnects after a failure; clones share it. Requests go directly to HTTP/2,
-/// because tonic's channel and hyper's client both pass each request to a separate task first. Any overhead per call
-/// reduces the load that one CPU can generate.
+/// A connection to an endpoint. It is shared between clones, and reconnects after a failure. Requests go directly to
+/// the HTTP/2 layer, because tonic's channel and hyper's client both pass each request to a separate task first. Any
+/// overhead per call reduces the load that one CPU can generate.
 #[derive(Clone)]
 pub(crate) struct Connection {
     link: Arc<Link>,
@@ -149,7 +149,7 @@ impl Connection {
     /// Opens a streaming call to the method at `path`, and sends the initial requests.
     ///
     /// # Errors
-    /// The server rejects the call, or the connection breaks.
+    /// Fails if the server rejects the call, or the connection breaks.
     pub(crate) async fn stream<T: Message>(&self, path: &str, requests: &[T]) -> anyhow::Result<Messages> {
         let open = if self.open.has_ended() { self.link.reopened().await? } else { self.open.clone() };
         let (scheme, authority) = (self.link.scheme.clone(), self.link.authority.clone());
@@ -242,7 +242,8 @@ struct Sent {
     is_wanted: Option<oneshot::Sender<()>>,
 }
 
-/// Sends the available part of the request immediately, which is all of it for a unary call. A task sends the rest.
+/// Immediately sends as much of the request as is available. For a unary call, that is the whole request. A separate
+/// task sends any remainder.
 fn send(sender: &mut SendRequest<Bytes>, request: Request<Body>) -> anyhow::Result<Sent> {
     let (head, mut body) = request.into_parts();
     let (response, mut stream) = sender.send_request(Request::from_parts(head, ()), false)?;

@@ -44,7 +44,8 @@ pub(crate) struct Measured {
     pub(crate) latency: Histogram<u64>,
     /// Time from sending a request to its response: the server's time plus the network's.
     pub(crate) answer: Histogram<u64>,
-    /// The generator's own delay: from when a request was due and a client was free, to when it was sent.
+    /// The load generator's own delay in sending a request, measured from the moment when the request was due and a
+    /// client was free.
     pub(crate) lateness: Histogram<u64>,
     /// `latency` for each minute of the schedule, to two significant digits. Empty for runs of a minute or less.
     pub(crate) by_minute: Vec<Histogram<u64>>,

@@ -1,7 +1,7 @@
 //! Measures how writers are affected by a watch that starts at an old revision, and by a compaction.
 //!
-//! Open-loop puts continue while a watch catches up from the first revision (mostly from disk, if the window is small),
-//! and while all but the newest revisions are compacted.
+//! Puts run at a fixed rate while a watch catches up from the first revision, and while all but the newest revisions
+//! are compacted. The watch reads mostly from disk if the server's in-memory window of recent events is small.
 
 use std::path::PathBuf;
 use std::time::Instant;

@@ -3,10 +3,11 @@
 //! The `workload` module implements `tailwater bench`. It sends requests in a closed or open loop (`drive`), reports
 //! the measurements (`report`), and checks the responses (`validate`).
 //!
-//! The `tailwater-bench` program also starts the servers. `suite` alternates between the two (A B A B …) with fresh
-//! directories, running the server on one CPU and this process on another. It runs the workloads and compares the
-//! ratios with targets. CPU time is read from /proc for the server process, so it does not depend on how busy the
-//! machine is. `stalled`, `lagging` and `tier` are experiments with several phases; `tier` includes fanouts.
+//! The `tailwater-bench` program also starts the servers. `suite` alternates between Tailwater and etcd (A B A B …)
+//! with fresh directories, running the server on one CPU and this process on another. It runs the workloads, divides
+//! Tailwater's results by etcd's, and compares these ratios with targets. CPU time is read from /proc for the server
+//! process, so it does not depend on how busy the machine is. `stalled`, `lagging` and `tier` are experiments with
+//! several phases; `tier` also starts fanout processes.
 
 mod connection;
 mod drive;
@@ -73,7 +74,7 @@ enum Command {
 /// Runs the `tailwater-bench` program.
 ///
 /// # Errors
-/// The experiment can't be run, or a server returned an invalid response.
+/// Fails if the experiment can't be run, or a server returned an invalid response.
 pub async fn main() -> anyhow::Result<()> {
     match Arguments::parse().command {
         Command::Suite(arguments) => suite::run(arguments).await,

@@ -58,7 +58,7 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Opens a stream with the given watches, and waits until all are created.
 ///
 /// # Errors
-/// A watch is rejected, or the stream ends.
+/// Fails if a watch is rejected, or the stream ends.
 pub(crate) async fn watch(channel: &Connection, creates: Vec<pb::WatchCreateRequest>) -> anyhow::Result<Messages> {
     let requests: Vec<_> = creates
         .into_iter()
@@ -74,7 +74,8 @@ pub(crate) async fn watch(channel: &Connection, creates: Vec<pb::WatchCreateRequ
     Ok(stream)
 }
 
-/// Watches the writers' prefix from `start_revision` (0 means now), and consumes the `created` response.
+/// Watches the prefix that the writers use, starting at `start_revision` (0 means now). Consumes the `created`
+/// response.
 pub(crate) async fn open_watch(channel: &Connection, start_revision: i64) -> anyhow::Result<Messages> {
     let (key, range_end) = ("/watch/".into(), "/watch0".into());
     watch(channel, vec![pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }]).await

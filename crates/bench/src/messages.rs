@@ -39,7 +39,7 @@ impl Messages {
     /// Sends one more request.
     ///
     /// # Errors
-    /// The call has ended.
+    /// Fails if the call has ended.
     pub(crate) fn send<T: Message>(&mut self, request: &T) -> anyhow::Result<()> {
         Ok(self.requests.send_data(framed(std::slice::from_ref(request)), false)?)
     }

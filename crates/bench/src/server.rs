@@ -35,10 +35,10 @@ impl Program {
         Self { name: "etcd", path, subcommand: None }
     }
 
-    /// This program itself, run as a server that has only an RPC layer.
+    /// The no-op server: this program itself, run as a server that has only an RPC layer.
     ///
     /// # Errors
-    /// The program's own path isn't known.
+    /// Fails if the program's own path isn't known.
     pub(crate) fn echo() -> anyhow::Result<Self> {
         Ok(Self { name: ECHO, path: std::env::current_exe()?, subcommand: Some("echo") })
     }

@@ -1,4 +1,4 @@
-//! Measures how much a client that stops reading costs the others.
+//! Measures how a client that stops reading affects the other clients.
 //!
 //! The load is open-loop puts of 1 KiB over 1000 keys at a fixed rate, with one healthy watcher. Phases run in pairs,
 //! without and with one stalled watch client. That client either stops polling its stream (flow control) or is a
@@ -25,7 +25,8 @@ use crate::messages::Messages;
 use crate::server::{Program, Running, pin_self};
 
 const KEYS: u64 = 1000;
-/// The server's window size, and its memory limit for watch streams. Resident memory may grow by that limit.
+/// The size of the server's in-memory window of recent events, and the server's memory limit for watch streams.
+/// Resident memory may grow by up to that limit.
 const WINDOW_BYTES: u64 = 64 << 20;
 const WATCH_MEMORY_BYTES: u64 = 64 << 20;
 /// The server's metric for the bytes held by watch streams, and its sampling interval.
@@ -80,7 +81,7 @@ pub(crate) struct Phase {
     pub(crate) memory_mib: u64,
 }
 
-/// Runs the pairs and prints their medians.
+/// Runs the pairs of phases and prints the median results.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let program = match (&arguments.tailwater, &arguments.etcd) {
@@ -341,7 +342,8 @@ pub(crate) async fn follow(mut stream: Messages, start: i64, last: i64) -> anyho
     Ok(())
 }
 
-/// Runs the client process that gets stopped. It reads no events until standard input gives it the last revision.
+/// Runs the client process that the experiment suspends with SIGSTOP. It reads no events until it receives the final
+/// revision on standard input.
 pub(crate) async fn follow_process(endpoint: &str, start: i64) -> anyhow::Result<()> {
     let stream = open_watch(&connect(endpoint, 1).await?[0], start).await?;
     let mut line = String::new();

@@ -1,9 +1,10 @@
 //! Checks a server's responses during a benchmark. Events must arrive once, in order, atomically and with the correct
 //! previous version. Reads and puts must be linearizable, as judged by their revisions.
 //!
-//! Every write carries a unique number in its value. The first watcher of a range to receive an event records it. That
-//! record is compared with what the other watchers receive, and with the responses to the writers. Events that all
-//! watchers have received are dropped, so memory grows with the gap between watchers, not with the length of the run.
+//! Every write carries a unique number in its value. Each event is recorded when it first reaches any watcher of its
+//! range. That record is compared with what the other watchers receive, and with the responses that the writers get.
+//! Events that all watchers have received are dropped. Memory use therefore depends on how far the slowest watcher lags
+//! behind the fastest, not on the length of the run.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
@@ -13,7 +14,7 @@ use tailwater_api::{etcdserverpb as pb, mvccpb};
 
 /// Maximum number of violations to describe. Further violations are only counted.
 const TOLD_MAX: usize = 20;
-/// Size of the mark at the start of a value, which identifies the write.
+/// Size of an encoded `Mark`: the header at the start of a value that identifies the write.
 pub(crate) const MARK_BYTES: usize = 16;
 
 /// A write's unique number and its send time, in microseconds since the start of the run.
@@ -90,7 +91,7 @@ impl Violations {
     }
 }
 
-/// The fields of an event that are compared.
+/// The event fields that the validator compares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     revision: i64,
@@ -105,10 +106,11 @@ struct Group {
     /// The start key (inclusive) and end key (exclusive).
     range: (Bytes, Bytes),
     with_prev: bool,
-    /// Each event as first received by any watcher. `first` is the sequence number of the front event.
+    /// The events, each as it was first received by any watcher. `first` is the sequence number of the oldest event in
+    /// this queue.
     events: VecDeque<Seen>,
     first: u64,
-    /// The latest revision, write number and version of each key. The last two are 0 after a delete.
+    /// The latest revision, write number and version of each key. After a delete, the write number and version are 0.
     newest: HashMap<Bytes, (i64, u64, i64)>,
     /// Writes that were acknowledged but that no watcher has received yet.
     awaited: BTreeMap<(i64, Bytes), u64>,

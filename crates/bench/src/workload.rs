@@ -87,8 +87,8 @@ enum Workload {
 /// Runs one workload and prints the report.
 ///
 /// # Errors
-/// The endpoint is unreachable or returns an invalid response. Failed requests and validation failures also return an
-/// error, after the report is printed.
+/// Fails if the endpoint is unreachable or returns an invalid response. If any request or validation check failed,
+/// prints the report and then returns an error.
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 pub async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let json = arguments.common.json;

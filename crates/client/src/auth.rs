@@ -25,7 +25,7 @@ struct State {
 
 enum Login {
     Wanted,
-    /// Holds no token if authentication is disabled or no user is configured.
+    /// The login is complete. There is no token if authentication is disabled or no user is configured.
     Done(Option<AsciiMetadataValue>),
 }
 
@@ -63,7 +63,8 @@ impl Auth {
         }
     }
 
-    /// Discards the token if a call failed because it was stale. A newer token from another caller is kept.
+    /// Discards the token if a server rejected it as stale. If another caller has already fetched a newer token, that
+    /// token is kept.
     pub(crate) async fn judge(&self, used: TokenNumber, failure: Option<&Error>) {
         if self.has_user() && failure.is_some_and(Error::is_stale_token) {
             let mut state = self.state.lock().await;

@@ -22,7 +22,7 @@ macro_rules! calls {
                 $(#[$doc])*
                 ///
                 /// # Errors
-                /// A server rejects the request, or no server responds. After [`Error::Timeout`] or a broken
+                /// Fails if a server rejects the request, or no server responds. After [`Error::Timeout`] or a broken
                 /// connection, a write may or may not have been applied.
                 pub async fn $name(&self, request: $request) -> Result<$answer, Error> {
                     let answer = self.unary(concat!($service, $method), request.encode_to_vec().into(), Again::$again).await?;
@@ -71,7 +71,8 @@ calls! {
     in "/etcdserverpb.Maintenance/" {
         /// Lists, raises or disarms alarms.
         Unseen alarm: "Alarm", pb::AlarmRequest => pb::AlarmResponse;
-        /// Returns the status of the responding endpoint. To choose it, build the client with a single endpoint.
+        /// Returns the status of whichever endpoint responds. To query a specific endpoint, build the client with only
+        /// that endpoint.
         Always status: "Status", pb::StatusRequest => pb::StatusResponse;
         /// Asks the responding endpoint to release unused disk space.
         Unseen defragment: "Defragment", pb::DefragmentRequest => pb::DefragmentResponse;
@@ -120,13 +121,14 @@ calls! {
             pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse;
     }
     in "/v3lockpb.Lock/" {
-        /// Waits until the lease holds the named lock. The returned key exists for as long as the lock is held.
+        /// Waits until the named lock is acquired with the given lease. The returned key exists for as long as the lock
+        /// is held.
         Waiting lock: "Lock", lock::LockRequest => lock::LockResponse;
         /// Releases a lock.
         Always unlock: "Unlock", lock::UnlockRequest => lock::UnlockResponse;
     }
     in "/v3electionpb.Election/" {
-        /// Waits until the lease wins the named election.
+        /// Joins the named election with the given lease, and waits until the caller is elected.
         Waiting campaign: "Campaign", election::CampaignRequest => election::CampaignResponse;
         /// Gives up leadership.
         Always resign: "Resign", election::ResignRequest => election::ResignResponse;
@@ -137,7 +139,7 @@ impl Client {
     /// Logs in if a user is configured. Other calls log in automatically; use this one to check credentials early.
     ///
     /// # Errors
-    /// A server rejects the credentials, or no server responds.
+    /// Fails if a server rejects the credentials, or no server responds.
     pub async fn log_in(&self) -> Result<(), Error> {
         self.call(0, Again::Always, |_, _| std::future::ready(Ok(Response::new(())))).await
     }
@@ -145,7 +147,7 @@ impl Client {
     /// Streams the whole store as an etcd snapshot file. The last 32 bytes are the SHA-256 of the preceding bytes.
     ///
     /// # Errors
-    /// A server rejects the request, or no server responds.
+    /// Fails if a server rejects the request, or no server responds.
     pub async fn snapshot(&self, request: pb::SnapshotRequest) -> Result<Streaming<pb::SnapshotResponse>, Error> {
         let call = |channel, signed: Request<()>| async move {
             let mut service = MaintenanceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -157,7 +159,7 @@ impl Client {
     /// Streams the current leader of an election and every later leader.
     ///
     /// # Errors
-    /// A server rejects the request, or no server responds.
+    /// Fails if a server rejects the request, or no server responds.
     pub async fn observe(
         &self,
         request: election::LeaderRequest,
@@ -172,7 +174,7 @@ impl Client {
     /// Renews a lease once. The TTL in the response is 0 if the lease doesn't exist.
     ///
     /// # Errors
-    /// A server rejects the request, or no server responds.
+    /// Fails if a server rejects the request, or no server responds.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
         let call = |channel, signed: Request<()>| async move {
             let requests = signed.map(|()| tokio_stream::once(pb::LeaseKeepAliveRequest { id }));

@@ -112,7 +112,7 @@ impl Client {
         Ok(answer.succeeded.then_some(revision))
     }
 
-    /// The servers' revision, confirmed by a quorum.
+    /// Returns the cluster's current revision, confirmed by a quorum.
     pub(crate) async fn current_revision(&self, range: &KeyRange) -> Result<i64, Error> {
         let answer = self.range(range.revision_request()).await?;
         Ok(answer.header.map_or(0, |header| header.revision))
@@ -229,7 +229,7 @@ pub(crate) fn kv(node: &Node) -> KvClient<Channel> {
     KvClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Awaits `answered` with a timeout.
+/// Awaits the future `answered`, and fails if it times out.
 pub(crate) async fn in_time<A>(
     node: &Node,
     timeout: Duration,

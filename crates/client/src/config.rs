@@ -92,8 +92,8 @@ impl Builder {
         self
     }
 
-    /// Sets the timeout for a call to one endpoint, for each page or chunk of a list, for creating a watch, and for
-    /// waiting on the cache. Default 5 s.
+    /// Sets the request timeout. It applies to each call to an endpoint, each page or chunk of a list, the creation of
+    /// a watch, and each wait for the cache to reach a revision. Default 5 s.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
@@ -147,7 +147,7 @@ impl Builder {
     /// Builds the client, which connects on first use.
     ///
     /// # Errors
-    /// There are no endpoints, an endpoint is not a valid URL, or the TLS files can't be used.
+    /// Fails if there are no endpoints, an endpoint is not a valid URL, or the TLS files can't be used.
     pub fn build(self) -> Result<Client, Error> {
         Client::new(self)
     }

@@ -1,4 +1,4 @@
-//! Keeps one connection per endpoint and tracks the current one.
+//! Keeps one connection per endpoint and tracks which endpoint is in use.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::Error;
 use crate::config::Builder;
 
-/// HTTP/2 flow control windows: the unread bytes that a server may send per stream and per connection.
+/// HTTP/2 flow control windows: how many bytes a server may send ahead of the reader, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The initial delay after every endpoint has failed once. It doubles with each further failure.

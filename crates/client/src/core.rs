@@ -8,8 +8,8 @@
 //! - The state equals the range at the state's revision: it includes every change up to that revision and no later one.
 //! - The state advances by whole revisions only. A revision that spans several fragments is applied after the last one.
 //! - A watch starts at the state's revision + 1, so each change is delivered once, even across failures.
-//! - A change is applied only if it directly follows the cached version. So a change that a server skips is detected at
-//!   the key's next change, and a late change is detected on arrival.
+//! - A change is applied only if it directly follows the cached version of its key. If a server skips a change, the gap
+//!   is therefore detected at the key's next change. A change that arrives late is detected immediately.
 
 mod list;
 #[cfg(test)]
@@ -60,8 +60,9 @@ pub(crate) struct Batch<T> {
 pub(crate) enum Step<T> {
     /// Nothing to do.
     Nothing,
-    /// The watch was created. `is_behind` is set if the server has not reached the state's revision. The server may
-    /// just be lagging, but if a linearizable read confirms it, history was lost: see [`Core::on_current`].
+    /// The watch was created. `is_behind` is set if the server has not reached the cached revision. The server may just
+    /// be lagging. But if a linearizable read also returns a lower revision, the cluster has lost history: see
+    /// [`Core::on_current`].
     Created { is_behind: bool },
     /// A new state. The batch has no changes if only the revision advanced.
     Changed(Batch<T>),
@@ -71,7 +72,7 @@ pub(crate) enum Step<T> {
     Ended(String),
 }
 
-/// A change doesn't directly follow the cached version, which should never happen.
+/// The error for a change that doesn't directly follow the cached version of its key. This should never happen.
 struct Gap;
 
 /// The cached state, and the list or watch in progress.
@@ -89,7 +90,7 @@ pub(crate) struct Core<T> {
 /// The open watch stream.
 #[derive(Default)]
 struct Stream {
-    /// Known once the watch is created.
+    /// The watch's ID, or `None` until the server has created the watch.
     watch_id: Option<i64>,
     /// The lowest revision that later responses may contain.
     at_least: i64,
@@ -146,7 +147,8 @@ impl<T> Core<T> {
         self.stream = None;
     }
 
-    /// Handles the revision from a linearizable read. Returns true if history was lost, so that a new list is needed.
+    /// Handles the revision from a linearizable read. Returns true if it is lower than the cached revision, which means
+    /// that the cluster has lost history and a new list is needed.
     pub(crate) fn on_current(&mut self, revision: i64) -> bool {
         let is_lost = revision < self.state.revision;
         if is_lost {

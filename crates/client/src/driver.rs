@@ -1,4 +1,5 @@
-//! An informer's task: sends the core's requests, passes it the responses, and publishes the resulting changes.
+//! An informer's background task. It sends the requests that `Core` asks for, passes the responses back to `Core`, and
+//! publishes the resulting changes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,10 +24,10 @@ use crate::object::RelistCause;
 use crate::range::KeyRange;
 use crate::{Client, Error};
 
-/// Interval between progress requests while a caller waits for a revision. They are repeated because a server ignores
-/// them while it is still sending older changes.
+/// Interval between progress requests while a caller waits for a revision. The request must be repeated, because a
+/// server that is still sending older changes ignores it.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// Capacity of the request queue: the create request and one progress request, which is enough.
+/// Capacity of the request queue. It only needs room for the create request and one progress request.
 const REQUESTS_MAX: usize = 2;
 
 /// Owns the state of one informer.
@@ -93,7 +94,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         }
     }
 
-    /// Lists and watches at one endpoint until it fails.
+    /// Lists and then watches the range on one endpoint, until that endpoint fails.
     async fn follow(&mut self, node: &Arc<Node>) -> Result<Infallible, Error> {
         loop {
             match self.core.next() {
@@ -253,7 +254,8 @@ impl<T: Send + Sync + 'static> Driver<T> {
         Ok(Watch { requests, answers: answer?.into_inner(), token })
     }
 
-    /// Reads the revision from a quorum. Returns true if history was lost, so that a new list is needed.
+    /// Reads the current revision from a quorum. Returns true if the cluster has lost history, in which case a new list
+    /// is needed.
     async fn check(&mut self, node: &Arc<Node>) -> Result<bool, Error> {
         let answer = self.read(node, self.range.revision_request()).await?;
         let revision = answer.header.map_or(0, |header| header.revision);
@@ -264,7 +266,7 @@ impl<T: Send + Sync + 'static> Driver<T> {
         Ok(is_lost)
     }
 
-    /// Records in the status that a watch is live.
+    /// Updates the informer's status to show that a watch is running.
     fn note_watching(&mut self) {
         let is_resumed = std::mem::replace(&mut self.was_watching, true);
         self.shared.set_status(|status| {

@@ -82,8 +82,8 @@ pub enum Error {
     Stopped,
 }
 
-/// etcd's errors for a token that is stale (expired, or issued before a restart or a change to the users), or missing
-/// because auth has been enabled in the meantime.
+/// etcd's error messages for a stale or missing token. A token is stale if it has expired, or was issued before a
+/// restart or a change to the users. It is missing if authentication was enabled after the client tried to log in.
 const STALE_TOKENS: [&str; 3] = [errors::INVALID_AUTH_TOKEN, errors::AUTH_OLD_REVISION, errors::USER_EMPTY];
 
 impl Error {

@@ -1,4 +1,4 @@
-//! The handle of a cache that is kept up to date.
+//! `Informer`: the handle to a cache that a background task keeps up to date.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -50,8 +50,8 @@ impl<T: Send + Sync + 'static> InformerBuilder<T> {
         self
     }
 
-    /// Requests the previous version with each event, and checks that it matches the cache. Off by default, because
-    /// version numbers are checked anyway and this doubles the traffic.
+    /// Requests the key's previous version with each event, and checks it against the cache. This is off by default,
+    /// because it doubles the traffic and version numbers are checked anyway.
     #[must_use]
     pub fn prev_kv(mut self, is_wanted: bool) -> Self {
         self.wants_prev_kv = is_wanted;
@@ -61,10 +61,11 @@ impl<T: Send + Sync + 'static> InformerBuilder<T> {
     /// Starts a task on the current runtime that updates the cache until the informer is dropped.
     ///
     /// # Errors
-    /// The same as [`Builder::build`](crate::Builder::build), because the informer creates its own connections.
+    /// Fails in the same cases as [`Builder::build`](crate::Builder::build), because the informer creates its own
+    /// connections.
     ///
     /// # Panics
-    /// If called outside a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn start(self) -> Result<Informer<T>, Error> {
         let core = Core::new(self.range.clone(), self.decode, self.page_size, self.wants_prev_kv);
         let shared = Arc::new(Shared::default());
@@ -125,7 +126,7 @@ pub struct Status {
     pub failure: Option<String>,
     /// Number of times that a broken watch was resumed.
     pub resumes: u64,
-    /// Number of lists after the first one.
+    /// Number of times that the range was listed again after the initial list.
     pub relists: u64,
     /// Number of relists caused by a server skipping a change.
     pub gaps: u64,
@@ -194,7 +195,8 @@ impl<T: Send + Sync + 'static> Informer<T> {
     /// Waits until the first list has completed.
     ///
     /// # Errors
-    /// [`Error::Stopped`]. There is no timeout; see [`Informer::status`] for the cause of a delay.
+    /// Fails with [`Error::Stopped`] if the informer's task has ended. There is no timeout; see [`Informer::status`]
+    /// for the cause of a delay.
     pub async fn synced(&self) -> Result<Arc<Snapshot<T>>, Error> {
         self.reach(1).await
     }
@@ -204,9 +206,10 @@ impl<T: Send + Sync + 'static> Informer<T> {
     /// The informer sends progress requests in the meantime, so this returns even if the range doesn't change.
     ///
     /// # Errors
-    /// - [`Error::Behind`] after the request timeout: the revision doesn't exist yet, no server responds, or a
-    ///   subscriber is blocking the informer. So don't call this from the loop that reads a subscription.
-    /// - [`Error::Stopped`].
+    /// - [`Error::Behind`] if the request timeout expires. This happens if the revision doesn't exist yet, no server
+    ///   responds, or a subscriber is blocking the informer. To avoid the last case, don't call this method from the
+    ///   loop that reads a subscription.
+    /// - [`Error::Stopped`] if the informer's task has ended.
     pub async fn wait_for(&self, revision: i64) -> Result<Arc<Snapshot<T>>, Error> {
         let timeout = self.client.config().request_timeout;
         match tokio::time::timeout(timeout, self.reach(revision)).await {
@@ -223,7 +226,8 @@ impl<T: Send + Sync + 'static> Informer<T> {
     /// list, but only costs a request for the servers' revision.
     ///
     /// # Errors
-    /// [`Error::HistoryLost`], or any error of [`Client::range`] or [`Informer::wait_for`].
+    /// Fails with [`Error::HistoryLost`] if the servers' revision is lower than the cache's. Also returns any error
+    /// from [`Client::range`] or [`Informer::wait_for`].
     pub async fn consistent(&self) -> Result<Arc<Snapshot<T>>, Error> {
         let before = self.shared.state.load().revision;
         let revision = self.client.current_revision(&self.range).await?;
@@ -254,9 +258,10 @@ impl<T: Send + Sync + 'static> Informer<T> {
 /// State that the handle and the task share.
 pub(crate) struct Shared<T> {
     state: ArcSwap<Snapshot<T>>,
-    /// Notified of each new state.
+    /// Notifies waiting callers whenever a new state is published.
     reached: watch::Sender<i64>,
-    /// Locked while a state is published, so that a new subscriber starts either before or after that update.
+    /// The subscribers' queues. The lock is held while a state is published, so that a new subscriber starts either
+    /// before or after that update.
     subscribers: Mutex<Vec<mpsc::Sender<Item<T>>>>,
     status: watch::Sender<Status>,
     pub(crate) waiters: Waiters,
@@ -291,7 +296,8 @@ impl Waiters {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Completes once a caller has started waiting since the previous call.
+    /// Completes when a caller starts waiting for a revision, or immediately if that has happened since this method
+    /// last completed.
     pub(crate) async fn begun(&self) {
         self.asked.notified().await;
     }

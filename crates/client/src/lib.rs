@@ -1,4 +1,5 @@
-//! A client of the etcd v3 API for operators: a typed cache of a range of keys that follows every change.
+//! An etcd v3 client for writing operators. It provides a typed cache of a key range, and updates the cache with every
+//! change.
 //!
 //! An [`Informer`] lists a range and then watches it. It works with both Tailwater and etcd. [`Informer::snapshot`]
 //! reads the cache without waiting. [`Informer::subscribe`] delivers each change once, in order.

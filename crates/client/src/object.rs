@@ -51,7 +51,7 @@ impl<T> Object<T> {
     }
 }
 
-/// A version that the decoder rejected. Its key is not in the cache.
+/// A version of a key whose value the decoder rejected. The cache holds no object for this key.
 #[derive(Debug)]
 pub struct Undecodable {
     /// The full key.
@@ -89,15 +89,17 @@ pub enum Change<T> {
         /// The object that the cache held before.
         old: Option<Arc<Object<T>>>,
     },
-    /// This client missed changes, so the difference from a new list follows. It contains only the last change of each
-    /// key. Deletes come first, then the other changes in revision order.
+    /// The informer missed changes and listed the range again. The notifications that follow are the difference between
+    /// the cache and the new list, so they include only the last change of each key. Deletes come first, then the other
+    /// changes in revision order.
     Relisted {
         /// The reason for the new list.
         cause: RelistCause,
         /// The revision up to which every change has been delivered.
         since: i64,
     },
-    /// The initial state or the difference is complete. The cache matched the range at this revision.
+    /// The initial state, or the difference after a relist, has been fully delivered. The cache matched the range at
+    /// this revision.
     Synced {
         /// The revision of the list.
         revision: i64,
@@ -117,8 +119,8 @@ pub enum RelistCause {
         /// The servers' revision.
         revision: i64,
     },
-    /// A change didn't directly follow the cached version of its key, so the server skipped one. This is a server bug.
-    /// The informer logs it and repairs the cache.
+    /// The server skipped a change: an event didn't directly follow the cached version of its key. This is a server
+    /// bug. The informer logs it and repairs the cache.
     Gap {
         /// The revision of the change.
         revision: i64,

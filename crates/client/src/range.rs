@@ -7,7 +7,7 @@ use tailwater_api::etcdserverpb::RangeRequest;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     pub(crate) key: Bytes,
-    /// Empty for a single key. A single zero byte means no upper bound.
+    /// The exclusive end of the range. Empty for a single key. A single zero byte means no upper bound.
     pub(crate) end: Bytes,
 }
 
@@ -48,8 +48,8 @@ impl KeyRange {
         &self.end
     }
 
-    /// Builds a cheap request for the servers' revision. It counts one key of the range, so it needs no extra
-    /// permissions.
+    /// Builds a cheap request for the servers' revision. The request only counts a single key within the range, so
+    /// permission to read the range is sufficient.
     pub(crate) fn revision_request(&self) -> RangeRequest {
         RangeRequest { key: self.key.clone(), count_only: true, ..Default::default() }
     }

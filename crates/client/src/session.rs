@@ -12,7 +12,8 @@ use crate::{Client, Error};
 /// Delay before a failed renewal is retried.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// A lease that a task renews until the session is dropped. Locks and leaderships held by the lease end when it does.
+/// A lease that a task renews until the session is dropped. When the lease ends, any lock or leadership acquired with
+/// it is released.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -25,7 +26,7 @@ impl Client {
     /// Creates a lease and keeps it alive. It lasts for `ttl_seconds` after the last renewal.
     ///
     /// # Errors
-    /// A server rejects the request, or no server responds.
+    /// Fails if a server rejects the request, or no server responds.
     pub async fn session(&self, ttl_seconds: i64) -> Result<Session, Error> {
         let granted = self.lease_grant(pb::LeaseGrantRequest { ttl: ttl_seconds, id: 0 }).await?;
         let (lost, is_lost) = watch::channel(false);
@@ -55,7 +56,7 @@ impl Session {
     /// Revokes the lease now.
     ///
     /// # Errors
-    /// No server responds. The lease then expires after its TTL.
+    /// Fails if no server responds. The lease then expires after its TTL.
     pub async fn revoke(&self) -> Result<(), Error> {
         self.task.abort();
         self.client.lease_revoke(pb::LeaseRevokeRequest { id: self.lease }).await.map(drop)

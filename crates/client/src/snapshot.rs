@@ -36,7 +36,8 @@ pub enum SnapshotError {
 /// it contains every key and the password hashes.
 ///
 /// # Errors
-/// See [`SnapshotError`]. No partial file is left behind.
+/// Fails with a [`SnapshotError`] if the file can't be written, the stream breaks, or the checksum doesn't match. No
+/// partial file is left behind.
 pub async fn store_snapshot(pieces: Streaming<SnapshotResponse>, file: &Path) -> Result<String, SnapshotError> {
     let part = file.with_added_extension("part");
     let options = File::options().write(true).create(true).truncate(true).mode(0o600).open(&part);

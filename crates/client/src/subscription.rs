@@ -1,4 +1,4 @@
-//! The changes of a cache as a stream.
+//! Delivers a cache's changes to a subscriber as a stream.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -21,11 +21,13 @@ const REQUESTS_MAX: usize = 4;
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    /// The create request. Its start revision is kept at the next revision needed.
+    /// The request that creates the watch. Its start revision advances as responses arrive, so that a new stream
+    /// resumes at the right point.
     request: pb::WatchCreateRequest,
-    /// Number of events of the start revision that were already returned, because a fragment ended within it.
+    /// Number of events at the start revision that the caller has already received. Nonzero if a fragment ended partway
+    /// through that revision.
     returned: usize,
-    /// Number of those events that the current stream has yet to repeat.
+    /// Number of already returned events that the current stream will still resend. They must be skipped.
     repeats: usize,
     stream: Option<Stream>,
     backoff: Backoff,
@@ -49,10 +51,11 @@ impl Client {
 }
 
 impl Watch {
-    /// Returns the next response with events or progress. A response that cancels the watch is the last. Cancel-safe.
+    /// Returns the next response that contains events or reports progress. The stream ends after a response that
+    /// cancels the watch. Cancel-safe.
     ///
     /// # Errors
-    /// A server rejects the stream. An endpoint failure is not an error, because another endpoint is tried.
+    /// Fails if a server rejects the stream. An endpoint failure is not an error, because another endpoint is tried.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Error> {
         while !self.is_ended {
             let stream = match &mut self.stream {
@@ -157,7 +160,7 @@ impl Client {
     }
 }
 
-/// Counts a response's events of one revision.
+/// Counts the events in a response that belong to `revision`.
 fn events_at(answer: &pb::WatchResponse, revision: i64) -> usize {
     answer.events.iter().filter_map(|event| event.kv.as_ref()).filter(|kv| kv.mod_revision == revision).count()
 }

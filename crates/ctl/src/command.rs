@@ -131,7 +131,7 @@ impl Path {
     /// Parses the command's flags and arguments.
     ///
     /// # Errors
-    /// The command line is invalid. The message matches etcdctl's.
+    /// Fails if the command line is invalid. The message matches etcdctl's.
     pub(crate) fn read(&self, arguments: &[Vec<u8>]) -> Result<Call, String> {
         let (flags, rest) = Flags::read(&self.flags(), arguments)?;
         Ok(Call { path: self.clone(), flags, arguments: rest, line: arguments.to_vec() })
@@ -183,7 +183,7 @@ impl Call {
     /// Returns an argument as a string, for API fields that take text.
     ///
     /// # Errors
-    /// The argument is not UTF-8.
+    /// Fails if the argument is not UTF-8.
     pub(crate) fn text(&self, at: usize) -> Result<String, Failure> {
         let argument = &self.arguments[at];
         let wrong = |_| Failure::arguments(format!("{} is not UTF-8", go::quote(argument)));
@@ -193,7 +193,7 @@ impl Call {
     /// Checks that there are exactly `count` arguments.
     ///
     /// # Errors
-    /// The number of arguments is wrong. `complaint` is the error message.
+    /// Fails with the message `complaint` if the number of arguments is wrong.
     pub(crate) fn expect(&self, count: usize, complaint: &str) -> Result<(), Failure> {
         if self.arguments.len() == count { Ok(()) } else { Err(Failure::arguments(complaint)) }
     }

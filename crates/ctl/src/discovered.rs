@@ -12,7 +12,7 @@ const SERVICES: [(&str, &str); 2] = [("etcd-client-ssl", "https"), ("etcd-client
 /// Looks up the endpoints. Returns an empty list if no domain is set.
 ///
 /// # Errors
-/// The domain has neither service.
+/// Fails if the domain has no SRV records for either service.
 pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {

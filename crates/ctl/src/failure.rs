@@ -24,7 +24,7 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
-    /// `None` if there is nothing more to print.
+    /// The error message, or `None` if there is nothing more to print.
     pub(crate) message: Option<String>,
 }
 

@@ -98,7 +98,7 @@ impl Flag {
 #[derive(Clone, Debug)]
 pub(crate) struct Flags {
     known: Vec<&'static Flag>,
-    /// The given flags; the others have their defaults.
+    /// The values of the flags that were set explicitly. All other flags have their defaults.
     given: BTreeMap<&'static str, Vec<Vec<u8>>>,
 }
 
@@ -106,7 +106,7 @@ impl Flags {
     /// Parses a command's arguments. Returns the flags and the positional arguments.
     ///
     /// # Errors
-    /// The command line is invalid. The message matches etcdctl's.
+    /// Fails if the command line is invalid. The message matches etcdctl's.
     pub(crate) fn read(known: &[&'static Flag], arguments: &[Vec<u8>]) -> Result<(Self, Vec<Vec<u8>>), String> {
         const REST: &str = "<arguments>";
         let rest = Arg::new(REST).num_args(0..).action(ArgAction::Append).value_parser(ValueParser::os_string());

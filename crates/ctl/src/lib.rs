@@ -1,13 +1,14 @@
-//! etcdctl's command line, as `tailwater get`, `put`, `watch` and so on. When the program is invoked as `etcdctl`, it
-//! provides all of etcdctl's commands.
+//! Implements etcdctl's commands as `tailwater get`, `tailwater put`, `tailwater watch` and so on. When the program is
+//! invoked as `etcdctl`, it provides all of etcdctl's commands.
 //!
 //! Arguments, flags, `ETCDCTL_*` variables, exit codes and output match etcdctl 3.6, because scripts rely on them.
 //! Differences are listed in `docs/compatibility/tools.md`. Calls go through `tailwater_client`, which manages
 //! connections and tokens.
 //!
 //! Start at [`is_meant_by`], which decides whether this crate handles a command line, and [`run`]. `commands/` has one
-//! module per top-level command. Each defines its part of the tree that `command` walks and `usage` prints. `settings`
-//! has the global flags, and `output/` has one module per output format.
+//! module per top-level command, and each defines its part of the command tree. The `command` module searches that
+//! tree, and `usage` prints help from it. `settings` has the global flags, and `output/` has one module per output
+//! format.
 //!
 //! Keys and values stay raw bytes from the command line to the output, and are never interpreted.
 
@@ -38,7 +39,7 @@ pub use crate::terminal::without_controls;
 
 /// The etcdctl version that this crate emulates.
 pub(crate) const ETCDCTL_VERSION: &str = "3.6.16";
-/// The API version of that etcdctl.
+/// The API version that the emulated etcdctl reports.
 pub(crate) const API_VERSION: &str = "3.6";
 
 /// Whether the program was invoked as `etcdctl`.
@@ -46,7 +47,8 @@ fn is_etcdctl(program: &OsStr) -> bool {
     Path::new(program).file_name().is_some_and(|name| name == "etcdctl")
 }
 
-/// Whether a command line is for [`run`]: the program is called `etcdctl`, or its first argument is one of our commands.
+/// Whether [`run`] should handle a command line: either the program was invoked as `etcdctl`, or its first argument is
+/// one of this crate's commands.
 #[must_use]
 pub fn is_meant_by(program: &OsStr, first: Option<&OsStr>) -> bool {
     is_etcdctl(program) || first.is_some_and(|first| OWN_NAMES.iter().any(|name| first == *name))

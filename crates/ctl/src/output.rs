@@ -71,7 +71,7 @@ pub(crate) enum Answer {
         answer: pb::AuthRoleGetResponse,
     },
     Roles(pb::AuthRoleListResponse),
-    /// Any other response. Its simple format is a short, prepared text.
+    /// Any other response. The `simple` format prints it as a short, preformatted text.
     Other(Other),
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct Health {
 pub(crate) struct Other {
     text: String,
     message: Encoded,
-    /// The header to print in the fields format, or `None` if that format doesn't support this response.
+    /// The header to print in the `fields` format, or `None` if that format doesn't support this response.
     header: Option<pb::ResponseHeader>,
 }
 
@@ -108,7 +108,7 @@ impl Encoded {
 }
 
 impl Answer {
-    /// Wraps a response for which the fields format prints only the header.
+    /// Wraps a response for which the `fields` format prints only the header.
     pub(crate) fn done(
         text: String,
         name: &'static str,
@@ -122,12 +122,13 @@ impl Answer {
         })
     }
 
-    /// Wraps a response that the fields format doesn't support.
+    /// Wraps a response that the `fields` format doesn't support.
     pub(crate) fn fact(text: String, name: &'static str, message: &impl Message) -> Self {
         Self::Other(Other { text, message: Encoded::new(name, message), header: None })
     }
 
-    /// Returns the original protobuf message, or `None` if there are several or etcdctl uses different field names.
+    /// Returns the original protobuf message. Returns `None` if the result consists of several messages, or if etcdctl
+    /// prints it with different field names.
     fn message(&self) -> Option<Encoded> {
         Some(match self {
             Self::Get(answer) => Encoded::new("RangeResponse", answer),
@@ -148,7 +149,7 @@ impl Printer {
     /// Writes a response to standard output.
     ///
     /// # Errors
-    /// The format doesn't support this kind of response, or the output can't be written.
+    /// Fails if the format doesn't support this kind of response, or the output can't be written.
     pub(crate) fn print(&self, answer: &Answer) -> Result<(), Failure> {
         let unsupported =
             |format| Failure::new(failure::BAD_FEATURE, format!("{format} not supported as output format"));

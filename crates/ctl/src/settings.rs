@@ -20,12 +20,12 @@ use crate::terminal;
 const PREFIX: &str = "ETCDCTL_";
 /// Variables that `watch` reads directly. They don't correspond to flags.
 const WATCH_VARIABLES: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
-/// The minimum keepalive interval, because servers disconnect clients that ping too often. The flag's default is lower,
-/// since etcd's Go client also raises it to this value.
+/// The minimum keepalive interval. Servers disconnect clients that ping too often. The flag's default is lower and is
+/// raised to this minimum, as in etcd's Go client.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The default maximum request size.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
-/// Effectively no limit, so that a call that hasn't reached a server is retried until the command times out.
+/// An effectively unlimited retry period. A call that hasn't reached a server is retried until the command times out.
 const FOREVER: Duration = Duration::from_secs(1 << 32);
 /// The maximum delay between attempts to reach a server.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -77,7 +77,7 @@ pub(crate) struct Settings {
     pub(crate) dial_timeout: Duration,
     keepalive: (Duration, Duration),
     request_bytes_max: usize,
-    /// If `None`, TLS is used only for endpoints whose URL scheme requires it.
+    /// The TLS files. If `None`, TLS is used only for endpoints whose URL scheme requires it.
     tls: Option<TlsFiles>,
     is_any_certificate_accepted: bool,
     user: Option<(String, String)>,
@@ -87,7 +87,7 @@ impl Settings {
     /// Reads the flags and environment variables. Prompts for the password if it is missing.
     ///
     /// # Errors
-    /// The settings conflict, or refer to something that doesn't exist.
+    /// Fails if the settings conflict, or refer to something that doesn't exist.
     pub(crate) fn read(call: &mut Call) -> Result<Self, Failure> {
         apply_environment(call)?;
         let flags = &call.flags;
@@ -133,7 +133,7 @@ impl Settings {
     /// Creates a client for the given endpoints, and logs in if a user is set.
     ///
     /// # Errors
-    /// The TLS files can't be used, an endpoint is not a valid URL, or the login fails.
+    /// Fails if the TLS files can't be used, an endpoint is not a valid URL, or the login fails.
     pub(crate) async fn client_of(&self, endpoints: &[String]) -> Result<Client, Failure> {
         let urls: Vec<_> = endpoints.iter().map(|endpoint| with_scheme(endpoint, self.tls.is_some())).collect();
         // Set up TLS only if needed, because loading the system's CAs is slow.
@@ -202,7 +202,7 @@ impl Settings {
     /// Waits for a response, up to the command timeout.
     ///
     /// # Errors
-    /// A server rejects the request, or the timeout expires.
+    /// Fails if a server rejects the request, or the timeout expires.
     pub(crate) async fn timed<A>(&self, answer: impl Future<Output = Result<A, Error>>) -> Result<A, Failure> {
         within(self.command_timeout, answer).await
     }

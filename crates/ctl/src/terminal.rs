@@ -10,7 +10,7 @@ use crate::failure::Failure;
 /// Prompts for a password without echoing it.
 ///
 /// # Errors
-/// The standard input can't be read.
+/// Fails if the standard input can't be read.
 pub(crate) fn ask_password(prompt: &str) -> Result<String, Failure> {
     let mut out = io::stdout().lock();
     out.write_all(prompt.as_bytes())?;
@@ -28,7 +28,7 @@ pub(crate) fn ask_password(prompt: &str) -> Result<String, Failure> {
 /// Prompts for a new password and its confirmation.
 ///
 /// # Errors
-/// The password is empty, or the confirmation doesn't match.
+/// Fails if the password is empty, or the confirmation doesn't match.
 pub(crate) fn ask_new_password(user: &str) -> Result<String, Failure> {
     let password = ask_password(&format!("Password of {user}: "))?;
     if password.is_empty() {
@@ -43,7 +43,7 @@ pub(crate) fn ask_new_password(user: &str) -> Result<String, Failure> {
 /// Reads a line from standard input. Returns it without the newline, and whether it had one.
 ///
 /// # Errors
-/// The standard input can't be read.
+/// Fails if the standard input can't be read.
 pub(crate) fn read_line() -> io::Result<(Vec<u8>, bool)> {
     // Read byte by byte, so that the following lines are left for the next call.
     let (mut line, mut byte) = (Vec::new(), [0]);

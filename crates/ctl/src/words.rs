@@ -5,7 +5,7 @@ use crate::go;
 /// Splits a line at whitespace. Quoted text is one word, and double-quoted text may contain escapes.
 ///
 /// # Errors
-/// An escape sequence is invalid.
+/// Fails if an escape sequence is invalid.
 pub(crate) fn words(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let (mut words, mut left) = (Vec::new(), line.trim_start());
     while let Some(first) = left.chars().next() {

@@ -1,4 +1,4 @@
-//! Certificates, keys and revocation lists.
+//! Fuzzes the parsers of certificates, keys and revocation lists.
 
 use tailwater_gateway::{AuthConfig, JwtConfig, TokenConfig};
 use tailwater_tls::fuzzing;
@@ -27,7 +27,7 @@ fn token_key(kind: u8, private: Option<&[u8]>, public: Option<&[u8]>) -> bool {
     AuthConfig { token: TokenConfig::Jwt(jwt), ..AuthConfig::default() }.validate().is_ok()
 }
 
-/// These seeds differ on every call, because the keys are random.
+/// Returns the seed inputs. They differ on every call, because the keys are random.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let ed25519 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");

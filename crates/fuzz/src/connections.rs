@@ -57,8 +57,8 @@ impl AsyncWrite for Client<'_> {
     }
 }
 
-/// Serves the input. Returns the dispatched requests, with a second entry for each complete body, and whether the
-/// connection ended without an error.
+/// Serves a connection that receives the input. Returns a log of the dispatched requests, and whether the connection
+/// ended without an error. A request gets a second log entry once its body is complete.
 fn serve(bytes: &[u8], piece: usize) -> (Vec<String>, bool) {
     let read = Rc::new(RefCell::new(Vec::new()));
     let called = Arc::new(Mutex::new(Vec::new()));

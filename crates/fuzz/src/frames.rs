@@ -5,10 +5,10 @@ use tailwater_api::grpc::{
     FrameDecoder, FrameError, PREFIX_BYTES, percent_decode, percent_encode, put_prefix, trailers,
 };
 
-/// Longer messages are rejected.
+/// Maximum message size. Longer messages are rejected.
 const MESSAGE_BYTES_MAX: usize = 64;
 
-/// The first byte is the chunk size for splitting the rest.
+/// The first input byte sets the size of the chunks that the remaining bytes are split into.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&piece, stream)) = data.split_first() else { return false };
     let whole = decode(stream, stream.len().max(1));

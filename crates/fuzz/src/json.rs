@@ -6,7 +6,8 @@ use serde::de::IgnoredAny;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_gateway::fuzzing;
 
-/// Maximum stream input. It keeps values within the size limit, whose effect would depend on how the input is split.
+/// Maximum input size for the stream check. It keeps JSON values below the parser's size limit. Above that limit, the
+/// result would depend on how the input is split into chunks.
 const STREAM_BYTES_MAX: usize = 1 << 10;
 
 /// The first byte selects the method. The second selects whether the rest is a request, a response or a stream.

@@ -1,4 +1,4 @@
-//! Checks that every decoder of untrusted input must pass for arbitrary bytes.
+//! Fuzz targets: properties that every decoder of untrusted input must satisfy for arbitrary bytes.
 //!
 //! A [`Target`] takes bytes and panics if a property is violated. Besides the absence of crashes, targets check that
 //! decoded values survive a round trip, or that two decoders agree. libFuzzer runs the targets (`fuzz/`,
@@ -62,7 +62,7 @@ pub const TARGETS: &[Target] = &[
 /// Runs the check of a target.
 ///
 /// # Panics
-/// If a property is violated, or the target doesn't exist.
+/// Panics if a property is violated, or the target doesn't exist.
 pub fn run(name: &str, data: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name).expect("a name of TARGETS");
     let _known = (target.check)(data);

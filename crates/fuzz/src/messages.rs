@@ -228,7 +228,7 @@ static DESCRIPTORS: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
     found.collect()
 });
 
-/// The first byte selects the message type of the rest.
+/// The first input byte selects the message type that the remaining bytes are decoded as.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     let at = usize::from(kind) % MESSAGES.len();

@@ -12,7 +12,7 @@ use tailwater_model::MemberId;
 use tailwater_transport::{Directory, Greeter, RefusalReason, fuzzing};
 use tonic::Status;
 
-/// Checks the messages of a tail stream.
+/// Checks the messages of a tail stream, which carries committed changes to a fanout.
 pub(crate) fn tail(data: &[u8]) -> bool {
     fuzzing::frames(data)
 }
@@ -21,7 +21,7 @@ pub(crate) fn tail_seeds() -> Vec<Vec<u8>> {
     fuzzing::frame_seeds()
 }
 
-/// The first byte selects the message type of the rest.
+/// The first input byte selects the message type that the remaining bytes are decoded as.
 pub(crate) fn others(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };
     match kind % 7 {
@@ -36,7 +36,7 @@ pub(crate) fn others(data: &[u8]) -> bool {
     }
 }
 
-/// Checks that raft appends are recognized correctly without being decoded.
+/// Checks that raft append messages are recognized correctly without being decoded.
 fn raft_message(data: &[u8]) -> bool {
     // Only check that arbitrary input doesn't cause a panic.
     let _lane = fuzzing::is_append(data);
@@ -53,7 +53,7 @@ fn raft_message(data: &[u8]) -> bool {
     true
 }
 
-/// Checks that a rejected hello gets a reason that the sender can decode.
+/// Checks that when a `Hello` handshake message is rejected, its sender can decode the reason.
 fn hello(data: &[u8]) -> bool {
     let Ok(hello) = Hello::decode(data) else { return false };
     let greeter = Greeter::new(MemberId(2), Arc::new(Directory::new(9)));

@@ -1,5 +1,5 @@
-//! Fuzzes raft log segments. Damage must be reported or truncated, and a log that opens must support reading, appending
-//! and reopening.
+//! Fuzzes raft log segments. Opening a damaged log must either report an error or truncate the damaged part. A log that
+//! opens must support reading, appending and reopening.
 
 use std::sync::{Arc, LazyLock};
 
@@ -8,7 +8,7 @@ use tailwater_consensus::raft_log::{Disk, RaftLog, RaftLogConfig, SimDisk, SyncM
 
 use crate::patches::{PATCH_BYTES, patched};
 
-/// See the format description in `raft_log`.
+/// Size of a segment's header. See the format description in `raft_log`.
 const HEADER_BYTES: usize = 108;
 const RECORD_HEADER_BYTES: usize = 12;
 const SALT: std::ops::Range<usize> = 12..20;

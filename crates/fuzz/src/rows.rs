@@ -53,7 +53,7 @@ fn event(bytes: &[u8]) -> bool {
     })
 }
 
-/// The getters must agree with the message.
+/// Checks that the event's getters return the same values as the decoded protobuf message.
 fn agree(event: &Event) {
     let message = mvccpb::Event::decode(event.bytes().clone()).expect("an event's bytes are a message");
     let kv = message.kv.expect("an event has a key");

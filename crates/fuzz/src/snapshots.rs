@@ -14,7 +14,8 @@ use tailwater_snapshot::{
 use crate::patches::patched;
 
 const LIMITS: Limits = Limits { value_bytes_max: 1 << 14, page_buffer_bytes_max: 1 << 13 };
-/// The offset of a bbolt meta record in its page, and the number of bytes covered by the checksum that follows it.
+/// The offset of a bbolt meta record in its page, and the number of bytes that its checksum covers. The checksum
+/// follows those bytes.
 const META_START: usize = 16;
 const META_SUMMED_BYTES: usize = 56;
 /// The page size that the snapshot writer uses.
@@ -35,7 +36,7 @@ enum Row {
     Bump,
 }
 
-/// A small store, one with long rows and many pages, and an empty one.
+/// Three valid snapshot files: a small store, a store with long rows and many pages, and an empty store.
 static FILES: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
     [content(3, 5), content(60, 700), Content::default()].map(|content| write(&content).expect("rows in order"))
 });
@@ -100,8 +101,8 @@ fn write(content: &Content) -> Result<Vec<u8>, WriteError> {
     writer.finish()
 }
 
-/// The first byte holds flags. With bit 7 the rest is a whole file; otherwise it patches one of `FILES`. Bit 6
-/// recomputes the meta checksums, and bit 5 recomputes the trailer.
+/// The first input byte holds flags. If bit 7 is set, the remaining bytes are a whole file; otherwise they are patches
+/// to one of `FILES`. If bit 6 is set, the meta checksums are recomputed. If bit 5 is set, the trailer is recomputed.
 pub(crate) fn check(data: &[u8]) -> bool {
     let Some((&how, rest)) = data.split_first() else { return false };
     let mut file = match how {

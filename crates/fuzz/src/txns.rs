@@ -1,4 +1,4 @@
-//! Fuzzes a gateway's validation of transactions and its analysis of what they read.
+//! Fuzzes the gateway code that validates a transaction and determines what it reads.
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;

@@ -38,7 +38,8 @@ async fn count(kv: &mut Kv) -> anyhow::Result<u64> {
     Ok(u64::try_from(kv.range(request).await?.into_inner().count)?)
 }
 
-/// Measures disk usage and restart time after a kill, with 1,000,000 keys of 512 B that were put twice and compacted.
+/// Measures disk usage, and the time to restart after the server is killed. The store has 1,000,000 keys with 512 B
+/// values. Each key is written twice, then the history is compacted.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 pub(super) async fn restart(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
     const KEYS: u64 = 1_000_000;
@@ -136,7 +137,7 @@ async fn sized(program: &Program, data: &Path, pin: bool, gib: u64) -> anyhow::R
 /// second and nothing fails.
 pub(super) async fn most_nodes(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
     const FIRST: f64 = 5000.0;
-    /// The search stops when its bounds are within this factor.
+    /// The search stops when the ratio of its upper bound to its lower bound is at most this value.
     const STEP: f64 = 1.1;
     let begin = Instant::now();
     let (mut most, mut too_many, mut used) = (None, None, None);
@@ -158,7 +159,7 @@ pub(super) async fn most_nodes(program: &Program, data: &Path, pin: bool) -> any
     Ok(told(&[(&rows::NODES, most)], &histogram(), begin.elapsed(), used))
 }
 
-/// Runs the Kubernetes model with this many nodes. Returns the server's usage if it kept up.
+/// Runs the Kubernetes model with `nodes` nodes. Returns the server's resource usage, or `None` if it couldn't keep up.
 async fn with_nodes(program: &Program, data: &Path, pin: bool, nodes: u64) -> anyhow::Result<Option<Usage>> {
     const SECONDS: u64 = 15;
     const LIMIT_MS: f64 = 1000.0;

@@ -135,7 +135,7 @@ impl Who {
 pub(crate) enum Run {
     /// A `tailwater bench` command line.
     Line(&'static str),
-    /// See [`super::long`].
+    /// This variant and the following ones are the multi-step experiments in [`super::long`].
     Restart,
     Large,
     MostNodes,

@@ -1,4 +1,4 @@
-//! Measures how much memory stalled watches and lists hold while many events are written.
+//! Measures the memory used by stalled watches and stalled lists while many events are written.
 //!
 //! The same load runs twice on fresh processes: once without watchers, and once with stalled watch streams and stalled
 //! RangeStream calls. Half of the streams aren't read, and the other half belong to a stopped process. The fanout's
@@ -92,7 +92,8 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Performs one run: writes the keys to list, opens the stalled clients, writes the events, then resumes the clients.
+/// Performs one run: writes the keys that will be listed, starts the stalled clients, writes the events, then resumes
+/// the clients.
 async fn pass(arguments: &Arguments, cluster: Cluster, stalled: bool) -> anyhow::Result<Held> {
     let cluster = Arc::new(cluster);
     let endpoint = cluster.members.endpoint.clone();

@@ -25,7 +25,7 @@ use super::cluster::nice;
 use crate::connection::Connection;
 use crate::load::{connect, kv};
 
-/// The value of each range's last put: a stalled watcher reads up to it.
+/// The value of the final put to each range. A stalled watcher that resumes reads until it sees this value.
 pub(crate) const LAST: &str = "last";
 /// Timeout for each response after a stalled client resumes reading.
 const SILENCE: Duration = Duration::from_secs(120);
@@ -99,7 +99,7 @@ impl Arguments {
 
 /// A stream whose watches have all been created.
 struct Stream {
-    /// Kept open, because the server ends the stream when the requests end.
+    /// The request sender. It is kept alive because the server ends the stream when the client closes its side.
     _requests: mpsc::Sender<pb::WatchRequest>,
     answers: Streaming<pb::WatchResponse>,
 }

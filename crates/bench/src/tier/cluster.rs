@@ -9,8 +9,8 @@ use tokio::process::{Child, Command};
 use super::Common;
 use crate::server::{Program, Running, Usage, field, free_port, usage_of, wait_until_it_answers};
 
-/// Niceness of fanouts that share a CPU with the load generator. They may have many busy threads, which would delay the
-/// generator at a higher priority.
+/// Niceness of fanout processes that share a CPU with the load generator. A fanout may have many busy threads, and they
+/// would delay the generator if their priority were higher.
 const FANOUT_NICE: u32 = 15;
 
 /// A fanout process.

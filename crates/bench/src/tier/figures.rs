@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Series(Vec<f64>);
 
 impl Series {
-    /// Adds a round.
+    /// Adds the measurement from one round.
     pub(crate) fn push(&mut self, figure: f64) {
         self.0.push(figure);
     }
@@ -17,7 +17,8 @@ impl Series {
         sorted(&self.0).get(self.0.len() / 2).copied().unwrap_or_default()
     }
 
-    /// Divides each round by the same round of `base`. Returns the median, minimum and maximum ratio.
+    /// Divides each round's measurement by the measurement in `base` for the same round. Returns the median, minimum
+    /// and maximum ratio.
     pub(crate) fn against(&self, base: &Self) -> Ratio {
         let ratios: Vec<f64> = self.0.iter().zip(&base.0).map(|(with, without)| with / without).collect();
         let ratios = sorted(&ratios);
@@ -49,7 +50,7 @@ impl std::fmt::Display for Ratio {
     }
 }
 
-/// Series by (server, scenario, figure), in the order of their first appearance.
+/// All measurement series, keyed by server, scenario and measurement name, in the order in which they were added.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     order: Vec<(&'static str, String)>,
@@ -57,7 +58,7 @@ pub(crate) struct Figures {
 }
 
 impl Figures {
-    /// Adds one round's figure.
+    /// Adds one round's value to a series.
     pub(crate) fn add(&mut self, server: &'static str, scenario: &str, figure: &'static str, value: f64) {
         let row = (server, scenario.to_owned());
         if !self.order.contains(&row) {
@@ -116,8 +117,9 @@ fn short(figure: f64) -> String {
 }
 
 impl Figures {
-    /// Prints whether each scenario of `server` stays within the limits. Put p99 may exceed that of `base` by 10% or by
-    /// 1 ms, and consensus CPU per put by 10%. `again` names the repeated baseline, which is skipped.
+    /// Prints whether each scenario of `server` stays within the limits relative to the baseline scenario `base`. The
+    /// p99 put latency may be up to 10% or 1 ms higher, and the consensus CPU time per put up to 10% higher. `again`
+    /// names the second run of the baseline, which is skipped.
     #[expect(clippy::print_stdout, reason = "the result of the command")]
     pub(crate) fn print_verdicts(&self, server: &'static str, base: &str, again: &str) {
         let p99 = |scenario: &str| self.get(server, scenario, "p99 ms");

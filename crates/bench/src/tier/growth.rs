@@ -1,5 +1,5 @@
-//! Measures how CPU per put and memory grow with keys, history, watchers and fanouts. Also tracks put p99 over time
-//! under the Kubernetes model, including its compactions.
+//! Measures how memory use and CPU time per put grow with keys, history, watchers and fanouts. Also tracks the p99 put
+//! latency over time under a simulated Kubernetes load, which includes compactions.
 
 mod plot;
 
@@ -111,7 +111,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a fresh cluster, grows it to `step` on the given axis, and measures it under a steady load.
+/// Starts a fresh cluster, raises the chosen quantity to `step`, and measures the cluster under a steady load.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 async fn cost(arguments: &Arguments, program: &Program, axis: Axis, step: u64) -> anyhow::Result<Cost> {
     let common = Common { fanouts: 0, ..arguments.common.clone() };

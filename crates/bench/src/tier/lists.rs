@@ -1,8 +1,8 @@
 //! Measures how large lists affect writes, and how much memory they use.
 //!
-//! Puts run at half of the maximum rate against a store with many keys. The scenarios are no lists (run twice),
-//! closed-loop unary lists of all keys, and RangeStream lists. Lists go to a fanout, or to a follower for etcd. etcd
-//! runs only the unary lists, because it may lack RangeStream.
+//! Puts run at half of the maximum rate against a store with many keys. There are three scenarios: no lists (run
+//! twice), back-to-back unary lists of all keys, and RangeStream lists. Tailwater serves the lists from a fanout, and
+//! etcd from a follower. The RangeStream scenario is skipped for etcd, which may not implement that call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,8 @@ const UNARY: &str = "unary";
 const STREAMED: &str = "RangeStream";
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Duration of the warm-up puts before the first phase, long enough to fill a fanout's window.
+/// Duration of the warm-up puts before the first phase, long enough to fill a fanout's in-memory window of recent
+/// events.
 const WARM_UP: Duration = Duration::from_secs(20);
 
 /// The experiment's arguments.

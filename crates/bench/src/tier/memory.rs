@@ -1,9 +1,9 @@
 //! Measures memory per stream, per watch and per key.
 //!
-//! Each measurement uses fresh processes. For streams and watches, it reads the serving process's resident memory
-//! before they are opened, after they are opened (idle), and after each has unread events (lagging). For keys, it
-//! compares the resident memory of one process with all roles against etcd's, and also measures a fanout that follows
-//! it.
+//! Each measurement uses fresh processes. For streams and watches, the server's resident memory is read three times:
+//! before they are opened, once they are open (idle), and once each has unread events (lagging). For keys, the resident
+//! memory of a Tailwater process that runs all roles is compared with etcd's. A fanout that follows that process is
+//! measured too.
 
 use std::time::Duration;
 

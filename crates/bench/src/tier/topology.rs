@@ -1,4 +1,4 @@
-//! Measures the leader's cost of feeding fanouts.
+//! Measures what it costs the leader to stream changes to fanouts.
 //!
 //! Fanouts follow the leader through a proxy that counts bytes. The scenarios have zero, one, two or four direct
 //! fanouts, or four that follow one relay. Puts run at a fixed rate. The table shows the leader's CPU time per put and
@@ -38,10 +38,12 @@ pub(crate) struct Arguments {
 
 const ONE: &str = "1 fanout";
 const RELAY: &str = "1 relay, 4 fanouts behind it";
-/// The accepted ratio of the leader's cost for a relay to its cost for one fanout, allowing for noise.
+/// A relay should cost the leader as much as a single fanout does. This is the accepted range for the ratio of the two
+/// costs, allowing for noise.
 const ALIKE: std::ops::RangeInclusive<f64> = 0.9..=1.1;
 
-/// Each scenario's name, the fanouts that follow the leader, and the fanouts that follow the first of those.
+/// The scenarios. Each has a name, the number of fanouts that follow the leader, and the number of fanouts that use the
+/// first fanout as a relay.
 const SHAPES: [(&str, usize, usize); 6] = [
     ("no fanout", 0, 0),
     (ONE, 1, 0),

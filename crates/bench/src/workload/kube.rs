@@ -101,7 +101,7 @@ impl Kind {
         }
     }
 
-    /// Returns the key for write `number` of this kind.
+    /// Returns the key that the write with this `number` uses for this kind of object.
     fn key(self, number: u64, kube: &Kube) -> String {
         match self {
             Self::Lease => format!("/registry/leases/kube-node-lease/node-{:07}", number % kube.nodes.max(1)),
@@ -112,8 +112,8 @@ impl Kind {
     }
 }
 
-/// Maps a write's number to a pod and its lifecycle step. `pods` pods exist at a time and advance one step each,
-/// round-robin. Once all are deleted, a new set starts.
+/// Maps a write's number to a pod and its lifecycle step. The pods exist in sets of `--pods`, and take turns to advance
+/// by one step. Once all pods of a set are deleted, a new set starts.
 fn pod_of(number: u64, kube: &Kube) -> (u64, u64) {
     let pods = kube.pods.max(1);
     let (round, place) = (number / pods, number % pods);
@@ -125,7 +125,7 @@ struct Shared {
     kube: Kube,
     begin: Instant,
     validator: Option<Arc<Validator>>,
-    /// The counter that keeps marks unique across all kinds.
+    /// The counter that gives each write a unique number, across all kinds of object.
     marks: AtomicU64,
     /// The current lease for events, and the number of events attached to it.
     event_lease: Mutex<(i64, u64)>,
@@ -216,7 +216,8 @@ impl Client for Writer {
     }
 }
 
-/// Returns the key range of prefix `number`. The written prefixes come first, then the idle ones.
+/// Returns the key range of the prefix with index `number`. Prefixes that receive writes come first, then the idle
+/// prefixes.
 fn prefix(number: usize) -> (Bytes, Bytes) {
     let name = WRITTEN.get(number).map_or_else(|| format!("quiet-{number:03}"), |name| (*name).to_owned());
     (format!("/registry/{name}/").into(), format!("/registry/{name}0").into())

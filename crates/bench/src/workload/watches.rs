@@ -26,7 +26,7 @@ const SENDERS: usize = 256;
 const TRIAL: Duration = Duration::from_secs(5);
 /// Timeout for watchers to receive all written events.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The shorter timeout with `--validate`, where the validator reports the missing events.
+/// A shorter timeout for watchers, used with `--validate` because the validator reports any missing events.
 const PATIENCE_VALIDATED: Duration = Duration::from_secs(3);
 
 /// The layout of the watched keys.
@@ -68,7 +68,7 @@ struct Writer {
     /// Number of acknowledged writes per range.
     written: Arc<Vec<AtomicU64>>,
     validator: Option<Arc<Validator>>,
-    /// Offset added to request numbers, so that marks stay unique across phases.
+    /// Offset added to request numbers, so that each write's number stays unique across phases.
     base: u64,
 }
 

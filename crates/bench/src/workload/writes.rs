@@ -149,7 +149,7 @@ impl LeaseFlood {
     }
 }
 
-/// Updates keys that no other client writes, comparing each with its last known revision.
+/// Updates keys that no other client writes. Each update is conditional on the key's last known revision.
 pub(super) struct Updater {
     kv: Kv,
     keys: Vec<(Bytes, i64)>,

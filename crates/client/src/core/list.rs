@@ -1,4 +1,4 @@
-//! Collects a list and computes its difference from the previous state.
+//! Collects the responses to a list request, and computes how the result differs from the cached state.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub enum BadList {
 pub(super) struct Listing<T> {
     /// The reason for the relist, or `None` for the first list.
     cause: Option<RelistCause>,
-    /// The revision of the first response that has one; 0 until then.
+    /// The list's revision, taken from the first response that reports a revision; 0 until then.
     revision: i64,
     /// The last key received. The next page starts after it.
     last: Option<Bytes>,
@@ -44,7 +44,8 @@ impl<T> Listing<T> {
         Self { cause, revision: 0, last: None, objects: OrdMap::new(), undecodable: OrdMap::new() }
     }
 
-    /// Whether the cached and listed versions are the same write. After history is lost, equal stamps don't prove that.
+    /// Whether the cached and listed versions of a key come from the same write. Equal stamps prove this only if the
+    /// cluster has not lost history.
     fn is_same(&self, held: Stamp, listed: Stamp) -> bool {
         held == listed && !matches!(self.cause, Some(RelistCause::HistoryLost { .. }))
     }
@@ -63,7 +64,7 @@ impl<T> Core<T> {
         self.listing.as_ref().is_some_and(|listing| listing.revision != 0)
     }
 
-    /// The request for the whole range as a stream.
+    /// Builds the request that lists the whole range as a stream.
     pub(crate) fn list_request(&self) -> RangeRequest {
         RangeRequest { key: self.range.key.clone(), range_end: self.range.end.clone(), ..Default::default() }
     }
@@ -82,7 +83,7 @@ impl<T> Core<T> {
     /// Handles a page. Returns the new state after the last page.
     ///
     /// # Errors
-    /// The page is invalid, and the list must be restarted.
+    /// Fails if the page is invalid. The list must then be restarted.
     pub(crate) fn on_page(&mut self, page: RangeResponse) -> Result<Option<Batch<T>>, BadList> {
         let (is_empty, has_more) = (page.kvs.is_empty(), page.more);
         self.on_piece(page)?;

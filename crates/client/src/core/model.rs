@@ -16,10 +16,10 @@ const GOOD_VALUES: u8 = 6;
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// A transaction that puts these keys, or deletes them if they exist.
+    /// A transaction that puts each key with a `Some` value, and deletes each existing key with `None`.
     Write(BTreeMap<u8, Option<u8>>),
-    /// The stream delivers up to `revisions` revisions in one response, in fragments of `fragment_events` events. It
-    /// breaks before fragment number `breaks_before`, if there is one.
+    /// The stream delivers up to `revisions` revisions in one response, in fragments of `fragment_events` events. If
+    /// the response has a fragment number `breaks_before`, the stream breaks just before that fragment.
     Deliver { revisions: usize, fragment_events: usize, breaks_before: usize },
     /// The server sends a progress notification.
     Progress,
@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// Runs a paged list if the core needs a list. A compaction between two pages restarts it.
+    /// Runs a paged list if the core asks for a list. A compaction between two pages restarts the list.
     fn list_in_pages(&mut self, mut is_compacted: bool) {
         while self.core.next() == Next::List {
             match self.server.range(&self.core.page_request()) {
@@ -360,7 +360,8 @@ fn set(belief: &mut Belief, key: u8, now: Option<(i64, bool)>) {
     }
 }
 
-/// Removes undecodable keys that no longer exist, because their deletion is not reported.
+/// Removes undecodable keys that no longer exist from the subscriber's view. Subscribers are not notified when such
+/// keys are deleted.
 fn forget_gone(belief: &mut Belief, server: &Server, revision: i64) {
     let live = truth(server, revision);
     belief.retain(|key, (_, is_good)| *is_good || live.contains_key(key));

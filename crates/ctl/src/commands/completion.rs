@@ -109,7 +109,7 @@ fn script(program: &str, shell: &[u8], commands: &[Known]) -> Option<String> {
 pub struct Known {
     /// The full command name, as in `snapshot save`; empty for the program itself.
     pub name: String,
-    /// Names of its subcommands.
+    /// Names of the command's subcommands.
     pub subcommands: Vec<String>,
     /// Flags with their dashes, as in `--data-dir`.
     pub flags: Vec<String>,

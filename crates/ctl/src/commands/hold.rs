@@ -15,7 +15,8 @@ pub(super) async fn stopped() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Waits to acquire a lock or leadership. A signal revokes the session, which gives up its place in the queue.
+/// Waits to acquire a lock or leadership. If a signal arrives first, the session is revoked, which removes this client
+/// from the queue of waiters.
 pub(super) async fn wait<A>(
     session: &Session,
     answer: impl Future<Output = Result<A, tailwater_client::Error>>,
@@ -33,7 +34,7 @@ pub(super) async fn wait<A>(
 /// Keeps the session alive until a signal arrives, then revokes it.
 ///
 /// # Errors
-/// The session is lost first. `lost` is the error message.
+/// Fails with the message `lost` if the session ends before a signal arrives.
 pub(super) async fn keep(session: Session, lost: &str) -> Result<(), Failure> {
     tokio::select! {
         stopped = stopped() => stopped?,

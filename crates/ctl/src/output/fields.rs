@@ -9,7 +9,7 @@ use tailwater_client::api::response_op::Response;
 use super::Answer;
 use crate::go::quote;
 
-/// Returns `None` if etcdctl has no fields format for this response.
+/// Formats a response. Returns `None` if etcdctl doesn't support the `fields` format for it.
 pub(super) fn text(is_hex: bool, answer: &Answer) -> Option<String> {
     let mut out = Out { is_hex, text: String::new() };
     out.answer(answer)?;

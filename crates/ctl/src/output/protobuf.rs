@@ -5,7 +5,7 @@ use tailwater_client::api as pb;
 
 use super::Answer;
 
-/// Returns `None` if the response has no protobuf form.
+/// Encodes a response. Returns `None` if it has no protobuf form.
 pub(super) fn bytes(answer: &Answer) -> Option<Vec<u8>> {
     if let Some(message) = answer.message() {
         return Some(message.bytes);

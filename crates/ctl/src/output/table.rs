@@ -5,10 +5,11 @@ use super::rows::{self, Row};
 
 /// Cells with more characters than this are wrapped at spaces.
 const WIDTH_MAX: usize = 30;
-/// The penalty for a line that is too wide, added to its squared difference from the target width.
+/// The extra cost of a line that is too wide when text is wrapped. A line's base cost is the square of the difference
+/// between its width and the target width.
 const TOO_WIDE: usize = 100_000;
 
-/// Returns `None` if the response has no table form.
+/// Formats a response as a table. Returns `None` if it has no table form.
 pub(super) fn text(answer: &Answer) -> Option<String> {
     let (titles, rows) = match answer {
         Answer::Members(answer) => rows::members(answer),

@@ -47,7 +47,7 @@ impl Results {
     }
 }
 
-/// The range of a load's keys.
+/// Returns the key range that the workload writes to.
 fn range(prefix: &str) -> KeyRange {
     KeyRange::prefix(prefix.to_owned())
 }

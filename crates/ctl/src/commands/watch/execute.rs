@@ -13,7 +13,7 @@ use crate::{complain, go};
 /// Runs the command once per event, in order, passing the event in the `ETCD_WATCH_*` variables.
 ///
 /// # Errors
-/// The command fails.
+/// Returns an error if the command fails.
 pub(super) async fn for_each_event(answer: &pb::WatchResponse, command: &[Vec<u8>]) -> Result<(), Failure> {
     let revision = answer.header.as_ref().map_or(0, |header| header.revision);
     for event in &answer.events {
