@@ -57,7 +57,7 @@ impl KeyIndex {
     /// Adds an event; events must come in (revision, sub) order.
     ///
     /// # Panics
-    /// When the key has an event at or above this one's (revision, sub).
+    /// Panics if the index already has an event for this key at the same or a later (revision, sub).
     pub fn insert(&mut self, event: &Event) {
         self.newest = self.newest.max(event.revision());
         let version = Version::of(event);

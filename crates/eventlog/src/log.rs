@@ -1,4 +1,4 @@
-//! The data on disk: log, base and state, in one RocksDB instance with its write-ahead log disabled.
+//! The data on disk, stored in one RocksDB instance with its write-ahead log disabled.
 //!
 //! Column families:
 //! * `log`: (revision, sub), both big endian → the event's row; every event above the fold point.
@@ -20,7 +20,7 @@
 //! snapshot of the tree (one reference) and reads the rows by (revision, sub). While a snapshot is held, writers have
 //! to copy the tree nodes that they change; otherwise they pay nothing.
 //!
-//! One such directory is a *generation* of the state. A member that is too far behind copies another member's state
+//! Each RocksDB directory is a *generation* of the state. A member that is too far behind copies another member's state
 //! into the next generation ([`Staging`]) and switches to it ([`EventLog::replace`]). Reads in progress finish on the
 //! old generation. `log/generations.rs` describes the directories.
 
@@ -69,7 +69,7 @@ pub(crate) use scan::Scan;
 pub(crate) use sparse::Places;
 pub use staging::{CopyStep, Staged, Staging};
 
-/// Folding should pause once this many bytes of base are waiting to be merged.
+/// Folding should pause once this many bytes in the `base` column family are waiting for RocksDB to merge them.
 const UNMERGED_BYTES_MAX: u64 = 512 << 20;
 
 /// Storage settings.
@@ -92,8 +92,9 @@ pub struct LogState {
     pub revision: Revision,
     /// The oldest readable revision; 0 before the first compaction.
     pub compacted: Revision,
-    /// All events at or below this revision are folded into base. After the first compaction, `fold_point < compacted`.
-    /// The two are equal in a restored store that lacks the record at the compacted revision.
+    /// All events at or below this revision have been folded into the `base` column family. After the first compaction,
+    /// `fold_point < compacted`. However, `fold_point == compacted` in a restored store that lacks the record at the
+    /// compacted revision.
     pub fold_point: Revision,
     /// The applied raft index.
     pub applied: Position,
@@ -117,9 +118,9 @@ pub struct WriteBatch {
 pub enum FoldProgress {
     /// More events remain to be folded. Call again.
     More,
-    /// A copy of the state in progress needs base to stay unchanged. Call again later.
+    /// The state is being copied, so the `base` column family must not change. Call again later.
     Held,
-    /// `fold_point == compacted - 1`.
+    /// Folding has caught up: `fold_point == compacted - 1`.
     Done,
 }
 
@@ -132,10 +133,11 @@ pub struct EventLog {
 }
 
 impl EventLog {
-    /// Opens or creates the log, checks its format, and builds the key index by reading base and log.
+    /// Opens or creates the log, checks its format, and builds the key index from the stored rows.
     ///
     /// # Errors
-    /// [`StorageError`]. For corrupt data it names the file, offset and reason.
+    /// Returns a [`StorageError`] if the store can't be opened or read. For corrupt data, the error names the file,
+    /// offset and reason.
     pub fn open(config: &EventLogConfig) -> Result<(Self, KeyIndex), StorageError> {
         open::open(config)
     }
@@ -157,10 +159,10 @@ impl EventLog {
     /// holds it until then).
     ///
     /// # Errors
-    /// The storage failed. No part of the batch is visible.
+    /// Fails if a storage error occurs. No part of the batch is visible.
     ///
     /// # Panics
-    /// If the batch breaks the order of revisions or decreases a counter.
+    /// Panics if the batch breaks the order of revisions or decreases a counter.
     pub fn write(&self, batch: &WriteBatch) -> Result<(), StorageError> {
         let current = self.current.load();
         check_batch(&current.state(), batch);
@@ -189,24 +191,24 @@ impl EventLog {
         Ok(())
     }
 
-    /// Returns the event of `key` at (revision, sub). Looks in the log first, then in base, which has the event if it
-    /// was folded and is still live at the fold point.
+    /// Returns the event of `key` at (revision, sub). Looks in the `log` column family first, then in `base`, which has
+    /// the event if it was folded and is still live at the fold point.
     ///
     /// # Errors
-    /// The storage failed or the row is corrupt.
+    /// Fails if a storage error occurs or the row is corrupt.
     pub fn event(&self, key: &[u8], revision: Revision, sub: u32) -> Result<Option<Arc<Event>>, StorageError> {
         self.current.load().event(key, revision, sub)
     }
 
     /// Returns about `bytes_max` bytes of the live keys of `range` after `resume_after`, as of the time of the call or
-    /// later. A transfer's start revision B comes from `state()` at the first call. A reader is ready once its tail has
-    /// passed the highest revision seen.
+    /// later. A transfer takes its start revision from `state()` at the first call. A reader is ready once it has
+    /// followed the tail past the highest revision seen during the transfer.
     ///
     /// If `unread_bytes_min` is set, a key's initial value of at least that many bytes may be omitted
     /// ([`Event::is_whole`]) when this saves a read.
     ///
     /// # Errors
-    /// The storage failed or a row is corrupt.
+    /// Fails if a storage error occurs or a row is corrupt.
     pub fn live(
         &self,
         range: &KeyRange,
@@ -220,7 +222,7 @@ impl EventLog {
     /// Returns a value from the apply machine's own state.
     ///
     /// # Errors
-    /// The storage failed or the value is corrupt.
+    /// Fails if a storage error occurs or the value is corrupt.
     pub fn state_get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let key = format::state_key(key);
         let value = self.current.load().engine.get(Family::State, &key)?;
@@ -230,7 +232,7 @@ impl EventLog {
     /// Returns the entries of the apply machine's own state whose key starts with `prefix`, in key order.
     ///
     /// # Errors
-    /// The storage failed or a value is corrupt.
+    /// Fails if a storage error occurs or a value is corrupt.
     pub fn state_scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
         let prefix = format::state_key(prefix);
         let mut found = Vec::new();
@@ -246,12 +248,12 @@ impl EventLog {
         Ok(found)
     }
 
-    /// Folds about `events_max` more events below `LogState::compacted` into base. The same write batch moves the fold
-    /// point and drops the folded log rows. Resumes automatically after a crash. A record is never split, even if it
-    /// has more than `events_max` events.
+    /// Folds about `events_max` more events below `LogState::compacted` into the `base` column family. The same write
+    /// batch moves the fold point and drops the folded log rows. Resumes automatically after a crash. A record is never
+    /// split, even if it has more than `events_max` events.
     ///
     /// # Errors
-    /// The storage failed or a row is corrupt.
+    /// Fails if a storage error occurs or a row is corrupt.
     pub fn fold_step(&self, events_max: usize) -> Result<FoldProgress, StorageError> {
         fold::step(&self.current(), &self.home.holds, events_max)
     }
@@ -268,7 +270,7 @@ impl EventLog {
     /// be trimmed up to it.
     ///
     /// # Errors
-    /// The storage failed.
+    /// Fails if a storage error occurs.
     pub fn flush(&self) -> Result<Position, StorageError> {
         let current = self.current();
         let _one_at_a_time = current.flushing.lock();
@@ -308,11 +310,11 @@ impl EventLog {
     }
 
     /// Folds all compacted events and merges all files to reclaim the space of obsolete data. Blocks until done, which
-    /// may take a long time; reads and writes continue meanwhile. Only one call runs at a time. Data that a running
-    /// copy of the state reads from base is kept.
+    /// may take a long time; reads and writes continue meanwhile. Only one call runs at a time. If the state is being
+    /// copied, the `base` rows that the copy reads are kept.
     ///
     /// # Errors
-    /// The storage failed.
+    /// Fails if a storage error occurs.
     pub fn defragment(&self) -> Result<(), StorageError> {
         let current = self.current();
         let _one_at_a_time = current.defragmenting.lock();
@@ -342,7 +344,7 @@ impl EventLog {
 /// [`crate::Background`]. All databases in the process share these threads. Call this before opening any database.
 ///
 /// # Errors
-/// The RocksDB environment can't be created.
+/// Fails if the RocksDB environment can't be created.
 pub fn prioritize_background() -> Result<(), StorageError> {
     engine::prioritize_background()
 }

@@ -5,7 +5,7 @@ pub use tailwater_model::metrics::TAIL_HOT_BYTES;
 /// Counter, rows: events written to the log.
 pub const ROWS_WRITTEN: &str = "tailwater_eventlog_rows_written_total";
 
-/// Counter, rows: events folded from the log into base.
+/// Counter, rows: events folded from the log into the `base` column family.
 pub const ROWS_FOLDED: &str = "tailwater_eventlog_rows_folded_total";
 
 /// Counter, rows: key versions and tombstones dropped by compactions. The name is etcd's.
@@ -17,10 +17,11 @@ pub const FOLD_LAG_REVISIONS: &str = "tailwater_eventlog_fold_lag_revisions";
 /// Histogram, seconds: duration of a memtable flush, including the sync.
 pub const FLUSH_SECONDS: &str = "tailwater_eventlog_flush_seconds";
 
-/// Histogram, seconds: duration of a memtable flush, under etcd's name for the save that lets its log be trimmed.
+/// Histogram, seconds: duration of a memtable flush. Uses etcd's name for saving a snapshot, since both operations
+/// allow the raft log to be trimmed.
 pub const SAVE_SECONDS: &str = "etcd_debugging_snap_save_total_duration_seconds";
 
-/// Registers all metrics at startup. A rate misses everything that happens before the first sample.
+/// Registers all metrics at startup, because a rate query misses any increase before a metric's first sample.
 pub(crate) fn register() {
     for name in [ROWS_WRITTEN, ROWS_FOLDED, ROWS_DROPPED] {
         metrics::counter!(name).increment(0);

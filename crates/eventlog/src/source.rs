@@ -50,8 +50,9 @@ impl LocalSource {
         (end, facts)
     }
 
-    /// Returns the key's previous version. etcd reads the key at `mod_revision - 1`, so an event
-    /// at the compacted revision has none; above it, the version may itself be older than the compacted revision.
+    /// Returns the key's previous version. etcd reads the key at `mod_revision - 1`, so an event at the compacted
+    /// revision has no previous version. For a later event, the previous version is returned even if it is older than
+    /// the compacted revision.
     fn prev_of(log: &Generation, event: &Event, compacted: Revision) -> Result<Option<Arc<Event>>, StorageError> {
         let Some((revision, sub)) = event.prev().filter(|_| event.revision() > compacted) else { return Ok(None) };
         let prev = log.event(event.key(), revision, sub)?;
@@ -63,8 +64,9 @@ impl LocalSource {
         Ok(prev)
     }
 
-    /// Reads complete records after `cursor` from the log as one frame. Positions inside the log are not known, so a frame
-    /// that does not reach the end of the tail keeps the cursor's position; the last one carries the end's, and all facts.
+    /// Reads complete records after `cursor` from the log as one frame. The log doesn't store positions, so a frame
+    /// that does not reach the end of the tail keeps the cursor's position. The last frame carries the tail's end
+    /// position and all facts.
     fn follow_log(&self, cursor: Cursor, bytes_max: usize) -> Result<Vec<Arc<Frame>>, TailError> {
         let (end, facts) = self.snapshot();
         if cursor.revision > end.revision {

@@ -1,7 +1,8 @@
 //! The tail thread: transfers the state, then follows frames and publishes each batch.
 //!
-//! The order of steps for a batch matters: first versions and window, then the groups' shared chunks, then the root,
-//! and last the wake-ups. So a reader that sees a revision as published finds all of its data.
+//! The order of steps for a batch matters: update the versions and the window, append the groups' shared chunks,
+//! publish the key tree's new root, and finally wake the streams. A reader that sees a published revision thus finds
+//! all of its data.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -68,7 +69,7 @@ pub(crate) struct Follower {
 enum Phase {
     /// Begins a transfer.
     Begin,
-    /// Reads the rows of the scope's span with this index, starting after this key.
+    /// Reads the transfer's rows. Holds the index of the current span in the scope, and the key to resume after.
     Rows(usize, Option<Bytes>),
     /// Follows the tail until it has caught up with the transferred rows.
     Settle,

@@ -61,7 +61,7 @@ impl Fanout {
     /// [`Fanout::ready`] resolves when reads are possible.
     ///
     /// # Panics
-    /// When the operating system can't start a thread.
+    /// Panics if the operating system can't start a thread.
     #[must_use]
     pub fn start(config: FanoutConfig, source: Arc<dyn Source>) -> Self {
         let (fanout, parts) = assemble(config, source, Box::new(Instant::now));
@@ -131,7 +131,7 @@ impl Fanout {
     /// Waits until everything up to `position` is visible. Cancel safe.
     ///
     /// # Errors
-    /// [`ReadError::Stopped`].
+    /// [`ReadError::Stopped`] if the fanout stops before it reaches `position`.
     pub async fn reach(&self, position: Position) -> Result<(), ReadError> {
         if self.reached.borrow().position < position {
             self.hub.awaited.fetch_max(position.0, Ordering::Relaxed);
@@ -211,8 +211,8 @@ impl Fanout {
         self.hub.lists.held()
     }
 
-    /// Opens a watch stream: the control half takes requests, the stream half yields gRPC frames. Dropping either
-    /// ends it and frees everything that it held. Call it after [`Fanout::ready`].
+    /// Opens a watch stream. The control half takes requests, and the stream half yields gRPC frames. Dropping either
+    /// half ends the stream and frees its resources. Call this after [`Fanout::ready`].
     #[must_use]
     pub fn open_stream(&self) -> (WatchControl, WatchStream) {
         crate::watch::open(&self.hub, None)
@@ -246,7 +246,7 @@ impl Fanout {
     /// call it once a second, not for every request. [`NodeLoad::prefixes`] comes from an earlier sample, and is
     /// empty on the first call.
     ///
-    /// A fanout doesn't know its process, so [`NodeLoad::resident_bytes`] is 0.
+    /// A fanout doesn't measure the memory of its process, so [`NodeLoad::resident_bytes`] is 0.
     #[must_use]
     pub fn node_load(&self, slowest_max: usize) -> NodeLoad {
         self.hub.load(slowest_max).0

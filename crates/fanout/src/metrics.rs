@@ -35,7 +35,7 @@ pub const STREAMS_BEHIND: &str = "tailwater_fanout_streams_behind";
 pub const DELIVERY_SECONDS: &str = "tailwater_fanout_delivery_seconds";
 /// Counter: events sent to watchers that were catching up; its rate is the catch-up rate.
 pub const CATCH_UP_EVENTS_TOTAL: &str = "tailwater_fanout_catch_up_events_total";
-/// Counter: bytes of [`CATCH_UP_EVENTS_TOTAL`].
+/// Counter: bytes of the events counted in [`CATCH_UP_EVENTS_TOTAL`].
 pub const CATCH_UP_BYTES_TOTAL: &str = "tailwater_fanout_catch_up_bytes_total";
 /// Gauge: bytes of the window, bookkeeping included.
 pub const WINDOW_BYTES: &str = "tailwater_fanout_window_bytes";
@@ -81,7 +81,7 @@ pub(crate) fn window(bytes: usize, revision: i64) {
     gauge!(REVISION).set(revision as f64);
 }
 
-/// Registers all metrics at startup. A rate misses everything that happens before the first sample.
+/// Registers all metrics at startup, because a rate query misses any increase before a metric's first sample.
 pub(crate) fn register(hub: &Hub) {
     report(hub);
     batch(0, 0);

@@ -27,7 +27,7 @@ use crate::watch::registry::prev_is_visible;
 
 /// Maximum number of keys visited in one step of a transfer, live or not.
 const KEYS_MAX: usize = 8192;
-/// How long a reader that can't be served now waits before it retries.
+/// The delay before a reader retries, if the fanout can't serve it now.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The fanout's memory as one reader sees it.
@@ -35,7 +35,8 @@ pub(crate) struct RelaySource {
     hub: Arc<Hub>,
     /// Number of the newest notice returned to the reader.
     noticed: AtomicU64,
-    /// The ring at the start of the transfer. The fanout replaces its ring when it discards its state.
+    /// The ring of frames that was in use when the transfer started. The fanout replaces its ring when it discards its
+    /// state.
     begun: Mutex<Weak<Tail>>,
     /// The highest revision of any key that the transfer has visited. Needed because versions are in memory before they
     /// are published.
@@ -47,7 +48,7 @@ impl RelaySource {
         Self { hub, noticed: AtomicU64::new(0), begun: Mutex::default(), seen: AtomicI64::new(0) }
     }
 
-    /// Returns the ring, or `None` if the fanout is not serving.
+    /// Returns the ring of recent frames, or `None` if the fanout is not serving.
     fn ring(&self) -> Option<Arc<Tail>> {
         self.hub.is_serving().then(|| self.hub.ring.load_full()).flatten()
     }

@@ -17,10 +17,10 @@ use crate::store::keys::KeyTree;
 use crate::store::version::{KeyNode, UnreadValues};
 use crate::store::window::{Window, WindowEvent};
 
-/// Segments of the window are about this large, or an eighth of a small window.
+/// Approximate size of a window segment, in bytes. A small window uses an eighth of its own size instead.
 const SEGMENT_BYTES: usize = 64 << 10;
 
-/// The state that readers see: one root and the facts that belong to it.
+/// The state that readers see: a snapshot of the key tree and the matching cluster metadata.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     pub(crate) snapshot: Arc<ReadSnapshot>,
@@ -43,7 +43,8 @@ pub(crate) struct Store {
     snapshot: ReadSnapshot,
     /// The source's revision when the last row was read. The state is consistent once the tail has reached it.
     transferred: Revision,
-    /// The highest position of this history that readers have seen. The store must reach it before it is published.
+    /// The highest position of this history that readers have seen. The store is not published until it reaches this
+    /// position.
     least: Position,
     unread: UnreadValues,
     /// Events that have left the window, but whose older versions are not freed yet.
@@ -51,7 +52,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Creates an empty store for a transfer, which must reach at least `least`. `past` is as in [`ReadSnapshot`].
+    /// Creates an empty store for a transfer. The store must reach position `least` before it is published. For `past`,
+    /// see [`ReadSnapshot`].
     pub(crate) fn at(cursor: Cursor, past: u64, facts: &[Fact], least: Option<Cursor>, unread: UnreadValues) -> Self {
         let snapshot = ReadSnapshot { cursor, past, ..ReadSnapshot::default() };
         let mut store = Self { snapshot, unread, ..Self::default() };

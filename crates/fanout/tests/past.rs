@@ -126,7 +126,7 @@ fn watchers_are_told_to_list_again() {
     fanout.stop();
 }
 
-/// The relay can't know which log its reader had read before the relay's new state.
+/// If a reader's cursor predates the relay's new state, the relay can't know which log that reader has followed.
 #[test]
 fn a_reader_of_a_relay_takes_the_new_state_too() {
     for (writes, relay_bytes_max) in [(3, 1 << 20), (20, 1 << 20), (40, 1 << 20), (40, 0)] {
@@ -146,7 +146,7 @@ fn a_reader_of_a_relay_takes_the_new_state_too() {
     }
 }
 
-/// The list's revision exists in both states, but names different keys.
+/// The list's revision exists in both the old and the new state, but with different keys.
 #[test]
 fn a_streamed_list_ends_at_a_rollback() {
     let (old, new) = (world(6, 20), world(7, 20));

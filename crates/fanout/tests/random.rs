@@ -1,4 +1,4 @@
-//! Random worlds: writes, compactions and watchers of all kinds, checked against everything that was written.
+//! Tests random mixes of writes, compactions and watchers against a record of everything that was written.
 #![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
 
 mod support;

@@ -1,8 +1,8 @@
 //! One change of one key, encoded once.
 //!
-//! The bytes are those of etcd's `mvccpb.Event` message without `prev_kv`. For a put the field `kv` (number 2) is
-//! the whole message, and byte for byte a `RangeResponse.kvs` field (number 2 as well). A watch event with prev_kv is
-//! these bytes, then tag 3, a length and the previous event's [`Event::key_value`].
+//! The bytes are those of etcd's `mvccpb.Event` message without `prev_kv`. For a put, the message contains only the
+//! field `kv` (number 2), so the same bytes are also a valid `RangeResponse.kvs` field (also number 2). A watch event
+//! with prev_kv consists of these bytes, then tag 3, a length and the previous event's [`Event::key_value`].
 //!
 //! # The stored row, format 1
 //!
@@ -94,7 +94,7 @@ pub struct Event {
     sub: u32,
 }
 
-/// The bit of `sub` that marks an omitted value. No revision has this many events.
+/// The bit of `sub` that marks an omitted value. No real sub-revision is large enough to set it.
 const WITHOUT_VALUE: u32 = 1 << 31;
 
 const _: () = assert!(size_of::<Event>() <= 56, "an event is held for each live key");
@@ -122,7 +122,8 @@ impl Event {
     /// Encodes a put. The envelope's `kind` must be [`EventKind::Put`].
     ///
     /// # Panics
-    /// If the envelope describes a delete, if its `sub` is out of range, or if key and value together exceed 4 GiB.
+    /// Panics if the envelope describes a delete, if its `sub` is out of range, or if key and value together exceed 4
+    /// GiB.
     #[must_use]
     pub fn put(envelope: Envelope, key: &[u8], value: &[u8]) -> Self {
         assert_eq!(envelope.kind, EventKind::Put, "a put is encoded from a put's envelope");
@@ -147,7 +148,7 @@ impl Event {
     /// Encodes a delete; the message holds the key and its mod_revision.
     ///
     /// # Panics
-    /// If the key exceeds 4 GiB or `sub` is out of range.
+    /// Panics if the key exceeds 4 GiB or `sub` is out of range.
     #[must_use]
     pub fn delete(revision: Revision, sub: u32, key: &[u8], prev: Option<(Revision, u32)>) -> Self {
         let key_value_len =
@@ -180,7 +181,7 @@ impl Event {
         Self::put_without_value(self.envelope(), self.key()).expect("its place was checked")
     }
 
-    /// Reads back the result of [`Event::without_value`].
+    /// Rebuilds the result of [`Event::without_value`] from its envelope and key.
     ///
     /// # Errors
     /// [`RowError::Malformed`] when the sub-revision is out of range.
@@ -290,7 +291,7 @@ impl Event {
     /// The stored form: versioned, checksummed envelope, then the event bytes.
     ///
     /// # Panics
-    /// When the value was left out.
+    /// Panics if the event's value was omitted.
     #[must_use]
     pub fn to_row(&self) -> Vec<u8> {
         assert!(self.is_whole(), "an event is stored with its value");

@@ -1,4 +1,4 @@
-//! Ordered changes that have no revision.
+//! Facts: changes that are ordered with the events but have no revision, such as a new leader or an alarm.
 
 use bytes::Bytes;
 

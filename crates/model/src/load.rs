@@ -1,4 +1,4 @@
-//! A node's load: what a fanout counts, nodes report to each other, and `/status` shows as JSON.
+//! A node's load statistics. Fanouts collect them, nodes exchange them, and `/status` shows them as JSON.
 
 mod json;
 
@@ -38,8 +38,8 @@ pub struct NodeLoad {
 /// The number of watchers under one key prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrefixLoad {
-    /// The longest prefix that all keys of a watched range share, cut to 256 bytes. A single key counts for the prefix
-    /// up to its last slash.
+    /// The longest prefix that all keys of a watched range share, truncated to 256 bytes. For a watch on a single key,
+    /// the prefix is the key up to its last slash.
     #[serde(with = "json::key")]
     pub prefix: Bytes,
     /// The number of watchers.

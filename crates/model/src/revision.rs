@@ -45,7 +45,8 @@ number!(
 impl Term {
     /// A term consists of the election time in Unix seconds, followed by this many random bits.
     pub const RANDOM_BITS: u32 = 20;
-    /// The start of 2020. Earlier releases simply count elections, so their terms never get this high.
+    /// The start of 2020, in Unix seconds. Older Tailwater releases number their terms consecutively, so their terms
+    /// never decode to a time this late.
     const SECONDS_MIN: u64 = 1_577_836_800;
 
     /// Returns when the leader of this term was elected, in Unix seconds on the members' clocks. `None` if the term

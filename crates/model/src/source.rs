@@ -27,7 +27,8 @@ pub trait Source: History {
         &[]
     }
 
-    /// Reports that a read has waited long for `position`. A remote source may switch to a node that has reached it.
+    /// Reports that a read has been waiting a long time for `position`. A remote source may then switch to a node that
+    /// has reached that position.
     fn is_awaited(&self, position: Position) {
         let _ = position;
     }
@@ -40,7 +41,8 @@ pub trait Source: History {
 
     /// Returns the revision that storage has reached, which may be ahead of the tail. Call it after the last row.
     ///
-    /// A key that was deleted during the transfer left no row, so the reader's own history starts only here.
+    /// A key that was deleted during the transfer left no row, so the reader can serve history only from this revision
+    /// on.
     fn transfer_end(&self) -> Revision;
 
     /// Returns the live keys after `resume_after`. Their versions may be newer than the transfer's cursor.
@@ -54,7 +56,7 @@ pub trait Source: History {
         bytes_max: usize,
     ) -> Result<LiveChunk, SourceError>;
 
-    /// Like [`Source::transfer`], but may omit a value if it is the key's first and has at least `unread_bytes_min`
+    /// Like [`Source::transfer`], but may omit a key's initial value if that value has at least `unread_bytes_min`
     /// bytes (see [`Event::is_whole`]). The reader fetches such a value when a client asks for it.
     ///
     /// # Errors
@@ -78,8 +80,8 @@ pub trait Source: History {
     /// may also keep the position, because a source learns some facts without applying anything.
     ///
     /// # Errors
-    /// [`TailError::Behind`] if the log was compacted past the cursor, and [`TailError::OtherHistory`] if the reader's
-    /// past differs from the source's. In both cases the reader must start a new transfer.
+    /// [`TailError::Behind`] if the log was compacted past the cursor, and [`TailError::OtherHistory`] if the reader
+    /// has followed a log that differs from the source's. In both cases the reader must start a new transfer.
     fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError>;
 }
 

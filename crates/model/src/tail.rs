@@ -1,4 +1,4 @@
-//! The tail: frames in position order, the newest of them in memory.
+//! The tail: the stream of frames, in position order. The newest frames are kept in memory.
 //!
 //! A *notice* is a frame that holds only facts and has the same position as the previous frame. It reports something
 //! that this source learned without a raft entry, such as the loss of its leader. Notices are numbered, because a
@@ -42,7 +42,7 @@ pub enum TailError {
     /// The reader has read a different history, or a diverged version of this one. It needs a new transfer.
     #[error("cursor of another history")]
     OtherHistory,
-    /// Older frames can't be read from storage, for this reason.
+    /// Older frames can't be read from storage. Holds the reason.
     #[error("{0}")]
     Storage(String),
     /// The tail has ended because the process is stopping.
@@ -50,8 +50,8 @@ pub enum TailError {
     Closed,
 }
 
-/// The in-memory hot end of the log; clones share it. The apply thread publishes; readers pull by cursor and cost the
-/// publisher nothing but the wake-up.
+/// The newest part of the log, kept in memory and shared by all clones. The apply thread publishes frames, and readers
+/// pull them by cursor. The publisher's only work for readers is to wake them.
 #[derive(Clone)]
 pub struct Tail {
     shared: Arc<Shared>,
@@ -125,8 +125,8 @@ impl Tail {
         self.shared.hot.lock().terms.begin(position, term);
     }
 
-    /// Makes readers before the start of this tail get [`TailError::OtherHistory`]. For a source that has discarded a
-    /// diverged log: it can't know which of the two logs such a reader has read.
+    /// Rejects cursors before the start of this tail with [`TailError::OtherHistory`]. A source calls this after
+    /// discarding a diverged log, because it can't know whether such a cursor refers to the old log or the new one.
     pub fn refuse_earlier(&self) {
         let mut hot = self.shared.hot.lock();
         let begin = hot.begin.0;
@@ -138,7 +138,7 @@ impl Tail {
     /// Does nothing after [`Tail::close`].
     ///
     /// # Panics
-    /// If a position does not increase or a revision decreases, because readers would miss the frame's contents.
+    /// Panics if a position does not increase or a revision decreases, because readers would miss the frame's contents.
     pub fn publish(&self, frames: Vec<Arc<Frame>>) {
         self.append(frames, false);
     }
@@ -147,7 +147,7 @@ impl Tail {
     /// repeat the newest position with a newer revision.
     ///
     /// # Panics
-    /// If a position or a revision decreases.
+    /// Panics if a position or a revision decreases.
     pub fn pass_on(&self, frames: Vec<Arc<Frame>>) {
         self.append(frames, true);
     }
@@ -247,7 +247,7 @@ impl Tail {
     /// reader before `start` gets [`TailError::Behind`]. Does nothing after [`Tail::close`].
     ///
     /// # Panics
-    /// If `start` is before the current end.
+    /// Panics if `start` is before the current end.
     pub fn restart(&self, start: Cursor, facts: &[Fact]) {
         self.restart_knowing(start, facts, &[]);
     }
@@ -256,7 +256,7 @@ impl Tail {
     /// first position, in order. If it is empty, the known terms are kept.
     ///
     /// # Panics
-    /// If `start` is before the current end.
+    /// Panics if `start` is before the current end.
     pub fn restart_knowing(&self, start: Cursor, facts: &[Fact], begun: &[(Position, Term)]) {
         let mut hot = self.shared.hot.lock();
         if hot.closed {
@@ -389,8 +389,9 @@ fn place(cursor: Cursor) -> Place {
     (cursor.position, cursor.revision)
 }
 
-/// Returns the part of `frame` that is new to a reader at `cursor`. The two can overlap: a reader or frame that comes
-/// from a log read has more revisions than its position implies. Only the last frame of a log read carries facts.
+/// Returns the part of `frame` that is new to a reader at `cursor`. The reader may already have some of the events,
+/// because a read from the log can advance the revision without advancing the position. Only the last frame of a log
+/// read carries facts.
 fn behind(frame: &Arc<Frame>, cursor: Cursor) -> Arc<Frame> {
     let Cursor { revision, position, .. } = cursor;
     let is_new = frame.events.first().is_none_or(|event| event.revision() > revision);

@@ -1,5 +1,5 @@
-//! The terms of a history's entries, as far as a source knows them. They are enough to detect a reader of a diverged
-//! log: one that the members lost when their disks were rolled back.
+//! The raft terms of a history's entries, as far as a source knows them. The terms reveal whether a reader has followed
+//! a diverged log, meaning entries that the members lost when their disks were rolled back.
 //!
 //! No term is used twice, so two logs are equal up to a position if they have the same term there. Terms never decrease
 //! along a log, so a known term at one position also bounds the terms before and after it. A term of 0 means unknown

@@ -144,7 +144,7 @@ impl<V: Clone> CountedTree<V> {
     /// value to insert (if the key is new) and the entry's new live flag.
     ///
     /// # Panics
-    /// When `change` gets `None` and returns no value.
+    /// Panics if `change` gets `None` and returns no value.
     pub fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&mut V>) -> (Option<V>, bool)) {
         let mut change = Some(change);
         let mut once = |old: Option<&mut V>| change.take().expect("a key has one place")(old);

@@ -1,9 +1,9 @@
 //! Reads the whole store as of one revision, in revision order, for a backup.
 //!
-//! Base is ordered by key and a backup by revision, so base is sorted first, using bounded memory and a spill file
-//! ([`Sorted`]). The log above the fold point is already in order and is read in place. A hold, taken between two
-//! folds, pauses folding so that neither changes. If folding resumes because the hold has expired, the reader gets an
-//! error, never an incomplete backup.
+//! The `base` column family is ordered by key, but a backup is ordered by revision. So `base` is sorted first, using
+//! bounded memory and a spill file ([`Sorted`]). The log above the fold point is already in order and is read in place.
+//! To keep these rows from changing, the backup pauses folding between two folds. If the pause expires and folding
+//! resumes, the reader gets an error, never an incomplete backup.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -18,7 +18,7 @@ mod sorted;
 
 use sorted::{Merge, Sorted};
 
-/// How long folding stays paused after a backup last renewed its hold.
+/// How long folding stays paused after a backup last extended the pause.
 const HOLD: Duration = Duration::from_secs(120);
 /// Bytes of rows read at a time.
 const PIECE_BYTES: usize = 1 << 20;
@@ -39,7 +39,7 @@ impl Default for BackupConfig {
     }
 }
 
-/// A view of the store at one revision. Only folding pauses while it is read.
+/// A view of the store at one revision. Folding pauses while the view is read; all other work continues.
 pub struct Backup {
     log: EventLog,
     hold: FoldHold,
@@ -49,11 +49,11 @@ pub struct Backup {
 }
 
 impl EventLog {
-    /// Prepares a backup of the current state. Blocks while it reads all of base.
+    /// Prepares a backup of the current state. Blocks while it reads the whole `base` column family.
     ///
     /// # Errors
-    /// The storage failed, a row is corrupt, or there is too little free disk space to sort base. Also fails if another
-    /// member's state replaced this one meanwhile; retry in that case.
+    /// Fails if a storage error occurs, a row is corrupt, or there is too little free disk space to sort the `base`
+    /// rows. Also fails if another member's state replaced this one meanwhile; retry in that case.
     pub fn backup(&self, config: &BackupConfig) -> Result<Backup, CopyError> {
         // A restore tool may count a key's versions, so they must have no gaps.
         let hold = fold::hold_exact(self, HOLD)?;
@@ -105,7 +105,7 @@ impl Backup {
     /// yields the same events.
     ///
     /// # Errors
-    /// The spill file can't be read.
+    /// Fails if the spill file can't be read.
     pub fn events(&self) -> Result<BackupEvents<'_>, StorageError> {
         let next = (self.hold.point().fold_point.next(), 0);
         Ok(BackupEvents { backup: self, base: Some(self.base.merge()?), piece: Vec::new().into_iter(), next })
@@ -115,10 +115,10 @@ impl Backup {
 /// The events of a [`Backup`].
 pub struct BackupEvents<'a> {
     backup: &'a Backup,
-    /// The sorted rows of base. `None` once all have been read.
+    /// The sorted rows of the `base` column family. `None` once all have been read.
     base: Option<Merge<'a>>,
     piece: std::vec::IntoIter<Event>,
-    /// Where the next piece of the log begins.
+    /// Where the next read of the log begins.
     next: (crate::Revision, u32),
 }
 
@@ -126,7 +126,8 @@ impl BackupEvents<'_> {
     /// Returns the next event, or `None` at the end.
     ///
     /// # Errors
-    /// The storage failed, or [`CopyError::Moved`] if the hold expired and folding continued.
+    /// Fails if a storage error occurs. Returns [`CopyError::Moved`] if the backup's pause on folding expired and
+    /// folding continued.
     #[expect(clippy::should_implement_trait, reason = "it fails, and ends when it has failed")]
     pub fn next(&mut self) -> Result<Option<Event>, CopyError> {
         // The log is read last, so it must stay unfolded however long base takes.

@@ -1,7 +1,7 @@
-//! Maintains base and the *head* of each base row: the row without its value. Startup reads heads instead of base, so
-//! its duration depends on the number of keys, not on the size of their values.
+//! Maintains the `base` and `heads` column families. A *head* is a `base` row without its value. Startup reads `heads`
+//! instead of `base`, so startup time depends on the number of keys, not on the size of their values.
 //!
-//! Invariant: base and heads have the same keys, and change in the same batch.
+//! Invariant: `base` and `heads` have the same keys, and change in the same batch.
 
 use rocksdb::WriteBatch;
 
@@ -9,10 +9,10 @@ use super::engine::{Engine, Family};
 use super::{LogState, StorageError, format};
 use crate::{Event, KeyIndex};
 
-/// Approximate batch size for rebuilding heads, in bytes.
+/// Approximate batch size for rebuilding the `heads` column family, in bytes.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Adds a put to base and heads. `row` is the event's stored form.
+/// Adds a put to the `base` and `heads` column families. `row` is the event's stored form.
 pub(super) fn put(engine: &Engine, batch: &mut WriteBatch, event: &Event, row: &[u8]) {
     batch.put_cf(engine.family(Family::Base), event.key(), row);
     batch.put_cf(engine.family(Family::Heads), event.key(), format::encode_head(event, event.value().len()));
@@ -23,7 +23,7 @@ pub(super) fn delete(engine: &Engine, batch: &mut WriteBatch, key: &[u8]) {
     batch.delete_cf(engine.family(Family::Heads), key);
 }
 
-/// Removes all rows of base and heads.
+/// Removes all rows from the `base` and `heads` column families.
 pub(super) fn clear(engine: &Engine, batch: &mut WriteBatch) -> Result<(), StorageError> {
     for family in [Family::Base, Family::Heads] {
         clear_family(engine, batch, family)?;
@@ -39,7 +39,7 @@ fn clear_family(engine: &Engine, batch: &mut WriteBatch, family: Family) -> Resu
     Ok(())
 }
 
-/// Adds all keys of base to the index.
+/// Adds all keys in the `base` column family to the index.
 pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<(), StorageError> {
     // Heads are rebuilt in key order, so after an interrupted rebuild they end before base does.
     if engine.last_key(Family::Heads)? != engine.last_key(Family::Base)? {
@@ -60,7 +60,7 @@ pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> R
     Ok(())
 }
 
-/// Verifies every row of base. A normal startup skips this.
+/// Verifies every row in the `base` column family. A normal startup skips this.
 pub(super) fn check(engine: &Engine) -> Result<(), StorageError> {
     let mut rows = engine.rows(Family::Base, &[], None);
     while let Some((key, row)) = rows.row()? {
@@ -70,7 +70,7 @@ pub(super) fn check(engine: &Engine) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Rebuilds heads from base, for a store that predates heads.
+/// Rebuilds the `heads` column family from `base`, for a store that was created before `heads` existed.
 fn make_heads(engine: &Engine) -> Result<(), StorageError> {
     tracing::info!("rebuilding the key metadata from the stored rows; this happens once");
     let mut batch = WriteBatch::default();

@@ -14,16 +14,16 @@ use super::engine::Family;
 use super::{EventLog, FoldHold, Generation, LogState, StorageError, format};
 use crate::{HistoryId, Revision};
 
-/// Identifies the version of base that a copy is made from.
+/// Identifies the version of the `base` column family that a copy is made from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyPoint {
     /// The source's history.
     pub history: HistoryId,
-    /// Base holds the versions that are live at this revision, except as described at `compacted`. The log starts above
-    /// it.
+    /// The `base` column family holds the versions that are live at this revision, except as described at `compacted`.
+    /// The log starts above this revision.
     pub fold_point: Revision,
-    /// Base may lack versions that were superseded at or below this revision. So a copy that uses rows of this base
-    /// must not end with a lower compacted revision.
+    /// The `base` column family may lack versions that were superseded at or below this revision. So a copy that uses
+    /// its rows must not end with a lower compacted revision.
     pub compacted: Revision,
 }
 
@@ -66,7 +66,7 @@ pub enum CopyError {
 }
 
 impl EventLog {
-    /// Starts a copy and returns a hold on the current fold point. Folding pauses for `lifetime`, which
+    /// Starts a copy and returns a guard that keeps the fold point from moving. Folding pauses for `lifetime`, which
     /// [`FoldHold::renew`] can extend.
     #[must_use]
     pub fn copy_begin(&self, lifetime: Duration) -> FoldHold {
@@ -77,10 +77,10 @@ impl EventLog {
         FoldHold::new(&self.home.holds, point_of(&state), lifetime)
     }
 
-    /// Returns about `bytes_max` bytes of the base rows at `point` that follow the key `after`. Empty at the end.
+    /// Returns about `bytes_max` bytes of `base` rows, starting after the key `after`. Returns no rows at the end.
     ///
     /// # Errors
-    /// [`CopyError::Moved`] if base is no longer at `point`.
+    /// [`CopyError::Moved`] if the `base` column family is no longer the version that `point` identifies.
     pub fn copy_base(
         &self,
         point: CopyPoint,
@@ -139,10 +139,11 @@ impl EventLog {
     }
 
     /// Passes the apply machine's own state, as of one applied position, to `each` in chunks of about `bytes_max`
-    /// bytes. Each chunk comes with the counters at that position. Calls `each` at least once, and stops if it breaks.
+    /// bytes. Each chunk comes with the counters at that position. Calls `each` at least once, and stops if it returns
+    /// `Break`.
     ///
     /// # Errors
-    /// The storage failed or a value is corrupt.
+    /// Fails if a storage error occurs or a value is corrupt.
     pub fn copy_state(
         &self,
         bytes_max: usize,
@@ -184,8 +185,8 @@ pub(super) fn point_of(state: &LogState) -> CopyPoint {
     CopyPoint { history: state.history, fold_point: state.fold_point, compacted: state.compacted }
 }
 
-/// Returns the point that RocksDB is at, to validate rows that were just read. The fold point in memory won't do: it is
-/// updated shortly after a fold's batch.
+/// Reads the current copy point from RocksDB, to validate rows that were just read. The fold point in memory may be
+/// stale, because it is updated only after a fold's batch is written.
 pub(super) fn stored_point(generation: &Generation) -> Result<CopyPoint, StorageError> {
     let fold_point = match generation.engine.get(Family::State, format::FOLD_KEY)? {
         Some(value) => format::decode_fold_point(&format::unsealed(format::FOLD_KEY, value)?)?,

@@ -2,7 +2,7 @@
 //!
 //! `FLUSHED` records what the last flush made durable. RocksDB mistakes a damaged record length in its MANIFEST for the
 //! end of the file, and silently loses later flushes, possibly all of them. The raft log is trimmed by then and can't
-//! replay the data. So a store that opens in an older state than `FLUSHED` records is rejected.
+//! replay the data. So a store is rejected if its state is older than the state recorded in `FLUSHED`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! Folding: moving the log's oldest records into base, after the compaction that made them unreadable.
+//! Folding: moves the log's oldest records into the `base` column family, once a compaction has made them unreadable.
 //!
 //! Invariant: `fold_point < compacted`. Each step first removes unreadable rows from base. Then one batch adds the new
 //! rows, stores the new fold point and deletes the folded records. After a crash, the next step continues from the
@@ -8,12 +8,13 @@
 //! supersedes are unreadable, so the last step removes them from base. Otherwise, values deleted exactly at the
 //! compacted revision would take up space until the next compaction.
 //!
-//! A put is not written to base if a later event at or below the compacted revision supersedes it. A key that is put 30
-//! times between two compactions, like a Kubernetes Lease, thus costs one row. Between two steps, base may therefore
-//! lack such a version, or hold an even older one, while the superseding event is still in the log. This is safe: no
-//! read at or above the compacted revision needs that version, and a copy never ends below the compacted revision of
-//! the source of its base ([`super::CopyPoint`]). Backups are read by other tools, so they are taken at a point where
-//! no key has a gap in its versions ([`hold_exact`]).
+//! A put is not written to `base` if a later event at or below the compacted revision supersedes it. A key that is put
+//! 30 times between two compactions, like a Kubernetes Lease, thus costs one row. Between two steps, `base` may
+//! therefore lack such a version, or hold an even older one, while the superseding event is still in the log.
+//!
+//! This is safe: no read at or above the compacted revision needs that version, and a finished copy of the state is
+//! compacted at least as far as the member that supplied its `base` rows ([`super::CopyPoint`]). Backups are read by
+//! other tools, so they are taken at a point where no key has a gap in its versions ([`hold_exact`]).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,7 +67,7 @@ pub(super) fn step(log: &Generation, holds: &Holds, events_max: usize) -> Result
     Ok(if is_done { FoldProgress::Done } else { FoldProgress::More })
 }
 
-/// Moves records into base, and returns how many events they had and the new fold point.
+/// Moves records into the `base` column family. Returns the number of events in those records, and the new fold point.
 fn fold(
     log: &Generation,
     state: &LogState,
@@ -111,7 +112,7 @@ fn fold(
     Ok((folded, reached))
 }
 
-/// Removes the base rows that the record at the compacted revision supersedes.
+/// Removes the `base` rows that are superseded by the record at the compacted revision.
 fn clear_superseded(log: &Generation, state: &LogState, removals: &mut Removals<'_>) -> Result<(), StorageError> {
     if state.fold_point >= state.compacted {
         // In a restored store, that record is itself in base.
@@ -150,8 +151,8 @@ impl Removals<'_> {
     }
 }
 
-/// Folds all compacted events, for a caller that needs the space now. Stops early if a copy of the state is reading
-/// base.
+/// Folds all compacted events, for a caller that needs the space now. Stops early if the `base` column family is being
+/// copied.
 pub(super) fn all(log: &EventLog) -> Result<(), StorageError> {
     loop {
         // Let flushes and merges keep up, or writers would stall.
@@ -166,8 +167,8 @@ pub(super) fn all(log: &EventLog) -> Result<(), StorageError> {
     }
 }
 
-/// Folds until no key has a gap in its versions across base and log, then takes a hold. Waits if another hold, taken
-/// between two steps, blocks the remaining steps.
+/// Folds until no key has a gap in its versions across `base` and `log`, then returns a hold that pauses folding. If
+/// another caller pauses folding between two steps, waits for that pause to end.
 pub(super) fn hold_exact(log: &EventLog, lifetime: Duration) -> Result<FoldHold, StorageError> {
     loop {
         let current = log.current();

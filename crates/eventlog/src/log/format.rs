@@ -123,7 +123,7 @@ pub(super) fn encode_head(event: &Event, value_bytes: usize) -> Vec<u8> {
     sealed(event.key(), head)
 }
 
-/// Decodes a head into the put without its value, and the value's length.
+/// Decodes a `heads` row. Returns the put without its value, and the value's length.
 pub(super) fn decode_head(key: &[u8], head: &[u8]) -> Result<(Event, usize), StorageError> {
     let read = || {
         let numbers: [[u8; 8]; 6] = numbers(body(key, head)?)?;

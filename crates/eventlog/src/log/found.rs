@@ -1,7 +1,8 @@
 //! Builds a new store from a backup.
 //!
-//! Events are added in revision order. Events up to the fold point go into base. Later events go into the log, where no
-//! revision may be missing. The history ID is 0 until the cell that starts on this store chooses one.
+//! Events are added in revision order. Events up to the fold point go into the `base` column family. Later events go
+//! into `log`, where no revision may be missing. The history ID is 0 until the cell that starts on this store chooses
+//! one.
 //!
 //! The store is marked as installed at [`POSITION`], and the first startup resets the empty raft log to that position.
 //! A member that joins later then copies the state, instead of replaying the raft log from its first entry.
@@ -54,7 +55,7 @@ impl Founder {
     /// added first.
     ///
     /// # Errors
-    /// The directory already exists or can't be written.
+    /// Fails if the directory already exists or can't be written.
     pub fn new(path: &Path, fold_point: Revision) -> Result<Self, StorageError> {
         if path.exists() {
             return Err(StorageError::Engine(format!("{}: exists already", path.display())));
@@ -73,7 +74,8 @@ impl Founder {
     /// Adds a put.
     ///
     /// # Errors
-    /// The storage failed, the event is out of order, or it is above the fold point and leaves a gap in the log.
+    /// Fails if a storage error occurs, the event is out of order, or it is above the fold point and leaves a gap in
+    /// the log.
     pub fn put(&mut self, revision: Revision, sub: u32, put: &RestoredPut<'_>) -> Result<(), StorageError> {
         let envelope = Envelope {
             kind: EventKind::Put,
@@ -99,7 +101,7 @@ impl Founder {
     /// passed the startup checks.
     ///
     /// # Errors
-    /// The storage failed, or the revisions don't match the events.
+    /// Fails if a storage error occurs, or if the revisions don't match the events.
     pub fn finish(
         mut self,
         revision: Revision,

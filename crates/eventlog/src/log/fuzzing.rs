@@ -1,5 +1,5 @@
-//! Checks that must hold for the small decoders here, whatever bytes they are given. The fuzz targets call them, and so do
-//! the tests that replay earlier findings.
+//! Property checks for the event log's small decoders, which must pass for any input. Called by the fuzz targets, and
+//! by the tests that replay earlier findings.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::{Position, Revision};
 /// `true` if the input was valid.
 ///
 /// # Panics
-/// If a decoded value doesn't survive a round trip.
+/// Panics if a decoded value doesn't survive a round trip.
 #[must_use]
 pub fn state_values(data: &[u8]) -> bool {
     let Some((&kind, rest)) = data.split_first() else { return false };

@@ -1,4 +1,4 @@
-//! One open directory of the state.
+//! A generation: one open directory of a member's stored state.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ pub(crate) struct Generation {
     pub(super) state: Mutex<LogState>,
     /// The key index's tree; see the documentation of `log.rs`.
     pub(super) tree: SharedTree,
-    /// Held during a fold step, so that the fold point has one writer. The value is the last step's target. Once the
-    /// fold point reaches it, no key has a gap in its versions across base and log.
+    /// Locked during a fold step, so that the fold point has one writer. Contains the last step's target revision. Once
+    /// the fold point reaches that revision, no key has a gap in its versions across `base` and `log`.
     pub(super) folding: Mutex<Revision>,
     /// The compacted revision at which unreadable rows were last removed from base; see [`Generation::cleared`].
     pub(super) cleared: AtomicI64,
@@ -43,8 +43,9 @@ impl Generation {
         *self.state.lock()
     }
 
-    /// Base may lack versions that were superseded at or below this revision, and holds none of them once the fold is
-    /// done. 0 (unknown) after startup.
+    /// Returns the compacted revision at which the `base` column family was last cleaned up, or 0 (unknown) after
+    /// startup. Versions superseded at or below this revision may already be missing from `base`, and are all gone once
+    /// folding is done.
     pub(super) fn cleared(&self) -> Revision {
         Revision(self.cleared.load(Ordering::SeqCst))
     }

@@ -6,11 +6,12 @@
 //! a crash after it leaves the new state.
 //!
 //! A name doesn't prove that a directory is ours: an operator may have run `cp -r state state.1`. So an unfinished copy
-//! and a replaced state contain an empty file, `DISPOSABLE-` followed by the directory's name, and only such directories
-//! are reused or removed. The current state has no such file, and it doesn't match in a copy under another name.
+//! and a replaced state contain an empty file, `DISPOSABLE-` followed by the directory's name, and only such
+//! directories are reused or removed. The current state has no such file. If an operator copies a disposable directory,
+//! the file's name won't match the new directory's name.
 //!
-//! At the switch, the file also records the position of the installed state, since the raft log still ends below it. A
-//! startup that finds this note may reset the raft log to that position.
+//! At the switch, `state.generation` also records the position of the installed state, since the raft log still ends
+//! below that position. A startup that finds this note may reset the raft log to that position.
 //! [`EventLog::installed_settled`](super::EventLog::installed_settled) removes the note.
 
 use std::ffi::OsStr;
@@ -50,7 +51,7 @@ pub(super) struct Marker {
 pub(super) struct Home {
     /// The caller's configuration. Its path points to generation 0.
     pub(super) config: EventLogConfig,
-    /// The marker on disk. Locked while the file is replaced.
+    /// The contents of `state.generation`. Locked while the file is replaced.
     pub(super) marker: Mutex<Marker>,
     pub(super) holds: Arc<Holds>,
     /// Set while a [`super::Staging`] or the resulting `Staged` exists.
@@ -108,7 +109,7 @@ pub(super) fn parent_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Reads the marker and checks that the directory it names exists.
+/// Reads `state.generation` and checks that the directory it names exists.
 pub(super) fn read(path: &Path) -> Result<Marker, StorageError> {
     let file = with_suffix(path, MARKER_SUFFIX);
     let found = files::read_if_there(&file)?;
@@ -127,7 +128,7 @@ pub(super) fn read(path: &Path) -> Result<Marker, StorageError> {
     Ok(marker)
 }
 
-/// Replaces the marker. On return, the marker and the generation's directory entry are durable.
+/// Replaces `state.generation`. On return, the file and the generation's directory entry are durable.
 pub(super) fn write(path: &Path, marker: &Marker) -> Result<(), StorageError> {
     let file = with_suffix(path, MARKER_SUFFIX);
     let name = file.file_name().and_then(OsStr::to_str);
@@ -178,13 +179,14 @@ pub(super) fn mark_disposable(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Removes the mark from the current generation, so that an operator's copies don't inherit it.
+/// Removes the `DISPOSABLE-` file from the current generation, so that an operator's copies don't inherit it.
 pub(super) fn unmark(directory: &Path) {
     // The current generation is never removed, even if it stays marked. The next startup retries.
     fs::remove_file(mark_of(directory)).ok();
 }
 
-/// Removes a directory if it is marked. The mark goes last, so that an interrupted removal can be resumed.
+/// Removes a directory if it has a matching `DISPOSABLE-` file. That file is deleted last, so that an interrupted
+/// removal can be resumed.
 pub(super) fn remove_if_disposable(directory: &Path) -> io::Result<()> {
     if !is_disposable(directory) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Pauses folding while a copy reads base.
+//! Pauses folding while the `base` column family is being copied. Each request for a pause is called a *hold*.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ struct Held {
 }
 
 impl Holds {
-    /// Whether a hold is in force now.
+    /// Whether any hold is currently pausing folding.
     pub(super) fn is_held(&self) -> bool {
         self.held.lock().is_held(Instant::now())
     }
@@ -64,13 +64,13 @@ impl FoldHold {
         Self { holds: Arc::clone(holds), id, point, lingers: false }
     }
 
-    /// The point that base was at when the hold was taken.
+    /// Identifies the version of the `base` column family at the time folding was paused.
     #[must_use]
     pub fn point(&self) -> CopyPoint {
         self.point
     }
 
-    /// Drops the handle but keeps the hold in force until it expires.
+    /// Drops the handle, but keeps folding paused until the hold expires.
     pub fn linger(mut self) {
         self.lingers = true;
     }

@@ -1,8 +1,8 @@
 //! The live keys in key order, for a transfer.
 //!
-//! A chunk is read at `at`, the newest revision when the read began. `at >= B`, the transfer's start revision. A key is
-//! omitted if its version at `at` was superseded, compacted and folded away meanwhile. The superseding event is above
-//! B, so the reader gets it from the tail.
+//! A chunk is read at `at`, the newest revision when the read began, which is never below the transfer's start
+//! revision. A key is omitted if its version at `at` was superseded, compacted and folded away meanwhile. The
+//! superseding event is newer than the start revision, so the reader gets it from the tail.
 
 use std::sync::Arc;
 
@@ -82,14 +82,14 @@ pub(super) fn read_at(log: &Generation, query: &StateQuery) -> Result<StateChunk
 /// Reads the rows for keys that are requested in ascending order.
 struct Lookup<'a> {
     log: &'a Generation,
-    /// Events up to this revision are in base, or superseded.
+    /// Events up to this revision are either in the `base` column family or superseded.
     fold_point: Revision,
     /// Whether base is scanned sequentially, which is much cheaper than point lookups. Reads of a few keys may be
     /// repeated, so they use point lookups, which fill the block cache.
     scans_base: bool,
-    /// Iterator over base, opened on first use.
+    /// Iterator over the `base` column family, opened on first use.
     base: Option<Rows<'a>>,
-    /// Iterator over heads, opened on first use. For puts whose value isn't needed.
+    /// Iterator over the `heads` column family, opened on first use. Serves puts whose value isn't needed.
     heads: Option<Rows<'a>>,
     unread_bytes_min: Option<usize>,
 }

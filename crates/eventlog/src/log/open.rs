@@ -1,4 +1,5 @@
-//! Opens the log: checks the format, reads the counters, and builds the index from heads and log.
+//! Opens the log: checks the format, reads the counters, and builds the key index from the `heads` and `log` column
+//! families.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;

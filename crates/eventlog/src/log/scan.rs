@@ -24,7 +24,7 @@ impl<'a> Scan<'a> {
     /// The next event.
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or missing.
+    /// Fails if a storage error occurs, or if a row is corrupt or missing.
     pub(crate) fn next_event(&mut self) -> Result<Option<Event>, StorageError> {
         let Some(((revision, sub), row)) = self.next_row()? else { return Ok(None) };
         format::read_log_row(revision, sub, row).map(Some)

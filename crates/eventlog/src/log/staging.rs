@@ -35,7 +35,8 @@ pub enum CopyStep {
 }
 
 impl CopyStep {
-    /// Whether a copy based at `own` can continue with this step from a source whose base is at `source`.
+    /// Whether a copy can resume at this step from a given source. `own` identifies the version of `base` copied so
+    /// far, and `source` the version that the source has.
     #[must_use]
     pub fn goes_on_at(&self, own: CopyPoint, source: CopyPoint) -> bool {
         own.history == source.history
@@ -66,7 +67,7 @@ pub struct Staging {
     config: EventLogConfig,
     number: u64,
     progress: Progress,
-    /// The counters that belong to the most recently added rows of the apply machine.
+    /// The counters that go with the most recently added rows of the apply machine's state.
     state: Option<LogState>,
     claim: Claim,
 }
@@ -93,7 +94,7 @@ impl EventLog {
     /// it can't be read.
     ///
     /// # Errors
-    /// The storage failed, or another copy is under way.
+    /// Fails if a storage error occurs, or if another copy is under way.
     pub fn staging(&self) -> Result<Staging, StorageError> {
         let (claim, number) = self.claim_next()?;
         let config = generations::config_of(&self.home.config, number);
@@ -111,7 +112,7 @@ impl EventLog {
     /// Removes an interrupted copy that the member no longer needs.
     ///
     /// # Errors
-    /// The storage failed, or the copy is still under way.
+    /// Fails if a storage error occurs, or if the copy is still under way.
     pub fn discard_staging(&self) -> Result<(), StorageError> {
         let (_claim, number) = self.claim_next()?;
         remove(&generations::config_of(&self.home.config, number))
@@ -127,16 +128,16 @@ impl EventLog {
         Ok((claim, generations::next_number(&self.home.config.path, current)?))
     }
 
-    /// Switches to a copy. On return, the switch and the note that [`EventLog::installed`] reports are durable. Every
-    /// clone of this handle then sees the new state; reads in progress finish on the old one. Must be called by the
-    /// apply thread, and returns its new index.
+    /// Makes a staged copy the current state, and returns the new key index. Must be called by the apply thread. On
+    /// return, both the switch and the position reported by [`EventLog::installed`] are durable. Every clone of this
+    /// handle then sees the new state; reads in progress finish on the old one.
     ///
     /// # Errors
-    /// The switch could not be written. The member must stop, since it can't know which state the next startup will
-    /// find.
+    /// Fails if the switch can't be written to disk. The member must then stop, since it can't know which state the
+    /// next startup will find.
     ///
     /// # Panics
-    /// If the copy belongs to another history or would decrease a counter.
+    /// Panics if the copy belongs to another history or would decrease a counter.
     pub fn replace(&self, staged: Staged) -> Result<KeyIndex, StorageError> {
         let Staged { generation, index, number, claim } = staged;
         let (before, after) = (self.state(), generation.state());
@@ -173,11 +174,11 @@ impl EventLog {
         self.home.marker.lock().installed
     }
 
-    /// Call this once the raft log is durably reset to [`EventLog::installed`]. From then on, a raft log that ends
-    /// below the state is an error again.
+    /// Call this once the raft log is durably reset to [`EventLog::installed`]. From then on, it is again an error for
+    /// the raft log to end before the state's applied position.
     ///
     /// # Errors
-    /// The storage failed.
+    /// Fails if a storage error occurs.
     pub fn installed_settled(&self) -> Result<(), StorageError> {
         let mut marker = self.home.marker.lock();
         if marker.installed.is_some() {
@@ -190,11 +191,11 @@ impl EventLog {
 }
 
 impl Staging {
-    /// Returns the next step for a source whose base is at `point`. The copy starts over if that source can't continue
-    /// from the rows copied so far.
+    /// Returns the next step of the copy, given that `point` identifies the source's version of `base`. The copy starts
+    /// over if that source can't continue from the rows copied so far.
     ///
     /// # Errors
-    /// The storage failed.
+    /// Fails if a storage error occurs.
     pub fn begin(&mut self, point: CopyPoint) -> Result<CopyStep, StorageError> {
         if !self.next_step().goes_on_at(self.point(), point) {
             self.start_over(point)?;
@@ -207,7 +208,7 @@ impl Staging {
         Ok(self.next_step())
     }
 
-    /// Returns the next step with the same source.
+    /// Returns the next step of the copy, assuming that the source hasn't changed.
     #[must_use]
     pub fn next_step(&self) -> CopyStep {
         let Progress { point, base_last, base_done, log_last, complete } = &self.progress;
@@ -220,7 +221,7 @@ impl Staging {
         }
     }
 
-    /// The point that the copied base is at.
+    /// Identifies the version of the `base` column family that is being copied.
     #[must_use]
     pub fn point(&self) -> CopyPoint {
         self.progress.point
@@ -235,7 +236,8 @@ impl Staging {
     /// Adds base rows, in key order. Set `is_end` on the last call.
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or out of place. The error names the row, and nothing is added.
+    /// Fails if a storage error occurs, or if a row is corrupt or out of place. The error names the row, and nothing is
+    /// added.
     pub fn add_base(&mut self, rows: &[Bytes], is_end: bool) -> Result<(), StorageError> {
         let mut progress = self.progress.clone();
         let mut batch = WriteBatch::default();
@@ -260,7 +262,8 @@ impl Staging {
     /// Adds log rows, in order. `rows` and `complete` come from [`EventLog::copy_log`].
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or out of place. The error names the row, and nothing is added.
+    /// Fails if a storage error occurs, or if a row is corrupt or out of place. The error names the row, and nothing is
+    /// added.
     pub fn add_log(&mut self, rows: &[Bytes], complete: Revision) -> Result<(), StorageError> {
         let CopyStep::Log { after } = self.next_step() else {
             return Err(StorageError::Inconsistent("log rows are copied before base is whole".into()));
@@ -295,7 +298,7 @@ impl Staging {
     /// Prepares to receive the apply machine's own state as of `state`. Discards any state rows added earlier.
     ///
     /// # Errors
-    /// The storage failed, or `state` is incompatible with this copy.
+    /// Fails if a storage error occurs, or if `state` is incompatible with this copy.
     pub fn begin_state(&mut self, state: LogState) -> Result<(), StorageError> {
         let point = self.progress.point;
         let fits =
@@ -313,8 +316,8 @@ impl Staging {
     /// Adds rows of the apply machine's own state.
     ///
     /// # Errors
-    /// The storage failed, or a row is corrupt or doesn't belong to the apply machine. The error names the row, and
-    /// nothing is added.
+    /// Fails if a storage error occurs, or if a row is corrupt or doesn't belong to the apply machine. The error names
+    /// the row, and nothing is added.
     pub fn add_state(&mut self, rows: &[StateRow]) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
         for StateRow { key, value } in rows {
@@ -328,11 +331,11 @@ impl Staging {
         self.write(batch, self.progress.clone())
     }
 
-    /// Finishes the copy at the state that was added. Drops the events above its revision, makes everything durable,
-    /// and opens the copy with the startup checks. Reads the whole copy.
+    /// Finishes the copy at the revision of the most recently added state. Drops all later events, makes everything
+    /// durable, and opens the copy with the startup checks. Reads the whole copy.
     ///
     /// # Errors
-    /// The storage failed, or the copy is incomplete. A copy that can't be opened is discarded.
+    /// Fails if a storage error occurs, or if the copy is incomplete. A copy that can't be opened is discarded.
     pub fn finish(self) -> Result<Staged, StorageError> {
         let Some(state) = self.state.filter(|state| self.progress.base_done && self.complete() >= state.revision)
         else {

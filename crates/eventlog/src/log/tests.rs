@@ -141,7 +141,7 @@ pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
     assert_eq!(value, (state.applied.0 > 0).then(|| state.revision.to_string()), "state belongs to the numbers");
 }
 
-/// Checks that every base row has a matching head.
+/// Checks that every row in `base` has a matching row in `heads`.
 fn check_heads(log: &EventLog) {
     let current = log.current();
     let (mut base, mut heads) =
@@ -300,7 +300,7 @@ fn a_version_that_is_superseded_below_the_compacted_revision_is_never_written_to
     check(&writer.log, &writer.index, &writer);
 }
 
-/// Simulates a store that predates heads, or an interrupted rebuild of the heads.
+/// Simulates a store that predates the `heads` column family, or an interrupted rebuild of `heads`.
 #[test]
 fn missing_heads_are_rebuilt() {
     let dir = tempfile::tempdir().unwrap();

@@ -16,11 +16,11 @@ use crate::watch::group::{KeyView, Kind, SharedGroup};
 const PREFIXES_MAX: usize = 16;
 /// Maximum number of prefixes tracked. At this limit, the half with the fewest watchers is dropped.
 const COUNTED_MAX: usize = 1024;
-/// Longer prefixes are counted by their first bytes.
+/// Longer prefixes are truncated to this many bytes before they are counted.
 const PREFIX_BYTES_MAX: usize = 256;
-/// Groups copied per hold of the registry's lock, which takes tens of microseconds.
+/// Number of groups copied each time the registry is locked. Copying them takes tens of microseconds.
 const PART_GROUPS: usize = 4096;
-/// The pause between two parts. With it, a million groups cost 1% of a CPU.
+/// The pause between two batches of groups. It keeps the cost of counting a million groups to 1% of a CPU.
 const PART_PAUSE: Duration = Duration::from_millis(100);
 /// The pause between two counts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ impl Census {
     }
 }
 
-/// Counts by prefix, bounded.
+/// Watcher counts for a limited number of prefixes.
 #[derive(Debug, Default)]
 struct Counts {
     by_prefix: BTreeMap<Box<[u8]>, u64>,

@@ -1,4 +1,4 @@
-//! The load in the form of the first release, kept for code that uses this crate. The server uses [`NodeLoad`].
+//! The load report types of the first release, kept for code that uses this crate. The server uses [`NodeLoad`].
 #![expect(missing_docs, reason = "`NodeLoad`, `SlowStream` and `Lag` document the fields")]
 
 use std::net::SocketAddr;

@@ -46,8 +46,8 @@ impl ListMemory {
     /// Reserves `bytes` more for a list.
     ///
     /// # Errors
-    /// [`ReadError::TooManyRequests`] if other responses hold too much. The only response in progress may have any
-    /// size.
+    /// [`ReadError::TooManyRequests`] if other responses hold too much memory. If no other response holds any, there is
+    /// no size limit.
     pub(crate) fn grow(&self, permit: &mut ListPermit, bytes: usize) -> Result<(), ReadError> {
         permit.uncounted += bytes;
         if permit.bytes == 0 && permit.uncounted <= SMALL_BYTES_MAX {

@@ -65,7 +65,8 @@ pub struct ListStream {
     query: ListQuery,
     at: Revision,
     header_revision: Revision,
-    /// The [`crate::ReadSnapshot::past`] that these revisions belong to.
+    /// The value of [`crate::ReadSnapshot::past`] when the list started. The list's revisions are valid only while that
+    /// value is unchanged.
     past: u64,
     /// The last key visited.
     after: Option<Bytes>,

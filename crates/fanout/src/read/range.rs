@@ -17,18 +17,18 @@ use crate::{RangeAnswer, RangeQuery, ReadError, SortBy};
 
 /// Reads of up to about this many keys run inline. Larger reads run on a blocking thread.
 pub(crate) const INLINE_KEYS_MAX: usize = 2000;
-/// How long a read of the newest revision retries if compactions keep overtaking it.
+/// How long a read of the newest revision retries if its chosen revision keeps being compacted.
 const OVERTAKEN_MAX: Duration = Duration::from_secs(5);
-/// Delay between retries of a read that a compaction has overtaken.
+/// Delay before retrying a read whose chosen revision was compacted meanwhile.
 const OVERTAKEN_PAUSE: Duration = Duration::from_millis(1);
 /// Requests with a lower limit are treated as small reads, not as pages of a list.
 const PAGE_KEYS_MIN: usize = 100;
-/// Bytes in one step of a read below the window.
+/// Bytes fetched per step when reading a revision that is older than the in-memory window.
 const STATE_BYTES_MAX: usize = 1 << 20;
 /// Approximate memory overhead per event in a response. In a keys-only read, roughly the bytes sent besides the key.
 pub(crate) const ENTRY_BYTES: usize = 40;
 
-/// A read whose root and revision have been chosen.
+/// A read whose snapshot and revision have been chosen.
 pub(crate) struct Plan {
     query: RangeQuery,
     /// Bytes held by the other lists of the same response.
@@ -47,7 +47,7 @@ struct Found {
 }
 
 impl Plan {
-    /// Plans a read on the newest root. `beside` is the bytes held by other lists of the same response.
+    /// Plans a read on the newest snapshot. `beside` is the number of bytes held by other lists of the same response.
     pub(crate) fn new(hub: &Hub, query: RangeQuery, beside: usize) -> Result<Self, ReadError> {
         let published = hub.published.load_full();
         let now = published.revision();

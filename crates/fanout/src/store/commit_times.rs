@@ -44,8 +44,8 @@ impl CommitTimes {
     }
 }
 
-/// Thins the samples to a spacing of 1/64 of their age. That leaves about 64 per factor of e in age, so 2,048 always
-/// suffice.
+/// Thins the samples so that the gap between neighbours is about 1/64 of their age. The number of samples then grows
+/// only logarithmically with age (about 64 per factor of e), so 2,048 always suffice.
 fn thin(moments: &mut VecDeque<(Revision, Instant)>, now: Instant) {
     let mut thinned: VecDeque<(Revision, Instant)> = VecDeque::with_capacity(MOMENTS_MAX);
     for (index, moment) in moments.iter().enumerate() {

@@ -53,7 +53,8 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    /// Ends the piece before `at`, whose previous value isn't in memory. Returns `None` if the read made no progress.
+    /// Ends the chunk before the event at `at`, whose previous value isn't in memory. Returns `None` if the read made
+    /// no progress.
     fn up_to(self, at: HistoryPoint, query: &WindowQuery<'_>) -> Option<Self> {
         (at > query.from).then_some(Self { next: Some(at), ..self })
     }
@@ -148,9 +149,9 @@ impl Window {
     }
 
     /// Looks up the versions of the keys in the ranges, sorted by revision. This suits a watcher that resumes after a
-    /// minute and watches few of the keys written since. Returns `None` if scanning all events, or one step's worth, is
-    /// about as cheap. The one-step cap matters when the result spans several pieces: each would collect all remaining
-    /// versions again.
+    /// minute and watches few of the keys written since. Returns `None` if the lookup would cost about as much as
+    /// scanning all events, or as one step of a scan. The second limit matters when the result takes several reads,
+    /// because each read would collect all remaining versions again.
     fn collect(&self, keys: &KeyTree, query: &WindowQuery<'_>) -> Option<Vec<Arc<Version>>> {
         let mut left = self.events_from(query.from.revision).min(SCAN_EVENTS_MAX) / EVENTS_PER_KEY;
         let live: usize = query.ranges.iter().map(|range| keys.count(range)).sum();

@@ -1,8 +1,13 @@
 //! Manages the watchers of one watch stream and decides what to send next.
 //!
-//! This is the synchronous logic of a stream. Requests arrive through [`Delivery::create`] and similar methods. The
-//! transport pulls size-limited *pieces* of output with [`Delivery::next`]. Between pulls, a stream holds only cursors,
-//! a bounded number of responses to requests, and at most one pending piece.
+//! This is the synchronous logic of a stream. Requests arrive through [`Delivery::create`] and similar methods.
+//!
+//! Flow control lives here: output is produced only when the transport pulls a size-limited *piece* of it with
+//! [`Delivery::next`]. `WatchStream::poll_next` stops pulling while the transport is full. Between pulls, a stream
+//! holds only cursors, a bounded number of responses to requests, and at most one pending piece.
+//!
+//! The size of a piece is set by `Hub::chunk_bytes` in `hub.rs`. It is `--stream-chunk-bytes`, or less when streams are
+//! short of memory (`--watch-memory-bytes`).
 //!
 //! Ordering within a stream: responses follow the order of their requests; `created` precedes all events of its
 //! watcher; a partly sent message is finished before anything else; progress R comes after all events up to R and
@@ -55,7 +60,7 @@ const ENDED_MAX: usize = 16 << 10;
 const IDLE_MAX: usize = 16;
 /// Maximum number of scan steps per pull, so that a stream that is far behind doesn't monopolize its thread.
 const STEPS_MAX: usize = 32;
-/// Shared data up to this size is copied into the piece. Larger data is passed by reference.
+/// Shared data up to this size is copied into the output buffer. Larger data is passed by reference.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
 /// The state of one watch ID.
@@ -112,12 +117,12 @@ pub(crate) struct Delivery {
     hub: Arc<Hub>,
     inbox: Arc<Inbox>,
     watchers: Watchers<Watcher>,
-    /// Ids of watchers that compaction has ended: as in etcd they stay in use until the client cancels them.
+    /// IDs of watchers that were ended by a compaction. As in etcd, the IDs stay in use until the client cancels them.
     ended: BTreeSet<i64>,
     next_id: i64,
     answers: VecDeque<Head>,
     ready: VecDeque<i64>,
-    /// Pieces that must go out next, in order.
+    /// Pieces of output that must be sent next, in order.
     under_way: VecDeque<Bytes>,
     message: Option<Message>,
     job: Option<Job>,
@@ -264,7 +269,7 @@ impl Delivery {
         self.answer(head);
     }
 
-    /// Cancels each watcher for whose range `reason` returns a cancel reason.
+    /// Calls `reason` with each watcher's range, and cancels the watcher if a reason is returned.
     pub(crate) fn deny(&mut self, reason: &dyn Fn(&KeyRange) -> Option<String>) {
         let ranges = self.watchers.range_from(i64::MIN).map(|(id, watcher)| (id, watcher.group.key().range()));
         let denied: Vec<_> = ranges.filter_map(|(id, range)| Some((id, reason(&range)?))).collect();
@@ -295,7 +300,7 @@ impl Delivery {
         furthest.or_else(|| self.watchers.values().next()).map(|w| w.group.key().range())
     }
 
-    /// Bytes of the pieces that must go out next.
+    /// Bytes of output that are queued to be sent next.
     pub(crate) fn under_way_bytes(&self) -> usize {
         self.under_way.iter().map(Bytes::len).sum()
     }
@@ -354,7 +359,7 @@ impl Delivery {
         self.progress.close();
     }
 
-    /// The next piece for the client.
+    /// Returns the next piece of output for the client.
     pub(crate) fn next(&mut self, mail: &mut Mail) -> Next {
         if let Some(end) = mail.end.take() {
             if end != StreamEnd::ClientClosed

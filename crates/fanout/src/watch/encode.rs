@@ -1,4 +1,5 @@
-//! Encodes watch responses. Only the head is encoded here; events are already encoded, and are copied or referenced.
+//! Encodes watch responses. Only the *head* (all fields except the events) is encoded here. Events are already encoded,
+//! and are copied or referenced.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tailwater_api::{grpc, wire};
@@ -94,7 +95,8 @@ pub(crate) fn put_event_field(out: &mut BytesMut, event: &Event, prev: Option<&E
     }
 }
 
-/// Like [`put_event_field`], but in parts that share the event's bytes: for events that are larger than a piece.
+/// Like [`put_event_field`], but returns parts that share the event's bytes. Used for events that don't fit in one
+/// piece of stream output.
 pub(crate) fn event_field_parts(event: &Event, prev: Option<&Event>) -> [Bytes; 4] {
     let mut head = BytesMut::new();
     wire::put_bytes_header(&mut head, field::EVENTS, event_len(event, prev));

@@ -265,8 +265,8 @@ impl Group {
         }
     }
 
-    /// Gives a watcher at `next` the events in the shared chunks, up to and including revision `to`, which is published.
-    /// Appends at most `bytes_max` bytes to `slices`, as whole revisions and by reference.
+    /// Collects events from the shared chunks for one watcher, from revision `next` through the published revision
+    /// `to`. Appends at most `bytes_max` bytes to `slices`, as whole revisions and by reference.
     pub(crate) fn take(&self, next: Revision, to: Revision, bytes_max: usize, slices: &mut Vec<Bytes>) -> Take {
         if next > to {
             return Take::Drained;

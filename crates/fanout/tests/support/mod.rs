@@ -21,7 +21,7 @@ use tailwater_model::{
     TailConfig, TailError, Term,
 };
 
-/// A change of one key; no value: a delete.
+/// A key and its new value. `None` deletes the key.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
 
 #[derive(Default)]
@@ -81,15 +81,15 @@ fn frame(state: &mut State, events: Vec<Arc<Event>>, facts: Vec<Fact>) -> Arc<Fr
     Arc::new(Frame { position, term: Term(state.term), revision, events, facts, ..Frame::default() })
 }
 
-/// Everything that was written; the fanout's source.
+/// An in-memory source for the fanout under test. Keeps everything that was written.
 pub struct World {
     pub state: Mutex<State>,
     tail: Tail,
-    /// The next `follow` says that the tail has left the reader behind.
+    /// If set, the next `follow` reports that the reader has fallen behind the tail.
     pub behind: AtomicBool,
-    /// Reads of history that it has answered.
+    /// Number of history reads served.
     pub reads: AtomicUsize,
-    /// Reads of older states that it has answered, and those of them that asked it to count.
+    /// Number of state reads served at older revisions, and how many of them requested a key count.
     pub states: [AtomicUsize; 2],
 }
 
@@ -107,7 +107,7 @@ impl World {
         Arc::new(Self { state: Mutex::new(state), tail, behind, reads, states })
     }
 
-    /// One record; deletes of what is not there are left out. Returns the revision that is reached.
+    /// Commits one record and returns the resulting revision. Deletes of missing keys are skipped.
     pub fn commit(&self, changes: &[Change]) -> i64 {
         let mut state = self.state.lock().unwrap();
         let events = state.change(changes);
@@ -132,20 +132,20 @@ impl World {
         self.publish(&mut state, vec![], vec![fact]);
     }
 
-    /// Gives this term to all later writes.
+    /// Sets the term for all later writes.
     pub fn elect(&self, term: u64) {
         self.state.lock().unwrap().term = term;
         self.tell(vec![]);
     }
 
-    /// Facts without an event.
+    /// Publishes `facts` without any events.
     pub fn tell(&self, facts: Vec<Fact>) {
         let mut state = self.state.lock().unwrap();
         self.publish(&mut state, vec![], facts);
     }
 
-    /// As a member that was far behind and has taken over the state of another: `records` of changes that no tail of
-    /// this source ever held, a compaction, and a tail that goes on behind them.
+    /// Simulates a lagging member that installs another member's state. Applies `records` and a compaction without
+    /// publishing the records to the tail, then restarts the tail after them.
     pub fn jump(&self, records: &[Vec<Change>], compacted: i64) {
         let mut state = self.state.lock().unwrap();
         for changes in records {
@@ -159,7 +159,7 @@ impl World {
         self.tail.restart(Cursor { history: HistoryId(1), revision, position, ..Cursor::default() }, &facts);
     }
 
-    /// Several records that readers of the tail get together.
+    /// Commits several records, which readers of the tail receive together.
     pub fn commit_together(&self, records: &[Vec<Change>]) {
         let mut state = self.state.lock().unwrap();
         let frames = records.iter().map(|changes| {
@@ -177,7 +177,7 @@ impl World {
         self.state.lock().unwrap().revision
     }
 
-    /// Waits until the fanout shows everything.
+    /// Waits until all writes are visible in the fanout.
     pub fn settle(&self, fanout: &Fanout) {
         let position = self.tail.end().position;
         wait_until("the fanout follows", || fanout.snapshot().cursor.position >= position);
@@ -316,7 +316,7 @@ pub fn config() -> FanoutConfig {
     }
 }
 
-/// A fanout on `world` that is ready.
+/// Starts a fanout that follows `world`, and waits until it is ready.
 pub fn start(world: &Arc<World>, config: FanoutConfig) -> Fanout {
     let fanout = Fanout::start(config, world.clone());
     world.settle(&fanout);
@@ -342,17 +342,18 @@ pub struct Watching {
     /// Index of the event after the last one that was received or passed over.
     next: usize,
     pub received: usize,
-    /// Events with a previous version.
+    /// Number of received events that included a previous version.
     pub prevs: usize,
-    /// In the middle of a fragmented revision.
+    /// Whether a fragmented revision has been only partly received.
     fragment: bool,
     pub progress: Option<i64>,
-    /// The client would resume after this revision: of an event, of progress, or before the start.
+    /// The revision after which the client would resume. It comes from the last event or progress response, and is
+    /// initially the revision before the watcher's start.
     told: i64,
     pub compacted: bool,
 }
 
-/// A stream with its checks. `poll` panics when a guarantee is broken.
+/// A client that checks the responses of a watch stream. `poll` panics if a guarantee is broken.
 pub struct Client {
     pub world: Arc<World>,
     pub control: WatchControl,
@@ -361,12 +362,13 @@ pub struct Client {
     pub watchers: BTreeMap<i64, Watching>,
     buffer: Vec<u8>,
     pub progress: Vec<i64>,
-    /// The highest revision that any watcher of the stream was told of, those that are gone included.
+    /// The highest revision reported to any watcher of the stream, including watchers that have ended.
     told: i64,
-    /// Responses that are about no event of a watcher: created, canceled.
+    /// The `created` and `canceled` responses, which carry no events.
     pub answers: Vec<WatchResponse>,
     pub responses: usize,
-    /// The stream ended because what a message had begun with was compacted; resume from the cursors.
+    /// Whether the stream ended because the data of a partly sent message was compacted. Watchers must then resume from
+    /// their cursors.
     pub ended: bool,
 }
 
@@ -393,7 +395,7 @@ impl Client {
         self.control.create(create, None);
     }
 
-    /// Pulls one piece; false when there was none.
+    /// Pulls one piece of output. Returns `false` if none was available.
     pub fn poll(&mut self) -> bool {
         match Pin::new(&mut self.stream).poll_next(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Some(piece)) => self.buffer.extend_from_slice(&piece),
@@ -433,7 +435,7 @@ impl Client {
         }
     }
 
-    /// Pulls for a moment.
+    /// Keeps polling the stream for `time`.
     pub fn poll_for(&mut self, time: Duration) {
         let begin = Instant::now();
         while begin.elapsed() < time {

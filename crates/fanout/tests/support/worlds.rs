@@ -1,4 +1,4 @@
-//! Random worlds: writes, compactions and watchers of all kinds, checked against everything that was written.
+//! Runs random mixes of writes, compactions and watchers, and checks the results against everything that was written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! The parts of a load's JSON form that differ from its fields.
+//! JSON encoding for the parts of a load report that don't map directly to struct fields.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

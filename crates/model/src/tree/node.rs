@@ -44,7 +44,8 @@ pub(super) struct Leaf<V> {
 
 #[derive(Clone)]
 pub(super) struct Branch<V> {
-    /// One fewer than `children`. Stored contiguously, which makes searching and copying cheap.
+    /// The keys that separate the children, one fewer than `children`. Stored contiguously, which makes searching and
+    /// copying cheap.
     separators: Keys,
     pub(super) children: Vec<Child<V>>,
 }

@@ -78,7 +78,7 @@ fn backup_is_a_stable_snapshot_and_pauses_folding() {
     assert_ne!(writer.log.fold_step(1000).unwrap(), FoldProgress::Held);
 }
 
-/// A backup used to fail if sending base took longer than one hold.
+/// A backup used to fail if its pause on folding expired while the `base` rows were being sent.
 #[test]
 fn reading_any_event_renews_the_hold() {
     let directory = tempfile::tempdir().unwrap();

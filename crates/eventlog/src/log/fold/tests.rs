@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 use crate::log::tests::{Writer, check, config, crash_copy};
 
-/// The keys whose values take space in base.
+/// The keys whose values take up space in the `base` column family.
 fn based(log: &EventLog) -> Vec<Bytes> {
     let current = log.current();
     let mut rows = current.engine.rows(Family::Base, &[], None);
@@ -35,8 +35,8 @@ fn a_compaction_at_the_revision_of_a_deletion_frees_the_deleted_values() {
     check(&log, &index, &writer);
 }
 
-/// Earlier releases left these values in base. If they fill the quota, the cluster can't make the write that would free
-/// them.
+/// Earlier releases left deleted values in the `base` column family. If those values fill the quota, the cluster can't
+/// make the write that would free them.
 #[test]
 fn restart_frees_values_that_an_earlier_release_kept() {
     let dir = tempfile::tempdir().unwrap();

@@ -86,8 +86,8 @@ impl Ordered {
     }
 }
 
-/// Extends a checksum by zero bytes, which is a multiplication by a bit matrix. Holds one matrix per power-of-two
-/// length.
+/// Extends a checksum as if a run of zeros were appended to the data, by multiplying it by a bit matrix. Holds one
+/// matrix per power-of-two length.
 struct Zeros([[u32; 32]; 32]);
 
 impl Zeros {

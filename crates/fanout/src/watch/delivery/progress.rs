@@ -16,7 +16,7 @@ use crate::watch::encode::Head;
 /// Watchers are held back immediately if the others are at most this many revisions behind.
 const HELD_REVISIONS_MAX: i64 = 1000;
 
-/// Tracks the highest revision sent to the client, and its progress requests for the whole stream.
+/// Tracks the highest revision sent to the client, and the client's requests for stream-wide progress.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The highest revision reported to the client, whether in an event, as a watcher's start, or as progress.
@@ -24,7 +24,7 @@ pub(super) struct Progress {
     request: Option<Request>,
     /// Requests that arrive while another is pending share one response, at or above the newest request's revision.
     later: Option<Revision>,
-    /// Watchers that are held until the request is answered.
+    /// Watchers that are paused until the pending progress request is answered.
     held: Vec<i64>,
 }
 
@@ -46,10 +46,12 @@ impl Request {
         Self { revision, from: i64::MIN, raised: i64::MAX, holds: false }
     }
 
-    /// Raises the target to `told`. Called when all watchers have reached `revision`, but some are already past it.
+    /// Raises the request's target to `told`, the highest revision reported to the client. Called when all watchers
+    /// have reached `revision`, but some are already past it.
     ///
-    /// A watcher with a long backlog should not stall the others. So they are held back only once the gap is small, or
-    /// when it stops halving each round. This also bounds the response time.
+    /// A watcher with a long backlog should not stall the others. So the watchers that are ahead are paused only if the
+    /// target rises by a small amount, or by more than half of its previous increase, which means that the gap is
+    /// closing too slowly. This also bounds the response time.
     fn raise(&mut self, told: Revision) {
         let raised = told.0 - self.revision.0;
         let holds = self.holds || raised <= HELD_REVISIONS_MAX || raised > self.raised / 2;
@@ -137,7 +139,8 @@ impl Delivery {
         !self.watchers.is_empty() && self.watchers.values().all(|watcher| watcher.has_started(revision))
     }
 
-    /// Answers a progress request once every watcher has everything up to one revision, and none has more.
+    /// Answers a progress request once all watchers have been sent their events up to the same revision, and no later
+    /// events.
     pub(super) fn put_progress(&mut self, published: &Published) {
         while let Some(request) = &mut self.progress.request {
             let revision = request.revision;

@@ -1,5 +1,5 @@
-//! Catch-up: reads past events for one watcher, from the window or from older history. Also sends messages that are
-//! larger than a piece.
+//! Catch-up: reads past events for one watcher, from the window or from older history. Also sends messages that don't
+//! fit in one piece of stream output.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) struct Job {
     slot: Arc<HistorySlot>,
 }
 
-/// The response for a single revision that is too large for one piece.
+/// The response for a single revision that is too large for one piece of stream output.
 pub(super) struct Message {
     pub(super) watch_id: i64,
     group: SharedGroup,
@@ -337,8 +337,8 @@ fn hide_compacted(events: &mut [HistoryEvent], compacted: Revision) {
     }
 }
 
-/// Returns how many events fit into `bytes_max` as whole revisions, their size, and the revision to continue at. That
-/// is the first revision itself if it is too large or was only partly read.
+/// Returns how many events fit into `bytes_max` as whole revisions, their size, and the revision to continue at. If the
+/// first revision is too large or was only partly read, the caller must continue at that same revision.
 fn fit(piece: &Piece, to: Revision, bytes_max: usize) -> (usize, usize, Revision) {
     let end = piece.next.map_or(to.next(), |next| next.revision);
     let (mut fitting, mut bytes, mut sum) = (0, 0, 0);

@@ -1,4 +1,4 @@
-//! The identity of a group, in as few bytes as possible, because each group has one.
+//! The key that identifies a group of watchers. It is kept as small as possible, because every group stores one.
 
 use bytes::Bytes;
 use tailwater_model::KeyRange;

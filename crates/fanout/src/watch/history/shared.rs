@@ -13,7 +13,7 @@ use tailwater_model::{History, HistoryChunk, HistoryError, HistoryEvent, History
 
 /// Bytes of events in one read of the source.
 const READ_BYTES: usize = 1 << 20;
-/// Maximum number of cached pieces, regardless of their size.
+/// Maximum number of cached read results, regardless of their size.
 const PIECES_MAX: usize = 64;
 /// Approximate memory overhead per event.
 const EVENT_OVERHEAD_BYTES: usize = 192;
@@ -82,10 +82,10 @@ fn bytes_of(found: &HistoryEvent) -> usize {
 struct State {
     /// Keys with a read in progress.
     under_way: BTreeSet<Arc<ReadKey>>,
-    /// Cached pieces, oldest first.
+    /// Cached read results, oldest first.
     kept: VecDeque<Arc<Kept>>,
     bytes: usize,
-    /// Whether any piece was used or added since the last [`SharedReads::forget_idle`].
+    /// Whether any cached result was used or added since the last [`SharedReads::forget_idle`].
     used: bool,
 }
 
