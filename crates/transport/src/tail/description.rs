@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tailwater_api::tail as wire;
-use tailwater_model::{Cursor, KeyRange, Member, MemberId, NodeLoad, Position, PrefixLoad, SlowStream, Term};
+use tailwater_model::{Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Term};
 
 use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range_out};
 
@@ -87,6 +87,36 @@ pub struct Description {
     pub first_peer_urls: Vec<String>,
 }
 
+/// Converts a load to the types of module `$to`. The model and the wire use the same names for types and fields.
+macro_rules! convert_load {
+    ($load:expr, $to:ident) => {{
+        let load = $load;
+        let slowest = load.slowest.into_iter().map(|stream| $to::SlowStream {
+            peer: stream.peer,
+            range_start: stream.range_start,
+            range_end: stream.range_end,
+            backlog_revisions: stream.backlog_revisions,
+            held_bytes: stream.held_bytes,
+        });
+        let prefixes =
+            load.prefixes.into_iter().map(|one| $to::PrefixLoad { prefix: one.prefix, watchers: one.watchers });
+        $to::NodeLoad {
+            streams: load.streams,
+            watchers: load.watchers,
+            watchers_behind: load.watchers_behind,
+            held_bytes: load.held_bytes,
+            held_bytes_max: load.held_bytes_max,
+            window_bytes: load.window_bytes,
+            lag_revisions: load.lag_revisions,
+            keys: load.keys,
+            resident_bytes: load.resident_bytes,
+            events: load.events,
+            slowest: slowest.collect(),
+            prefixes: prefixes.collect(),
+        }
+    }};
+}
+
 impl NodeDescription {
     pub(super) fn to_wire(&self) -> wire::Node {
         wire::Node {
@@ -102,7 +132,7 @@ impl NodeDescription {
             version: self.version.clone(),
             cluster_id: self.cluster_id,
             ready: self.ready,
-            load: Some(load_out(&self.load)),
+            load: Some(convert_load!(self.load.clone(), wire)),
             format_level: self.format_level,
         }
     }
@@ -121,59 +151,9 @@ impl NodeDescription {
             version: node.version,
             cluster_id: node.cluster_id,
             ready: node.ready,
-            load: node.load.map(load_in).unwrap_or_default(),
+            load: convert_load!(node.load.unwrap_or_default(), tailwater_model),
             format_level: node.format_level,
         }
-    }
-}
-
-fn load_out(load: &NodeLoad) -> wire::NodeLoad {
-    let slow = |stream: &SlowStream| wire::SlowStream {
-        peer: stream.peer.clone(),
-        range_start: stream.range_start.clone(),
-        range_end: stream.range_end.clone(),
-        backlog_revisions: stream.backlog_revisions,
-        held_bytes: stream.held_bytes,
-    };
-    let prefix = |load: &PrefixLoad| wire::PrefixLoad { prefix: load.prefix.clone(), watchers: load.watchers };
-    wire::NodeLoad {
-        streams: load.streams,
-        watchers: load.watchers,
-        watchers_behind: load.watchers_behind,
-        held_bytes: load.held_bytes,
-        held_bytes_max: load.held_bytes_max,
-        window_bytes: load.window_bytes,
-        lag_revisions: load.lag_revisions,
-        keys: load.keys,
-        resident_bytes: load.resident_bytes,
-        slowest: load.slowest.iter().map(slow).collect(),
-        events: load.events,
-        prefixes: load.prefixes.iter().map(prefix).collect(),
-    }
-}
-
-fn load_in(load: wire::NodeLoad) -> NodeLoad {
-    let slow = |stream: wire::SlowStream| SlowStream {
-        peer: stream.peer,
-        range_start: stream.range_start,
-        range_end: stream.range_end,
-        backlog_revisions: stream.backlog_revisions,
-        held_bytes: stream.held_bytes,
-    };
-    let prefix = |load: wire::PrefixLoad| PrefixLoad { prefix: load.prefix, watchers: load.watchers };
-    NodeLoad {
-        streams: load.streams,
-        watchers: load.watchers,
-        watchers_behind: load.watchers_behind,
-        held_bytes: load.held_bytes,
-        held_bytes_max: load.held_bytes_max,
-        window_bytes: load.window_bytes,
-        lag_revisions: load.lag_revisions,
-        keys: load.keys,
-        resident_bytes: load.resident_bytes,
-        slowest: load.slowest.into_iter().map(slow).collect(),
-        events: load.events,
-        prefixes: load.prefixes.into_iter().map(prefix).collect(),
     }
 }
 
@@ -239,7 +219,7 @@ impl Description {
 
 #[cfg(test)]
 mod tests {
-    use tailwater_model::{HistoryId, Revision};
+    use tailwater_model::{HistoryId, PrefixLoad, Revision, SlowStream};
 
     use super::*;
 
