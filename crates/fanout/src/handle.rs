@@ -185,6 +185,12 @@ impl Fanout {
         Ok(permit)
     }
 
+    /// Returns the memory limit for large lists, in bytes.
+    #[must_use]
+    pub fn list_memory_bytes_max(&self) -> usize {
+        self.hub.config.list_memory_bytes_max
+    }
+
     /// Like [`Fanout::range`], but on this thread, even if it has to read storage.
     ///
     /// # Errors

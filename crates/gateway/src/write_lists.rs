@@ -59,7 +59,7 @@ impl Gateway {
     ///
     /// # Errors
     /// Fails if the caller isn't authorized for the command, other responses hold too much memory, or the lists exceed
-    /// gRPC's message size limit.
+    /// gRPC's message size limit. A txn also fails if its own lists exceed `--list-memory-bytes`.
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
         let mut lists = WriteLists::default();
         let has_lists = match command {
@@ -80,6 +80,13 @@ impl Gateway {
         let permit = self.fanout().reserve_list(lists.loose_bytes, lists.bytes())?;
         lists.permits.push(Arc::new(permit));
         check_len(lists.bytes())?;
+        // A lone read may exceed the limit, but a txn's lists are copied while all other writes wait.
+        let bytes_max = self.fanout().list_memory_bytes_max();
+        if matches!(command, Command::Txn(_)) && lists.bytes() > bytes_max {
+            let text =
+                format!("tailwater: a txn that writes may return at most {bytes_max} bytes (--list-memory-bytes)");
+            return Err(Fault::Other(Code::ResourceExhausted, text));
+        }
         Ok(lists)
     }
 

@@ -222,3 +222,16 @@ async fn a_streamed_list_survives_auth_changes_until_it_loses_permission() {
         assert_eq!(code, expected, "{change}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_writing_txn_may_not_exceed_the_list_memory_even_alone() {
+    use pb::request_op::Request::{RequestPut, RequestRange};
+
+    let server = Server::start(&[&format!("--list-memory-bytes={}", KEYS * VALUE_BYTES / 2)]);
+    fill(&server, b'a').await;
+    let put = pb::PutRequest { key: "written".into(), ..Default::default() };
+    let success = [RequestRange(everything()), RequestPut(put)].map(|op| pb::RequestOp { request: Some(op) }).into();
+    let refused = server.kv().await.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap_err();
+    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert!(refused.message().contains("--list-memory-bytes"), "{refused}");
+}
