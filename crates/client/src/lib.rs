@@ -22,7 +22,7 @@
 //!         Change::Deleted { old, .. } => println!("{:?} is gone", old.key),
 //!         Change::Undecodable { what, .. } => eprintln!("{:?}: {}", what.key, what.error),
 //!         Change::Relisted { cause, .. } => println!("changes were lost ({cause:?}); what follows is the difference"),
-//!         Change::Synced { revision } => println!("all {} of revision {revision}", services.snapshot().len()),
+//!         Change::Synced { revision } => println!("synced {} objects at revision {revision}", services.snapshot().len()),
 //!     }
 //! }
 //! # Ok(())
@@ -36,7 +36,7 @@
 //! blocks its informer, and further changes stay on the server. Each informer has its own connections, so nothing else
 //! is blocked.
 //!
-//! [`Client`] also has a method for every call of the etcd v3 API, with failover and token handling. [`Client::watch`]
+//! [`Client`] also has a method for every etcd v3 RPC, with failover and token handling. [`Client::watch`]
 //! is a plain stream of changes that resumes on another endpoint after a failure. A [`Session`] keeps a lease alive,
 //! for use with locks and elections.
 //!

@@ -4,31 +4,31 @@
 
 use std::time::Duration;
 
-/// The default of `--heartbeat-interval`.
+/// The default for `--heartbeat-interval`.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// The default of `--election-timeout`, in heartbeat intervals.
+/// The default for `--election-timeout`, in heartbeat intervals.
 pub const ELECTION_TICKS: u32 = 10;
-/// The default of `--max-learners`.
+/// The default for `--max-learners`.
 pub const LEARNERS_MAX: u32 = 1;
-/// The default of `--max-request-bytes`.
+/// The default for `--max-request-bytes`.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
-/// The default of `--max-txn-ops`.
+/// The default for `--max-txn-ops`.
 pub const TXN_OPS_MAX: u32 = 128;
-/// The default of `--quota-backend-bytes`.
+/// The default for `--quota-backend-bytes`.
 pub const QUOTA_BYTES: usize = 2 << 30;
-/// The default of `--raft-log-bytes`.
+/// The default for `--raft-log-bytes`.
 pub const RAFT_LOG_BYTES: usize = 64 << 20;
-/// The default of `--cache-bytes`.
+/// The default for `--cache-bytes`.
 pub const CACHE_BYTES: usize = 320 << 20;
-/// The default of `--window-bytes` on a fanout, which has to fetch older events from another node.
+/// The default for `--window-bytes` on a fanout, which has to fetch older events from another node.
 pub const FANOUT_WINDOW_BYTES: usize = 256 << 20;
-/// The default of `--window-bytes` on a member, which has older events on its own disk.
+/// The default for `--window-bytes` on a member, which has older events on its own disk.
 pub const MEMBER_WINDOW_BYTES: usize = 64 << 20;
-/// The default of `--stream-chunk-bytes`.
+/// The default for `--stream-chunk-bytes`.
 pub const STREAM_CHUNK_BYTES: usize = 64 << 10;
-/// The default of `--watch-memory-bytes`.
+/// The default for `--watch-memory-bytes`.
 pub const WATCH_MEMORY_BYTES: usize = 256 << 20;
-/// The default of `--list-memory-bytes`.
+/// The default for `--list-memory-bytes`.
 pub const LIST_MEMORY_BYTES: usize = 256 << 20;
-/// The default of `--watch-progress-notify-interval`.
+/// The default for `--watch-progress-notify-interval`.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);

@@ -12,7 +12,8 @@ use crate::writer::TRAILER_BYTES;
 /// Maximum size of the metadata (`Facts`) held in memory. A Tailwater cluster's users and roles take at most half of
 /// this limit.
 const FACTS_BYTES_MAX: usize = 1 << 30;
-/// A database's size is a multiple of this value. etcd detects a snapshot's trailer by the bytes that are left over.
+/// The database size is always a multiple of this value, so etcd detects a snapshot's checksum trailer from the
+/// remainder.
 const SECTOR_BYTES: u64 = 512;
 
 /// Why a snapshot can't be read.

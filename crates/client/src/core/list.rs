@@ -128,7 +128,7 @@ impl<T> Core<T> {
         Ok(())
     }
 
-    /// Finishes the list. Returns the new state and its difference from the previous state.
+    /// Completes the list operation. Returns the new state and, after a relist, the changes since the previous state.
     ///
     /// # Errors
     /// See [`Core::on_page`].

@@ -103,7 +103,7 @@ impl Counts {
     }
 }
 
-/// The common prefix of all keys in a range, as [`PrefixLoad`] shows it.
+/// Returns the prefix to report: a range's common prefix, or a single key up to its last slash.
 fn shared_prefix(key: KeyView<'_>) -> &[u8] {
     let (start, end) = key.ends();
     let len = match key.kind() {

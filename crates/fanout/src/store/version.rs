@@ -128,7 +128,7 @@ impl KeyNode {
         Self(Mutex::new(Newest::Single { event, is_asked: false }))
     }
 
-    /// Creates a node with a chain of one version, and also returns that version.
+    /// Creates a node with a single-version chain. Returns the node and that version.
     pub(crate) fn new(event: Arc<Event>) -> (Self, Arc<Version>) {
         let version = Version::new(event, None);
         (Self(Mutex::new(Newest::Chain { head: version.clone(), is_asked: false })), version)

@@ -18,13 +18,13 @@ pub(crate) struct Flags {
     /// Directory for all data [default: NAME.tailwater]
     #[arg(long)]
     pub(crate) data_dir: Option<String>,
-    /// URLs to serve clients on, separated by commas [default: http://localhost:2379; none with --roles=consensus]
+    /// URLs to listen on for client traffic, separated by commas [default: http://localhost:2379; none with --roles=consensus]
     #[arg(long)]
     pub(crate) listen_client_urls: Option<String>,
     /// URLs at which clients reach this node; required with --listen-client-urls [default: http://localhost:2379]
     #[arg(long)]
     pub(crate) advertise_client_urls: Option<String>,
-    /// URLs to serve other nodes on [default: http://localhost:2380; none for a fanout]
+    /// URLs to listen on for peer traffic [default: http://localhost:2380; none for a fanout]
     #[arg(long)]
     pub(crate) listen_peer_urls: Option<String>,
     /// URLs at which other nodes reach this one [default: http://localhost:2380; for a fanout, where it listens]

@@ -26,7 +26,7 @@ use crate::peers::snapshots;
 use crate::turned_away::askers::Askers;
 use crate::turned_away::{self, Known};
 
-/// The pause between two attempts to copy the state of another member.
+/// The delay between attempts to copy another member's state.
 const COPY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves the peer URLs on a separate runtime, so that client requests never delay a heartbeat.

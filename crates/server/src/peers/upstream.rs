@@ -35,7 +35,7 @@ impl Upstream {
         Self { urls: config.upstream.clone(), link: config.link(), period: config.election_timeout() * 5 }
     }
 
-    /// Asks all upstreams until it is clear which cluster they belong to.
+    /// Polls all upstreams until their responses identify the cluster they belong to.
     ///
     /// # Errors
     /// Fails if the upstreams that respond belong to two different clusters.

@@ -42,7 +42,7 @@ pub struct TailServiceConfig {
     pub heartbeat_interval: Duration,
     /// Maximum concurrent followers. Each uses a mostly idle thread. Default 256.
     pub followers_max: usize,
-    /// Maximum concurrent transfers. The same limit applies separately to member copies. Default 4.
+    /// Maximum concurrent transfers. State copies between members have a separate limit of the same size. Default 4.
     pub transfers_max: usize,
     /// Maximum concurrent history reads. Further reads wait. Default 8.
     pub history_reads_max: usize,

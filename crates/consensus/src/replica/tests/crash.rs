@@ -26,8 +26,8 @@ fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns file names and lengths, sorted by name, without RocksDB's info log. The raft log's file `synced` comes
-/// first, because a real crash never leaves it newer than the segments that it describes.
+/// Returns file names and sizes, sorted by name, excluding RocksDB's info log. The raft log's `synced` file comes
+/// first, because after a real crash it is never newer than the segments it describes.
 fn listing(dir: &Path) -> std::io::Result<Vec<(OsString, u64)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
