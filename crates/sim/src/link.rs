@@ -148,7 +148,7 @@ impl Link {
     }
 
     /// Returns the source if it has reached `to`. A lagging source would silently omit events.
-    fn history(&self, to: Revision) -> Result<Arc<dyn Source>, HistoryError> {
+    pub(crate) fn history(&self, to: Revision) -> Result<Arc<dyn Source>, HistoryError> {
         let upstream = self.state.lock().reached().filter(|upstream| upstream.transfer_end() >= to);
         upstream.ok_or_else(|| HistoryError::Unavailable("no connection to a source that has it".into()))
     }
