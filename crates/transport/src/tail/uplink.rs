@@ -1,5 +1,6 @@
 //! The connection to one of several sources, maintained by a background task.
 
+use std::error::Error as _;
 use std::time::{Duration, Instant};
 
 use tailwater_api::tail as wire;
@@ -170,6 +171,10 @@ impl Wishes {
             Ok(Ok(answer)) => {
                 let source = Description::from_wire(answer.into_inner());
                 (self.worth(&source), source.node.format_level)
+            }
+            // The source itself answered that it has no description yet. Its heartbeats will show how good it is.
+            Ok(Err(status)) if status.code() == tonic::Code::Unavailable && status.source().is_none() => {
+                (Worth::Good, 0)
             }
             // The source may still be able to serve the tail, but it must not replace one that works.
             _ => (Worth::Last("it did not describe itself"), 0),
