@@ -120,7 +120,7 @@ impl World {
             if !running.fanout.is_ready() || Some(&cursor.position) != positions.first() {
                 return Err(format!("node {index} is at {cursor:?}, below {:?}", running.upstream));
             }
-            // A node can be up to date while it switches sources, but the final comparison reads its source's history.
+            // After a rollback, a node without a source can be at the members' position by chance, with the old data.
             running.link.history(truth.revision()).map_err(|error| format!("node {index}: {error}"))?;
         }
         if let Some(busy) = self.clients.iter().position(|client| !client.is_idle()) {
