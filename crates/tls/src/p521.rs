@@ -18,8 +18,7 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// One verifier per hash function. Handshakes use the first (SHA-512). Certificates may use any of them, because
-/// OpenSSL signs with SHA-256 regardless of the curve.
+/// One verifier for each hash. OpenSSL, for example, signs certificates with SHA-256 whatever the curve.
 static VERIFIERS: [&dyn SignatureVerificationAlgorithm; 3] = [
     &Verifier { id: alg_id::ECDSA_SHA512, hash: &digest::SHA512 },
     &Verifier { id: alg_id::ECDSA_SHA384, hash: &digest::SHA384 },
@@ -28,9 +27,18 @@ static VERIFIERS: [&dyn SignatureVerificationAlgorithm; 3] = [
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
     let WebPkiSupportedAlgorithms { all, mapping } = default_provider().signature_verification_algorithms;
+    // In TLS 1.2, a scheme fixes only the hash, not the curve. TLS 1.3 uses just the first verifier of each scheme.
+    let extended = mapping.iter().map(|&(scheme, verifiers)| {
+        let more = match scheme {
+            SignatureScheme::ECDSA_NISTP384_SHA384 => &VERIFIERS[1..2],
+            SignatureScheme::ECDSA_NISTP256_SHA256 => &VERIFIERS[2..],
+            _ => &[],
+        };
+        (scheme, &*[verifiers, more].concat().leak())
+    });
     WebPkiSupportedAlgorithms {
         all: [all, &VERIFIERS].concat().leak(),
-        mapping: [mapping, &[(SCHEME, &VERIFIERS[..1])]].concat().leak(),
+        mapping: extended.chain([(SCHEME, &VERIFIERS[..1])]).collect::<Vec<_>>().leak(),
     }
 });
 
