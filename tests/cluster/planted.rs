@@ -28,10 +28,9 @@ async fn a_disk_that_goes_back_in_time_is_found() {
     run.cluster.kill(0).expect("killed");
     std::fs::remove_dir_all(run.cluster.data(0)).expect("removed");
     copy_tree(&old, run.cluster.data(0)).expect("copied back");
-    let error = run.end().await.expect_err("acknowledged writes are gone, and nobody noticed");
-    let named = ["durable", "unique", "linearizable", "nobody wrote", "the state at its revision", "done on"];
-    let text = format!("{error:#}");
-    assert!(named.iter().any(|guarantee| text.contains(guarantee)), "found, but as what? {text}");
+    let (record, _cluster, _checker) = run.record().await.expect("it recovers");
+    // Which check objects depends on the first operation that saw a lost write.
+    oracle::operations(&record).expect_err("acknowledged writes are gone, and nobody noticed");
 }
 
 /// Maximum number of attempts. On a busy machine, one partition may produce too few reads to show staleness.
