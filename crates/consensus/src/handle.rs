@@ -158,8 +158,7 @@ impl Consensus {
         self.shared.wake();
     }
 
-    /// Whether a member was permanently removed from the cell. The transport rejects such a member and gives it the
-    /// reason.
+    /// Whether a member was permanently removed from the cell. The transport rejects such a member.
     #[must_use]
     pub fn is_removed(&self, member: MemberId) -> bool {
         self.shared.cell.lock().removed.binary_search(&member).is_ok()
@@ -170,6 +169,15 @@ impl Consensus {
     #[must_use]
     pub fn has_left_behind(&self, member: MemberId) -> bool {
         self.shared.left_behind.contains(&member.0)
+    }
+
+    /// Whether this member may tell a removed member of its removal, which stops that member for good.
+    ///
+    /// Only a voter may. A learner can apply a removal before any remaining voter knows that it is committed. Those
+    /// voters may then need the removed member to elect a leader.
+    #[must_use]
+    pub fn confirms_removals(&self) -> bool {
+        self.shared.cell.lock().conf_state.voters.contains(&self.shared.config.member_id.0)
     }
 
     /// Stops this member because a peer reports that it was removed. A member that was offline during its removal has

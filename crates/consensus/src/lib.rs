@@ -8,8 +8,8 @@
 //! In a cell with several members, the program that hosts a member must:
 //!
 //! * deliver messages ([`PeerTransport`], [`Consensus::receive`], [`Consensus::report_unreachable`]), reject messages
-//!   from removed members ([`Consensus::is_removed`]), and report when a peer rejects this member as removed
-//!   ([`Consensus::report_removed`]);
+//!   from removed members ([`Consensus::is_removed`], [`Consensus::confirms_removals`]), and report when a peer rejects
+//!   this member as removed ([`Consensus::report_removed`]);
 //! * have members check that their committed logs agree before they exchange anything else ([`Consensus::past`],
 //!   [`Consensus::compare`]);
 //! * reject members that don't support the cell's format level ([`ConsensusStatus::format_level`]), and report the

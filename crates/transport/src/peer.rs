@@ -55,6 +55,11 @@ pub trait PeerSink: Send + Sync {
     /// Whether `member` was permanently removed from the cell.
     fn is_removed(&self, member: MemberId) -> bool;
 
+    /// Whether the local member may tell a removed member of its removal. See [`Consensus::confirms_removals`].
+    fn confirms_removals(&self) -> bool {
+        true
+    }
+
     /// Called when a peer reports that the local member was removed.
     fn report_removed(&self);
 
@@ -92,6 +97,10 @@ impl PeerSink for Consensus {
 
     fn is_removed(&self, member: MemberId) -> bool {
         Self::is_removed(self, member)
+    }
+
+    fn confirms_removals(&self) -> bool {
+        Self::confirms_removals(self)
     }
 
     fn report_removed(&self) {
@@ -382,7 +391,10 @@ impl Inner {
             Some(sink) if sink.has_left_behind(from) => Err(Status::unavailable(
                 "this member was forced to go on without the others (--force-new-cluster), and is now a cluster of its own",
             )),
-            Some(sink) if sink.is_removed(from) => Err(self.greeter.refuse_removed()),
+            Some(sink) if sink.is_removed(from) => Err(match sink.confirms_removals() {
+                true => self.greeter.refuse_removed(),
+                false => Status::unavailable("the sender is no longer a member, but only a voter can confirm that"),
+            }),
             _ => Ok(()),
         }
     }

@@ -154,7 +154,7 @@ impl Driver {
     }
 
     /// Whether this member was removed and may stop. It keeps running for an election timeout to spread the commit
-    /// index and respond to its clients. It also waits until another member knows of the removal.
+    /// index and respond to its clients. It also waits until a remaining voter knows of the removal.
     fn has_left(&mut self) -> bool {
         let timeout = self.shared.config.election_ticks;
         let told = self.shared.told_removed.load(Ordering::Acquire);

@@ -115,7 +115,8 @@ impl World {
         let Some(running) = member.running.as_ref().filter(|_| member.run == to.run) else { return Ok(()) };
         if running.consensus.is_removed(sender) {
             // The transport notifies the sender, which may not know that it was removed.
-            if !self.network.is_cut(to.member, from) && self.members[from].id == sender {
+            let is_reachable = !self.network.is_cut(to.member, from) && self.members[from].id == sender;
+            if is_reachable && running.consensus.confirms_removals() {
                 let delay = self.network.delay(&mut self.random);
                 let at = At { member: from, run: self.members[from].run };
                 self.schedule(delay, Event::Refused(at));

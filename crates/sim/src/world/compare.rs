@@ -63,8 +63,10 @@ impl World {
         let runs = (one.run, other.run);
         let ats = [At { member: from, run: runs.0 }, At { member: to, run: runs.1 }];
         if asked.is_removed(one.id) {
-            let delay = self.network.delay(&mut self.random);
-            self.schedule(delay, Event::Refused(ats[0]));
+            if asked.confirms_removals() {
+                let delay = self.network.delay(&mut self.random);
+                self.schedule(delay, Event::Refused(ats[0]));
+            }
             return self.compare_soon(from, to, STRANGER_PAUSE);
         }
         let agrees = self.config.bug == Some(Bug::NotCompared) || {

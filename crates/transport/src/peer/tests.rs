@@ -30,6 +30,7 @@ struct Recorder {
     gone: Mutex<Vec<MemberId>>,
     left_behind: Mutex<Vec<MemberId>>,
     is_told_removed: AtomicBool,
+    is_learner: AtomicBool,
     /// Whether this member's log history has diverged from that of the other members.
     is_strange: AtomicBool,
     /// The cell's format level.
@@ -47,6 +48,10 @@ impl PeerSink for Recorder {
 
     fn is_removed(&self, member: MemberId) -> bool {
         self.gone.lock().contains(&member)
+    }
+
+    fn confirms_removals(&self) -> bool {
+        !self.is_learner.load(Ordering::SeqCst)
     }
 
     fn report_removed(&self) {
@@ -403,10 +408,19 @@ async fn members_with_different_pasts_exchange_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_left_behind_is_refused_but_not_told_that_it_was_removed() {
+    is_refused_but_not_told(|peer| peer.left_behind.lock().push(MemberId(1))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_refuses_a_removed_member_but_does_not_stop_it() {
+    is_refused_but_not_told(|peer| peer.is_learner.store(true, Ordering::SeqCst)).await;
+}
+
+async fn is_refused_but_not_told(prepare: impl Fn(&Recorder)) {
     let one = Node::start(1, CLUSTER);
     let two = Node::start(2, CLUSTER);
     two.sink.gone.lock().push(MemberId(1));
-    two.sink.left_behind.lock().push(MemberId(1));
+    prepare(&two.sink);
     introduce(&[&one, &two]);
     until("it is refused", || {
         one.peers.send(MemberId(2), message(APPEND, 1, 100));

@@ -155,7 +155,7 @@ impl ReplicaCore {
     /// Asks the voters whether this member was removed. A voter that knows of the removal rejects the request and gives
     /// the removal as the reason.
     ///
-    /// A member that already knows of its removal asks on every tick, because the cell may need it until another member
+    /// A member that already knows of its removal asks on every tick, because the cell may need it until another voter
     /// has durably recorded the removal. A member that has had no contact with a leader for an election timeout asks
     /// periodically, because a learner would otherwise send nothing.
     pub(super) fn ask_whether_removed(&mut self) {

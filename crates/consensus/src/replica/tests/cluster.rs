@@ -278,15 +278,21 @@ impl Cluster {
         self.nodes.get_mut(&id).unwrap()
     }
 
+    /// Runs each member once and delivers its messages. Returns `false` if there were none.
+    pub(super) fn exchange(&mut self) -> bool {
+        self.nodes.values_mut().for_each(|node| node.work(false));
+        let mail = std::mem::take(&mut *self.mail.lock());
+        let has_mail = !mail.is_empty();
+        self.deliver(mail);
+        has_mail
+    }
+
     /// Runs all members until no messages are left, without advancing time.
     pub(super) fn settle(&mut self) {
         for _ in 0..500 {
-            self.nodes.values_mut().for_each(|node| node.work(false));
-            let mail = std::mem::take(&mut *self.mail.lock());
-            if mail.is_empty() {
+            if !self.exchange() {
                 return;
             }
-            self.deliver(mail);
         }
         panic!("never quiet");
     }
@@ -324,7 +330,7 @@ impl Cluster {
                 node.consensus.receive(&message);
                 let is_removed =
                     node.consensus.is_removed(MemberId(from)) && !node.consensus.has_left_behind(MemberId(from));
-                let refuses = is_removed && !self.broken.contains(&(to, from));
+                let refuses = is_removed && node.consensus.confirms_removals() && !self.broken.contains(&(to, from));
                 if let Some(sender) = self.nodes.get(&from).filter(|_| refuses) {
                     sender.consensus.report_removed();
                 }

@@ -356,6 +356,31 @@ fn a_removed_member_runs_until_a_peer_confirms_the_removal() {
 }
 
 #[test]
+fn a_removed_leader_stays_for_the_last_voter_even_if_a_learner_knows_of_the_removal() {
+    let mut cluster = Cluster::new(2);
+    let old = cluster.leader();
+    let last = 3 - old;
+    assert_eq!(ids(cluster.ask(old, add(3, true))).len(), 3);
+    cluster.start(3, &all(3), joining);
+    cluster.ticks(5);
+    // The last voter acknowledges the removal, but never hears that it is committed.
+    let removal = cluster.propose(old, remove(old));
+    cluster.exchange();
+    cluster.exchange();
+    cluster.cut_off(last, true);
+    assert_eq!(ids(cluster.wait(removal).map(|applied| applied.answer)), [last, 3]);
+    cluster.ticks(30);
+    assert!(cluster.node(3).consensus.is_removed(MemberId(old)));
+    assert!(!cluster.node(last).consensus.is_removed(MemberId(old)));
+    assert!(!cluster.node(3).consensus.confirms_removals());
+    cluster.cut_off(last, false);
+    assert_eq!(cluster.leader(), last);
+    cluster.put(last, "a");
+    cluster.ticks(2);
+    assert_eq!(cluster.node(old).reason.as_deref(), Some(REMOVED));
+}
+
+#[test]
 fn a_learner_removed_while_offline_finds_out() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader();
