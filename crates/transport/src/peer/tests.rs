@@ -317,7 +317,7 @@ async fn a_link_comes_back_after_its_peer_does() {
     let address = two.member.peer_urls[0].trim_start_matches("http://").to_owned();
     two.stop().await;
     until("the loss is told", || one.sink.unreachable.lock().contains(&MemberId(2))).await;
-    assert!(one.peers.active().is_empty());
+    until("both lanes are down", || one.peers.active().is_empty()).await;
     // While the peer is down, every message is dropped and reported as lost.
     one.peers.send(MemberId(2), message(APPEND, 2, 100));
     until("its loss is told", || one.sink.unreachable.lock().len() >= 2).await;
