@@ -13,6 +13,7 @@ mod fairness;
 mod fanout;
 mod json;
 mod lists;
+mod older_etcd;
 mod recipes;
 mod snapshots;
 mod status;

@@ -148,7 +148,7 @@ fn save(by: Kind, url: &str, file: &Path) {
 }
 
 /// Runs `snapshot restore` with the server's own tool, then starts the server on the result.
-async fn restored(kind: Kind, file: &Path, flags: &[&str]) -> Server {
+pub(crate) async fn restored(kind: Kind, file: &Path, flags: &[&str]) -> Server {
     let prepare = |data: &Path, peer: &str| {
         let program = if kind == Kind::Etcd { tool("etcdutl")? } else { program(Kind::Tailwater)? };
         let cluster = format!("default={peer}");
