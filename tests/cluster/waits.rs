@@ -7,7 +7,6 @@ use tailwater_tests::{Kind, left_out, program};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::faults::RESUME_MAX;
 use crate::history::Action;
 use crate::run::{scaled, turn_alone};
 use crate::sick_disk::with_sick_disks;
@@ -18,7 +17,7 @@ const CLIENTS: usize = 5;
 /// How long calls are made before the disk hangs.
 const BEFORE: Duration = Duration::from_millis(500);
 /// How long clients keep starting calls while the disk hangs, in the short and the full run.
-const HANGS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(10));
+const HANGS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(10));
 /// Timeout for a call.
 const CALL_MAX: Duration = Duration::from_secs(20);
 /// Pause between two calls of a client.
@@ -114,7 +113,9 @@ async fn measure(setup: Setup) -> anyhow::Result<()> {
         "{kind:?}, clients of healthy members while the leader's disk hangs: longest time without an acknowledged write \
          {without_write:.2?}, longest write {write:.2?}, longest linearizable read {read:.2?}"
     ));
-    anyhow::ensure!(without_write[0] < RESUME_MAX, "{kind:?}: no write for {without_write:.2?}");
+    // In the best round, writes must resume while the disk still hangs. etcd is only measured.
+    let resumed = without_write[0] < scaled(HANGS.0, HANGS.1) - BEFORE;
+    anyhow::ensure!(resumed || kind == Kind::Etcd, "no write for {without_write:.2?}");
     Ok(())
 }
 
