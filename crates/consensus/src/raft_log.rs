@@ -120,7 +120,7 @@ pub struct RaftLogConfig {
     /// A new segment is started once the current one reaches this many bytes. Default 64 MiB.
     pub segment_bytes: u64,
     /// Memory limit, in bytes, for recent entries that are cached until they are [released](RaftLogView::release).
-    /// Unwritten entries are kept even beyond this limit. Default 64 MiB.
+    /// Unwritten entries and the oldest cached one are kept even beyond this limit. Default 64 MiB.
     pub recent_bytes_max: usize,
     /// Batches within this many bytes of each other in a segment are indexed and trimmed as a unit. Default 64 KiB.
     pub place_bytes: u64,

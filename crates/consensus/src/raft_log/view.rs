@@ -158,8 +158,9 @@ impl Shared {
 
     fn evict(&mut self) {
         while let Some(oldest) = self.recent.front() {
-            let needed = oldest.index > self.written
-                || (oldest.index > self.trim.index.max(self.released) && self.recent_bytes <= self.recent_bytes_max);
+            // The oldest entry doesn't count. Otherwise a huge one would have to be read back as soon as it commits.
+            let fits = self.recent_bytes - held_bytes(oldest) < self.recent_bytes_max;
+            let needed = oldest.index > self.written || (oldest.index > self.trim.index.max(self.released) && fits);
             if needed {
                 break;
             }

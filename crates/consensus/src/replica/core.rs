@@ -8,6 +8,7 @@ mod barriers;
 mod commits;
 mod doubt;
 mod election;
+mod grace;
 mod install;
 mod membership;
 mod past;
@@ -30,6 +31,7 @@ use crate::raft_log::{LogPoint, RaftLogView};
 use commits::changes_cell;
 use doubt::Doubt;
 pub(crate) use election::next_term;
+use grace::Grace;
 pub(crate) use install::Install;
 pub(crate) use membership::Change;
 use past::Stray;
@@ -171,6 +173,7 @@ pub(crate) struct ReplicaCore {
     /// The sequence number of the last append that contained entries.
     batch: u64,
     pace: Pace,
+    grace: Grace,
     /// The commit index last sent to the log. `note_due` says whether a tick has passed since that index was checked.
     noted: u64,
     note_due: bool,
@@ -246,6 +249,7 @@ impl ReplicaCore {
             persisted: 0,
             batch: 0,
             pace: Pace::default(),
+            grace: Grace::default(),
             noted,
             note_due: false,
             applied: config.applied,
@@ -306,6 +310,7 @@ impl ReplicaCore {
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
         self.note_due = true;
+        self.excuse_followers();
         self.tick_raft();
         self.hand_over_if_slow();
         self.retry_snapshots();
@@ -392,6 +397,7 @@ impl ReplicaCore {
         let mut messages = ready.take_messages();
         self.spare_strays(&mut messages);
         self.name_terms(&mut messages);
+        self.tell_grace(&mut messages);
         outputs.messages.extend(messages);
         let committed = ready.take_committed_entries();
         let read_states = ready.take_read_states();

@@ -104,12 +104,9 @@ async fn three_members_store_a_value_of_100_mib() {
     let mut members = [0, 1, 2].map(|at| cluster.start(at, &["--max-request-bytes=209715200"]));
     members.iter_mut().for_each(Server::wait_ready);
     let put = pb::PutRequest { key: "big".into(), value: vec![0; 100 << 20].into(), ..Default::default() };
-    let mut errors = Vec::new();
+    let mut terms = Vec::new();
     for member in &members {
-        match member.kv().await.put(put.clone()).await {
-            Ok(_) => return,
-            Err(status) => errors.push(status),
-        }
+        terms.push(member.kv().await.put(put.clone()).await.unwrap().into_inner().header.unwrap().raft_term);
     }
-    panic!("no member stored the value: {errors:?}");
+    assert_eq!(terms, [terms[0]; 3], "the value caused an election");
 }

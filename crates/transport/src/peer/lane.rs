@@ -63,6 +63,8 @@ struct State {
     /// Batches in flight.
     sent: VecDeque<Sent>,
     sent_bytes: usize,
+    /// The cost of a huge first message, until it is acknowledged. It doesn't count against the limit.
+    exempt_bytes: usize,
     /// Message bytes sent in this session.
     taken: u64,
     /// When a batch last requested an immediate acknowledgement.
@@ -89,8 +91,8 @@ struct Sent {
 }
 
 impl Lane {
-    /// Creates a lane that holds up to `bytes_max`, including bytes in flight. An empty lane also accepts one larger
-    /// message.
+    /// Creates a lane that holds up to `bytes_max`, including bytes in flight. An empty lane also accepts one huge
+    /// message on top of that. If the next message were dropped for lack of room, raft would send the huge one again.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self { state: Mutex::default(), bytes_max }
     }
@@ -101,7 +103,10 @@ impl Lane {
             let mut state = self.state.lock();
             let cost = message.len() + MESSAGE_OVERHEAD_BYTES;
             let held = state.waiting_bytes + state.sent_bytes;
-            if held > 0 && held + cost > self.bytes_max {
+            if held == 0 && cost > self.bytes_max / 2 {
+                state.exempt_bytes = cost;
+            }
+            if held + cost > self.bytes_max + state.exempt_bytes {
                 return false;
             }
             state.waiting_bytes += cost;
@@ -147,6 +152,7 @@ impl Lane {
         let mut round_trip = None;
         while let Some(sent) = state.sent.pop_front_if(|sent| sent.end <= received_bytes) {
             state.sent_bytes -= sent.cost;
+            state.exempt_bytes = 0;
             if sent.is_probe {
                 round_trip = Some(now.saturating_duration_since(sent.since));
             }
@@ -250,13 +256,13 @@ mod tests {
         let lane = Arc::new(Lane::new(1000));
         let mut outgoing = lane.begin(Hello::default(), 200);
         assert!(lane.push(message(3, 2000)), "alone, even a large one");
-        assert!(!lane.push(message(3, 2)), "no room beside it");
+        assert!(!lane.push(message(3, 1000)), "no room for a second one");
         assert!(outgoing.next().now_or_never().flatten().is_some_and(|batch| batch.hello.is_some()));
         assert!(outgoing.next().now_or_never().is_none(), "nothing before the hello is accepted");
         lane.open();
         let batch = outgoing.next().now_or_never().flatten().expect("a batch");
         assert_eq!(batch.messages.len(), 1);
-        assert!(!lane.push(message(3, 2)), "it is on its way");
+        assert!(!lane.push(message(3, 1000)), "it is on its way");
         assert!(lane.acknowledge(1999, Instant::now()).is_none());
         assert!(lane.silent_since().is_some());
         assert!(lane.acknowledge(2000, Instant::now()).is_some());
@@ -267,6 +273,14 @@ mod tests {
         let sizes: Vec<_> =
             std::iter::from_fn(|| outgoing.next().now_or_never().flatten()).map(|batch| batch.messages.len()).collect();
         assert_eq!(sizes, [2, 2, 1], "bounded in bytes");
+    }
+
+    #[test]
+    fn a_huge_message_leaves_the_usual_room_for_others() {
+        let lane = Lane::new(1000);
+        assert!(lane.push(message(3, 2000)));
+        assert!(lane.push(message(3, 900)));
+        assert!(!lane.push(message(3, 100)));
     }
 
     #[test]

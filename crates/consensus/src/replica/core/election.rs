@@ -42,7 +42,7 @@ impl ReplicaCore {
             return;
         }
         let raft = &self.node.raft;
-        if raft.state == StateRole::Leader || self.can_campaign() {
+        if raft.state == StateRole::Leader || self.can_campaign() && !self.waits_for_leader() {
             if raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
                 self.prepare_to_win();
             }

@@ -50,6 +50,7 @@ impl ReplicaCore {
             return;
         }
         if message.msg_type() == MessageType::MsgHeartbeat {
+            self.note_grace(&message);
             self.notice_loss(&mut message);
             if self.failure.is_some() {
                 return;

@@ -80,6 +80,10 @@ impl ReplicaCore {
         if self.gathering && self.queue.len() >= GATHERED_MIN {
             return;
         }
+        // A huge command exceeds the batch size, so it is always the first of its batch.
+        if self.announce_grace(self.queue.front().map_or(0, |next| next.command.len())) {
+            return;
+        }
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(next) = self.queue.front() {

@@ -132,7 +132,7 @@ impl ReplicaCore {
             Some(stuck) if stuck.0 == own => stuck,
             _ => *self.pace.stuck.insert((own, self.ticks)),
         };
-        if self.ticks - since >= self.config.election_ticks as u64 {
+        if self.ticks - since >= self.config.election_ticks as u64 + self.grace() {
             tracing::warn!(
                 to = format!("{follower:x}"),
                 applied = own,
@@ -156,7 +156,7 @@ impl ReplicaCore {
             Some(overtaken) if overtaken.0 > persisted => overtaken,
             overtaken => overtaken.insert((matched, self.ticks)),
         };
-        if self.ticks - since >= self.config.election_ticks as u64 {
+        if self.ticks - since >= self.config.election_ticks as u64 + self.grace() {
             tracing::warn!(
                 to = format!("{follower:x}"),
                 ticks = self.ticks - since,

@@ -12,6 +12,7 @@ use super::*;
 use crate::machine::conf_state_of;
 use crate::raft_log::{FoundLog, RaftLog, RaftLogConfig, RealDisk};
 
+mod grace;
 mod past;
 mod rivals;
 mod slow_disk;
