@@ -117,6 +117,9 @@ async fn leaders_follow_each_other_and_are_observed() {
     let mut observed = client.observe(election()).await.unwrap().into_inner();
     let first = client.campaign(campaign("one", 0xa)).await.unwrap().into_inner().leader.unwrap();
     assert_eq!((first.name.as_slice(), first.key.as_slice(), first.lease), (&b"office"[..], &b"office/a"[..], 0xa));
+    // An observer starts with the value that its first read finds, so wait for that read before changing the value.
+    let seen = tokio::time::timeout(PATIENCE, observed.message()).await.unwrap().unwrap().unwrap();
+    let mut values = vec![String::from_utf8(seen.kv.unwrap().value.to_vec()).unwrap()];
     let second = {
         let mut client = client.clone();
         tokio::spawn(async move { client.campaign(campaign("two", 0xb)).await.map(tonic::Response::into_inner) })
@@ -140,7 +143,6 @@ async fn leaders_follow_each_other_and_are_observed() {
     assert_eq!((late.code(), late.message()), (Code::Unknown, "election: not leader"));
     // Resigning a second time has no effect.
     client.resign(ResignRequest { leader: Some(first) }).await.unwrap();
-    let mut values = Vec::new();
     while values.len() < 4 {
         let seen = tokio::time::timeout(PATIENCE, observed.message()).await.unwrap().unwrap().unwrap();
         values.push(String::from_utf8(seen.kv.unwrap().value.to_vec()).unwrap());

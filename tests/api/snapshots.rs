@@ -430,6 +430,8 @@ async fn a_restored_cluster_accepts_a_new_member() {
     cluster.restart(0).await.unwrap();
     let put = pb::PutRequest { key: b"k".to_vec().into(), value: b"w".to_vec().into(), ..Default::default() };
     KvClient::new(channel(cluster.url(0))).put(put).await.unwrap();
+    // HashKV reads local state. A linearizable read makes member 1 apply the put first.
+    cluster.wait_until_serving(1).await.unwrap();
     assert_eq!(hash(cluster.url(0)).await, hash(cluster.url(1)).await);
     cluster.finish();
 }

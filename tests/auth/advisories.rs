@@ -44,6 +44,8 @@ async fn nested_txns_need_the_same_rights() {
 async fn anonymous_callers_are_rejected() {
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
+    // The fanout checks callers against its local state. A login waits until that state has auth enabled.
+    login(&clients[1], "root").await;
     for client in &clients {
         for path in [
             "/etcdserverpb.Cluster/MemberList",

@@ -63,11 +63,13 @@ impl Drop for SmallDisk {
 async fn notices(cluster: &mut Cluster, slot: usize) -> anyhow::Result<()> {
     let begin = Instant::now();
     loop {
+        // Check the process first, because it may log the reason and exit right after the log is read.
+        let is_running = cluster.is_running(slot);
         let named = cluster.log(slot).to_lowercase().contains("no space left");
         if named {
             return Ok(());
         }
-        anyhow::ensure!(cluster.is_running(slot), "member {slot} ended on a full disk without saying why");
+        anyhow::ensure!(is_running, "member {slot} ended on a full disk without saying why");
         anyhow::ensure!(begin.elapsed() < Duration::from_secs(30), "member {slot} goes on without space for 30 s");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

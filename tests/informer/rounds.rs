@@ -238,6 +238,10 @@ impl World {
         let revision = self.history.read_on(&url).await?;
         let mut kv = pb::kv_client::KvClient::new(connect(&url)?);
         kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
+        // A node that hasn't applied the compaction yet would let the informer resume without a new list.
+        for slot in 0..self.cluster.slots() {
+            self.cluster.wait_until_serving(slot).await?;
+        }
         Ok(())
     }
 
