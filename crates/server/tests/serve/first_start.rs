@@ -26,7 +26,8 @@ fn a_cluster_is_founded_by_all_members_and_a_lost_disk_is_replaced_by_the_comman
     let mut first = cluster.start(0, &[]);
     let mut second = cluster.start(1, &[]);
     first.wait_for("waiting for other members");
-    assert!(first.log().contains(&format!("\"members\":\"m2={}\"", cluster.peer_urls[2][0])), "{}", first.log());
+    // The first report also lists m1 if that member is slow to start.
+    first.wait_for(&format!("\"members\":\"m2={}\"", cluster.peer_urls[2][0]));
     kill(&mut second);
     second = cluster.start(1, &[]);
     second.wait_for("waiting for other members");

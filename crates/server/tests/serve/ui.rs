@@ -228,7 +228,8 @@ fn nodes_without_a_replica_show_the_cluster_too() {
     seen = seen.map(|mut events| {
         let frame = events.wait_for("both nodes", |frame| {
             let nodes = frame["nodes"].as_array().unwrap();
-            nodes.len() >= 2 && nodes.iter().all(|node| node["state"] == "leader" || node["state"] == "ready")
+            nodes.iter().filter(|node| node["kind"] != "gateway").count() >= 2
+                && nodes.iter().all(|node| node["state"] == "leader" || node["state"] == "ready")
         });
         // A gateway shows itself, too.
         let shown = frame["nodes"].as_array().unwrap().iter().filter(|node| node["kind"] != "gateway");

@@ -453,7 +453,7 @@ async fn a_removed_member_learns_of_its_removal() {
     })
     .await;
     assert_eq!(two.sink.of_kind(APPEND), [1, 2], "nothing of it is heard any more");
-    assert!(one.sink.unreachable.lock().contains(&MemberId(2)));
+    until("the loss is reported", || one.sink.unreachable.lock().contains(&MemberId(2))).await;
     until("the link to it has ended", || !two.peers.links.read().by_id.contains_key(&MemberId(1))).await;
     // Only the replica knows about a member that was removed before this process started.
     let three = Node::start(3, CLUSTER);

@@ -52,7 +52,8 @@ async fn a_fanout_without_a_live_tail_sends_its_clients_elsewhere_until_it_has_o
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fanout_reloads_its_state_when_the_history_changes() {
     let mut members = Members::start(1);
-    let mut server = members.fanout("f", &[]);
+    // The watch must outlast the restart, and a fanout ends its watches after three election timeouts without a source.
+    let mut server = members.fanout("f", &["--election-timeout=5000"]);
     server.wait_ready();
     let mut kv = server.kv().await;
     for _ in 0..5 {
