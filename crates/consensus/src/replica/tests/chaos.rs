@@ -14,6 +14,8 @@ use crate::machine::member_message;
 use crate::replica::driver::REMOVED;
 
 const SEEDS: u64 = 6;
+/// The number of seeds with `ACCEPTANCE=1`.
+const SEEDS_FULL: u64 = 500;
 const STEPS: usize = 80;
 
 struct World {
@@ -109,12 +111,13 @@ impl World {
     /// Trims the logs, and copies another member's state to each member that needs it.
     fn upkeep(&mut self) {
         self.cluster.nodes.values_mut().for_each(Node::upkeep);
-        self.installs.retain_mut(|(_, call)| match call.poll() {
+        self.installs.retain_mut(|(id, call)| match call.poll() {
             Some(Ok(())) => {
                 self.installed += 1;
                 false
             }
             Some(Err(InstallError::Behind { .. })) => false,
+            Some(Err(InstallError::Stopped)) if self.cluster.nodes[id].reason.as_deref() == Some(REMOVED) => false,
             Some(Err(error)) => panic!("{error}"),
             None => true,
         });
@@ -269,7 +272,8 @@ impl World {
 
 #[expect(clippy::print_stdout, reason = "the last seed named is the one that failed")]
 fn run(changes: bool) -> [usize; 4] {
-    let seeds = std::env::var("SEED").map_or(0..SEEDS, |seed| {
+    let count = if std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1") { SEEDS_FULL } else { SEEDS };
+    let seeds = std::env::var("SEED").map_or(0..count, |seed| {
         let seed = seed.parse().unwrap();
         seed..seed + 1
     });

@@ -299,6 +299,9 @@ impl Cluster {
 
     /// Steps random threads, and delays, duplicates or drops messages, without advancing time.
     pub(super) fn shuffle(&mut self, rng: &mut StdRng, turns: usize) {
+        if self.nodes.is_empty() {
+            return;
+        }
         for _ in 0..turns {
             let ids: Vec<u64> = self.nodes.keys().copied().collect();
             let id = ids[rng.random_range(0..ids.len())];
