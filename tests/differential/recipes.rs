@@ -30,6 +30,8 @@ const WAITING_MAX: usize = 5;
 const OBSERVERS_MAX: usize = 3;
 /// Long enough that no lease expires during a run.
 const TTL: i64 = 5000;
+/// Steps between two renewals of the leases that the servers granted themselves, which last only a minute.
+const RENEWAL_STEPS: usize = 100;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -161,6 +163,15 @@ impl Side {
                 self.told("/etcdserverpb.KV/Put", &request, |m: &mut pb::PutResponse| &mut m.header).await
             }
         })
+    }
+
+    /// Renews the automatically granted leases.
+    async fn renew(&self) -> anyhow::Result<()> {
+        for id in &self.assigned {
+            let renewed = self.call("/etcdserverpb.Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: *id }).await;
+            renewed.map_err(|failure| anyhow::anyhow!("renewing a lease: {failure:?}"))?;
+        }
+        Ok(())
     }
 
     /// Records automatically granted leases, and replaces their IDs in `text` with server-independent names.
@@ -313,6 +324,9 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
     let mut generator = Generator { random: StdRng::seed_from_u64(seed), leaders: Vec::new(), values: 0 };
     let mut keys = sides[0].keys().await?;
     for at in 0..steps {
+        if at.is_multiple_of(RENEWAL_STEPS) {
+            tokio::try_join!(sides[0].renew(), sides[1].renew())?;
+        }
         let step = generator.step(sides[0].waiting.len(), sides[0].observers.len());
         if !Generator::is_certain(&step, &sides[0], &keys) {
             continue;
