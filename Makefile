@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/go/bin:$(HOME)/.cargo/bin:$(PATH)
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-release prepare-tests build quick run install cluster dist test test-deploy test-kubernetes test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier reference sim fuzz
+.PHONY: help prepare prepare-release prepare-tests build quick run install cluster dist test test-deploy test-kubernetes test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-reference reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -82,15 +82,18 @@ fuzz: prepare ## Every decoder under libFuzzer: SECONDS=60 for each of them, TAR
 reference: prepare-tests ## The real etcd and etcdctl that the tests compare with.
 	@tests/etcd/build.sh "$(TARGET)/reference"
 
-bench: build reference ## Rows with targets beside a real etcd (server on CPU 0, load on CPU 1), tables and plots in target/bench; bench-quick takes a few minutes; bench-long has the rows that take minutes each.
+bench-reference: prepare-tests ## The newer etcd that the benchmarks compare with.
+	@tests/etcd/build.sh "$(TARGET)/bench-reference" bench
+
+bench: build bench-reference ## Rows with targets beside a real etcd (server on CPU 0, load on CPU 1), tables and plots in target/bench; bench-quick takes a few minutes; bench-long has the rows that take minutes each.
 	$(MAKE) bench-full
 
-bench-quick bench-full bench-long: bench-%: build reference
+bench-quick bench-full bench-long: bench-%: build bench-reference
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
-	"$(TARGET)/release/tailwater-bench" suite --size $* --pin --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/reference/etcd" \
+	"$(TARGET)/release/tailwater-bench" suite --size $* --pin --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" \
 	  --out "$(TARGET)/bench" --commit "commit $$(git rev-parse --short=12 HEAD)" $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS))
 
-bench-tier: build reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
+bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
 	for experiment in isolation bound memory lists topology; do echo "## $$experiment"; \
-	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/reference/etcd" --pin; done
+	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done
