@@ -91,7 +91,8 @@ bench: build bench-reference ## Rows with targets beside a real etcd (server on 
 bench-quick bench-full bench-long: bench-%: build bench-reference
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
 	"$(TARGET)/release/tailwater-bench" suite --size $* --pin --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" \
-	  --out "$(TARGET)/bench" --commit "commit $$(git rev-parse --short=12 HEAD)" $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS))
+	  --out "$(TARGET)/bench" --commit "commit $$(git rev-parse --short=12 HEAD)" $(if $(ONLY),--only $(ONLY)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
+	  $(if $(ROWS),--rows $(ROWS)) $(if $(BEFORE),--before "$(BEFORE)") $(if $(LARGE_GIB),--large-gib $(LARGE_GIB))
 
 bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench

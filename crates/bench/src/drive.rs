@@ -5,8 +5,8 @@
 //! one-second server stall counts against every request scheduled during that second, not just one.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -93,6 +93,17 @@ impl Measured {
 
 /// Sends requests at the given pace. `done` is incremented for each successful response.
 pub(crate) async fn drive<C: Client>(clients: Vec<C>, pace: Pace, done: &Arc<AtomicU64>) -> anyhow::Result<Measured> {
+    drive_until(clients, pace, Arc::clone(done), Arc::default()).await
+}
+
+/// Like [`drive`], but ends early once `end` is set. Requests that were due before that instant are still sent, so that
+/// a stall at the end is counted in full.
+pub(crate) async fn drive_until<C: Client>(
+    clients: Vec<C>,
+    pace: Pace,
+    done: Arc<AtomicU64>,
+    end: Arc<OnceLock<Instant>>,
+) -> anyhow::Result<Measured> {
     let next = Arc::new(AtomicU64::new(0));
     // All clients share one set of histograms. A set of three takes half a MiB, and first touching a set for each of
     // 256 clients delayed the generator by 130 ms.
@@ -100,7 +111,7 @@ pub(crate) async fn drive<C: Client>(clients: Vec<C>, pace: Pace, done: &Arc<Ato
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
     for client in clients {
-        tasks.spawn(one(client, pace, begin, Arc::clone(&next), Arc::clone(done), Arc::clone(&all)));
+        tasks.spawn(one(client, pace, begin, Arc::clone(&end), Arc::clone(&next), Arc::clone(&done), Arc::clone(&all)));
     }
     while let Some(ended) = tasks.join_next().await {
         ended??;
@@ -114,6 +125,7 @@ async fn one<C: Client>(
     mut client: C,
     pace: Pace,
     begin: Instant,
+    end: Arc<OnceLock<Instant>>,
     next: Arc<AtomicU64>,
     done: Arc<AtomicU64>,
     measured: Arc<Mutex<Measured>>,
@@ -130,6 +142,9 @@ async fn one<C: Client>(
         }
         if pace.rate > 0 {
             tokio::time::sleep_until(due.into()).await;
+        }
+        if end.get().is_some_and(|end| due >= *end) {
+            return Ok(());
         }
         let left = Instant::now();
         let answer = client.request(number).await;

@@ -6,8 +6,8 @@
 //! The `tailwater-bench` program also starts the servers. `suite` alternates between Tailwater and etcd (A B A B …)
 //! with fresh directories, running the server on one CPU and this process on another. It runs the workloads, divides
 //! Tailwater's results by etcd's, and compares these ratios with targets. CPU time is read from /proc for the server
-//! process, so it does not depend on how busy the machine is. `stalled`, `lagging` and `tier` are experiments with
-//! several phases; `tier` also starts fanout processes.
+//! process and its threads (`meter`), so it does not depend on how busy the machine is. `stalled`, `lagging` and `tier`
+//! are experiments with several phases; `tier` also starts fanout processes.
 
 mod connection;
 mod drive;
@@ -15,6 +15,7 @@ mod echo;
 mod lagging;
 mod load;
 mod messages;
+mod meter;
 mod report;
 mod server;
 mod stalled;
@@ -38,6 +39,8 @@ struct Arguments {
 enum Command {
     /// Run the benchmark suite, compare with etcd and check the targets.
     Suite(suite::Arguments),
+    /// Run one workload on any endpoint, as `tailwater bench` does.
+    Load(LoadArguments),
     /// Measure how a client that stops reading affects the others.
     Stalled(stalled::Arguments),
     /// Measure how a lagging watch and a compaction affect writers.
@@ -78,6 +81,7 @@ enum Command {
 pub async fn main() -> anyhow::Result<()> {
     match Arguments::parse().command {
         Command::Suite(arguments) => suite::run(arguments).await,
+        Command::Load(arguments) => run_load(arguments).await,
         Command::Stalled(arguments) => stalled::run(arguments).await,
         Command::Lagging(arguments) => lagging::run(arguments).await,
         Command::Isolation(arguments) => tier::isolation::run(arguments).await,

@@ -1,5 +1,7 @@
 //! A server process under measurement.
 
+mod usage;
+
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,6 +14,8 @@ use tailwater_api::etcdserverpb as pb;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
+pub(crate) use usage::{Usage, field, settle, usage_of, usage_of_all};
+
 /// A server binary and how to start it.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
@@ -23,11 +27,18 @@ pub(crate) struct Program {
 
 /// The name of the no-op server.
 pub(crate) const ECHO: &str = "bare echo";
+/// The name of an earlier Tailwater build.
+pub(crate) const BEFORE: &str = "before";
 
 impl Program {
     /// The Tailwater server.
     pub(crate) fn tailwater(path: PathBuf) -> Self {
         Self { name: "tailwater", path, subcommand: Some("serve") }
+    }
+
+    /// An earlier Tailwater build to compare with.
+    pub(crate) fn before(path: PathBuf) -> Self {
+        Self { name: BEFORE, ..Self::tailwater(path) }
     }
 
     /// The etcd server, which is the baseline.
@@ -41,31 +52,6 @@ impl Program {
     /// Fails if the program's own path isn't known.
     pub(crate) fn echo() -> anyhow::Result<Self> {
         Ok(Self { name: ECHO, path: std::env::current_exe()?, subcommand: Some("echo") })
-    }
-}
-
-/// Resources that a process has used since its start.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Usage {
-    /// User and system time.
-    pub(crate) cpu_seconds: f64,
-    /// Peak resident memory, in bytes.
-    pub(crate) memory_bytes_max: u64,
-    /// The increase in peak resident memory. Only set by `since`.
-    pub(crate) memory_bytes_added: u64,
-    /// Bytes that reached the block layer.
-    pub(crate) written_bytes: u64,
-}
-
-impl Usage {
-    /// Returns the usage since `before`. The peak memory remains an absolute value.
-    pub(crate) fn since(&self, before: &Self) -> Self {
-        Self {
-            cpu_seconds: self.cpu_seconds - before.cpu_seconds,
-            memory_bytes_max: self.memory_bytes_max,
-            memory_bytes_added: self.memory_bytes_max - before.memory_bytes_max,
-            written_bytes: self.written_bytes - before.written_bytes,
-        }
     }
 }
 
@@ -91,11 +77,6 @@ struct Start {
     group: String,
     arguments: Vec<String>,
 }
-
-/// The servers count as idle if they use at most this much CPU time per second.
-const QUIET_CPU_SECONDS: f64 = 0.1;
-/// Maximum wait for the servers to become idle. The first compaction of 12 GiB takes minutes.
-const SETTLED_SECONDS_MAX: u32 = 900;
 
 /// Pins this process to CPU 1.
 pub(crate) fn pin_self() -> anyhow::Result<()> {
@@ -187,14 +168,12 @@ impl Running {
 
     /// Waits until the members have finished the background work from earlier load, mainly merging files.
     pub(crate) async fn settle(&self) -> anyhow::Result<()> {
-        for _ in 0..SETTLED_SECONDS_MAX {
-            let before = self.usage()?.cpu_seconds;
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            if self.usage()?.cpu_seconds - before <= QUIET_CPU_SECONDS {
-                break;
-            }
-        }
-        Ok(())
+        settle(&self.processes()?).await
+    }
+
+    /// Returns the process IDs of all members, leader first.
+    pub(crate) fn processes(&self) -> anyhow::Result<Vec<u32>> {
+        self.children.iter().map(|child| child.id().context("the server has ended")).collect()
     }
 
     /// Returns the disk space used by the data directories, in bytes.
@@ -218,15 +197,7 @@ impl Running {
 
     /// Returns the total usage of all members, from /proc. The processes must still be running.
     pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
-        let mut sum = Usage { cpu_seconds: 0.0, memory_bytes_max: 0, memory_bytes_added: 0, written_bytes: 0 };
-        for child in &self.children {
-            let one = usage_of(child)?;
-            sum.cpu_seconds += one.cpu_seconds;
-            sum.memory_bytes_max += one.memory_bytes_max;
-            sum.memory_bytes_added += one.memory_bytes_added;
-            sum.written_bytes += one.written_bytes;
-        }
-        Ok(sum)
+        usage_of_all(&self.processes()?)
     }
 
     /// Returns the usage of the leader alone.
@@ -316,26 +287,4 @@ async fn ask_for_leader(program: &Program, endpoint: &str) -> anyhow::Result<boo
     let status = maintenance.status(pb::StatusRequest {}).await?.into_inner();
     let own = status.header.context("an answer has a header")?.member_id;
     Ok(status.leader == own)
-}
-
-pub(crate) fn usage_of(child: &Child) -> anyhow::Result<Usage> {
-    let id = child.id().context("the server has ended")?;
-    let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-    // Read fields 14 and 15 of proc(5). Count from the end of the command name, which may contain spaces.
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks = fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
-    Ok(Usage {
-        // USER_HZ is 100 on every Linux that Rust's standard targets run on.
-        cpu_seconds: ticks / 100.0,
-        memory_bytes_max: field(&format!("/proc/{id}/status"), "VmHWM:")? * 1024,
-        memory_bytes_added: 0,
-        written_bytes: field(&format!("/proc/{id}/io"), "write_bytes:")?,
-    })
-}
-
-/// Reads the number that follows `name` in a /proc file.
-pub(crate) fn field(path: &str, name: &str) -> anyhow::Result<u64> {
-    let text = std::fs::read_to_string(path)?;
-    let line = text.lines().find(|line| line.starts_with(name)).with_context(|| format!("{path} has no {name}"))?;
-    Ok(line[name.len()..].split_whitespace().next().context("a value")?.parse()?)
 }

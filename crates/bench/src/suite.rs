@@ -3,21 +3,26 @@
 //! An experiment is a `tailwater bench` command line, so anyone can repeat it on their own server. Each result is
 //! divided by etcd's result in the same round, and the median of these ratios is compared with the target.
 
+mod experiment;
+mod large;
 mod long;
 mod output;
+mod results;
 mod rows;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::Context;
 use clap::{Args, Parser};
 
+use crate::meter::{Meter, Stage, Stages};
 use crate::report::Report;
-use crate::server::{ECHO, Program, Running, Usage, pin_self};
-use crate::tier::figures::{Ratio, Series};
+use crate::server::{ECHO, Program, Running, pin_self};
 use crate::workload::{self, Arguments as Load};
 
-use rows::{Experiment, Figure, Run, Target};
+use experiment::{Experiment, Run, Size, Who};
+use results::{Row, Sample};
 
 /// Arguments of `tailwater-bench suite`.
 #[derive(Args, Clone, Debug)]
@@ -28,12 +33,27 @@ pub(crate) struct Arguments {
     /// The etcd binary.
     #[arg(long)]
     etcd: Option<PathBuf>,
+    /// An earlier tailwater binary. It runs in turns with the others, and gets its own column and ratio.
+    #[arg(long, requires = "tailwater")]
+    before: Option<PathBuf>,
     /// Which set of experiments to run: quick, full or long.
-    #[arg(long, value_enum, default_value_t = rows::Size::Full)]
-    size: rows::Size,
-    /// Run only experiments whose name contains this text.
-    #[arg(long)]
-    only: Option<String>,
+    #[arg(long, value_enum, default_value_t = Size::Full)]
+    size: Size,
+    /// Run only experiments whose name contains one of these comma-separated texts.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Run the experiments with exactly these comma-separated names, from any set.
+    #[arg(long, value_delimiter = ',', conflicts_with = "only")]
+    rows: Vec<String>,
+    /// Size of the store in the experiment `large`, in GiB.
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=256))]
+    large_gib: u64,
+    /// Run the experiment `large` on etcd too.
+    #[arg(long, requires = "etcd")]
+    large_etcd: bool,
+    /// Divide sizes and durations by this number, to check quickly that experiments work. `kube` ignores it.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    shrink: u64,
     /// Number of rounds per server [default: 5 with full, else 1]
     #[arg(long)]
     rounds: Option<usize>,
@@ -51,57 +71,54 @@ pub(crate) struct Arguments {
     commit: String,
 }
 
-/// One run of one experiment on one server.
-pub(crate) struct Sample {
-    report: Report,
-    used: Usage,
+/// The settings that all experiments of a run share.
+struct Setup {
+    data: PathBuf,
+    pin: bool,
+    large_gib: u64,
+    shrink: u64,
 }
 
-impl Sample {
-    #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-    fn figure(&self, figure: Figure) -> f64 {
-        let operations = self.report.operations.max(1) as f64;
-        let latency = self.report.latency_ms.as_ref();
-        match figure {
-            Figure::PerSecond => self.report.per_second,
-            Figure::CpuPerOperation => self.used.cpu_seconds * 1e6 / operations,
-            Figure::BytesPerCpuSecond => self.report.bytes as f64 / 1e6 / self.used.cpu_seconds.max(0.01),
-            Figure::P50 => latency.map_or(0.0, |at| at.p50),
-            Figure::P99 => latency.map_or(0.0, |at| at.p99),
-            Figure::MemoryMax => self.used.memory_bytes_max as f64 / f64::from(1 << 20),
-            // Anything below 1 MiB is allocator noise, so round it up.
-            Figure::MemoryAdded => (self.used.memory_bytes_added as f64 / f64::from(1 << 20)).max(1.0),
-            Figure::Told(told) => self.report.figures.get(told.name).copied().unwrap_or_default(),
-            Figure::WrittenPerByte => self.used.written_bytes as f64 / self.report.bytes.max(1) as f64,
+impl Setup {
+    fn shrunk(&self, size: u64) -> u64 {
+        size.div_ceil(self.shrink)
+    }
+
+    /// Shrinks the sizes in a `tailwater bench` command line.
+    fn shrunk_line(&self, line: &str) -> String {
+        const SIZES: &[&str] =
+            &["key-space", "total", "nodes", "revisions", "streams", "clients", "conns", "watch-conns", "seconds"];
+        let shrunk = |word: &str| {
+            let (flag, size) = word.strip_prefix("--")?.split_once('=').filter(|(flag, _)| SIZES.contains(flag))?;
+            Some(format!("--{flag}={}", self.shrunk(size.parse().ok()?)))
+        };
+        let words = line.split_whitespace().map(|word| shrunk(word).unwrap_or_else(|| word.to_owned()));
+        words.collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl Arguments {
+    fn experiments(&self) -> anyhow::Result<Vec<&'static Experiment>> {
+        let unknown = || format!("no experiment matches that name; choose from: {}", rows::names());
+        if !self.rows.is_empty() {
+            return self.rows.iter().map(|id| rows::all().find(|row| row.id == id).with_context(unknown)).collect();
         }
-    }
-}
-
-/// A row of the result table: one measurement of one experiment.
-pub(crate) struct Row {
-    experiment: &'static Experiment,
-    figure: Figure,
-    target: Option<Target>,
-    ours: Series,
-    theirs: Series,
-    /// Results of the no-op server; empty if the experiment doesn't run on it.
-    echo: Series,
-}
-
-impl Row {
-    fn ratio(&self) -> Option<Ratio> {
-        let is_known = self.ours.median() > 0.0 && self.theirs.median() > 0.0;
-        is_known.then(|| self.ours.against(&self.theirs))
+        let chosen: Vec<_> = rows::all()
+            .filter(|experiment| self.size.has(experiment.size))
+            .filter(|experiment| self.only.is_empty() || self.only.iter().any(|only| experiment.id.contains(only)))
+            .collect();
+        anyhow::ensure!(!chosen.is_empty(), unknown());
+        Ok(chosen)
     }
 
-    /// Whether the target is met; `None` if there is no target or a measurement is missing.
-    fn is_met(&self) -> Option<bool> {
-        let ours = Some(self.ours.median()).filter(|ours| *ours > 0.0);
-        Some(match self.target? {
-            Target::AtMost(limit) => self.ratio()?.median <= limit,
-            Target::AtLeast(limit) => self.ratio()?.median >= limit,
-            Target::Itself(limit) => ours? <= limit,
-        })
+    fn programs(&self) -> anyhow::Result<Vec<Program>> {
+        let named = [
+            self.tailwater.clone().map(Program::tailwater),
+            self.before.clone().map(Program::before),
+            self.etcd.clone().map(Program::etcd),
+        ];
+        anyhow::ensure!(named.iter().any(Option::is_some), "name a server: --tailwater PATH, --etcd PATH or both");
+        Ok(named.into_iter().flatten().chain([Program::echo()?]).collect())
     }
 }
 
@@ -118,46 +135,31 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     if arguments.pin {
         pin_self().context("pinning this process; leave out --pin where taskset is missing")?;
     }
-    let ours = arguments.tailwater.clone().map(Program::tailwater);
-    let theirs = arguments.etcd.clone().map(Program::etcd);
-    let mut programs: Vec<Program> = ours.into_iter().chain(theirs).collect();
-    anyhow::ensure!(!programs.is_empty(), "name a server: --tailwater PATH, --etcd PATH or both");
-    programs.push(Program::echo()?);
-    let rounds = arguments.rounds.unwrap_or(if arguments.size == rows::Size::Full { 5 } else { 1 });
+    let (programs, chosen) = (arguments.programs()?, arguments.experiments()?);
+    let rounds = arguments.rounds.unwrap_or(if arguments.size == Size::Full { 5 } else { 1 });
     let data = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
     let syncs = output::syncs_per_second(&data)?;
-    let chosen: Vec<&'static Experiment> = rows::EXPERIMENTS
-        .iter()
-        .filter(|experiment| arguments.size.has(experiment.size))
-        .filter(|experiment| arguments.only.as_ref().is_none_or(|only| experiment.id.contains(only.as_str())))
-        .collect();
-    anyhow::ensure!(!chosen.is_empty(), "no experiment matches that name; choose from: {}", rows::names());
-    let about = output::About { rounds, syncs, commit: arguments.commit, pinned: arguments.pin };
+    let Arguments { pin, large_gib, shrink, commit, .. } = arguments;
+    let setup = Setup { data, pin, large_gib, shrink };
+    let about = output::About { rounds, syncs, commit, pinned: pin, shrink, has_before: arguments.before.is_some() };
     let (mut rows, mut told): (Vec<Row>, _) = (Vec::new(), String::new());
-    for experiment in &chosen {
-        let mut found: Vec<Row> = experiment
-            .figures
-            .iter()
-            .map(|&(figure, target)| Row {
-                experiment,
-                figure,
-                target,
-                ours: Series::default(),
-                theirs: Series::default(),
-                echo: Series::default(),
-            })
-            .collect();
+    for experiment in chosen {
+        let mut found = Row::all_of(experiment);
+        let who = match experiment.measured {
+            Run::Large if arguments.large_etcd => Who::Both,
+            _ => experiment.who,
+        };
         for round in 0..rounds {
-            for program in programs.iter().filter(|program| experiment.who.has(program.name)) {
+            for program in programs.iter().filter(|program| who.has(program.name)) {
                 eprintln!("{} round {} of {rounds}: {}", experiment.id, round + 1, program.name);
-                let sample = measure(experiment, program, &data, arguments.pin).await?;
-                for row in &mut found {
-                    let series = match program.name {
-                        "etcd" => &mut row.theirs,
-                        ECHO => &mut row.echo,
-                        _ => &mut row.ours,
-                    };
-                    series.push(sample.figure(row.figure));
+                match measure(experiment, program, &setup).await {
+                    Ok(sample) => found.iter_mut().for_each(|row| row.add(program.name, &sample)),
+                    Err(error)
+                        if program.name == "etcd" && error.to_string().contains("unknown method RangeStream") =>
+                    {
+                        eprintln!("  left out: RangeStream needs etcd 3.7");
+                    }
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -170,34 +172,39 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// Starts a fresh server, runs the setup load, then runs the measured load.
-async fn measure(
-    experiment: &Experiment,
-    program: &Program,
-    data: &std::path::Path,
-    pin: bool,
-) -> anyhow::Result<Sample> {
+async fn measure(experiment: &Experiment, program: &Program, setup: &Setup) -> anyhow::Result<Sample> {
     let line = match experiment.measured {
         Run::Line(line) => line,
-        Run::Restart => return long::restart(program, data, pin).await,
-        Run::Large => return long::large(program, data, pin).await,
-        Run::MostNodes => return long::most_nodes(program, data, pin).await,
+        Run::Restart => return long::restart(program, setup).await,
+        Run::Large => return large::run(program, setup).await,
+        Run::FanoutMemory => return long::fanout_memory(program, setup).await,
+        Run::MostNodes => return long::most_nodes(program, &setup.data, setup.pin).await,
     };
-    let mut running = Running::start_cluster(program, experiment.members, data, pin, &[]).await?;
+    let mut running = Running::start_cluster(program, experiment.members, &setup.data, setup.pin, &[]).await?;
     if let Some(before) = experiment.before.filter(|_| program.name != ECHO) {
-        let report = load(before, &running.endpoint).await?;
+        let report = load(&setup.shrunk_line(before), &running.endpoint).await?;
         anyhow::ensure!(report.is_good(), "{}: {}", program.name, report.text());
     }
-    let before = running.usage()?;
-    let report = load(line, &running.endpoint).await?;
-    let used = running.usage()?.since(&before);
+    let meter = Arc::new(Meter::start(running.processes()?)?);
+    let report = workload::measure(parse(&setup.shrunk_line(line), &running.endpoint)?.metered(&meter)).await?;
+    let (used, stages) = meter.read()?;
+    let stages = match program.name {
+        "etcd" => Stages::new(),
+        ECHO => Stages::from([(Stage::Rpc, used.cpu_seconds)]),
+        _ => stages,
+    };
     running.stop().await?;
     anyhow::ensure!(report.is_good(), "{}: {}", program.name, report.text());
-    Ok(Sample { report, used })
+    Ok(Sample { report, used, stages })
 }
 
 async fn load(line: &str, endpoint: &str) -> anyhow::Result<Report> {
+    workload::measure(parse(line, endpoint)?).await
+}
+
+fn parse(line: &str, endpoint: &str) -> anyhow::Result<Load> {
     let words = line.split_whitespace().chain(["--endpoints", endpoint]);
-    workload::measure(Line::try_parse_from(words)?.load).await
+    Ok(Line::try_parse_from(words)?.load)
 }
 
 #[cfg(test)]
@@ -205,11 +212,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn experiments_are_chosen_by_parts_of_names_or_by_whole_names() {
+        #[derive(Parser)]
+        struct Suite {
+            #[command(flatten)]
+            arguments: Arguments,
+        }
+        let chosen = |flag| {
+            let experiments = Suite::parse_from(["suite", flag]).arguments.experiments().ok()?;
+            Some(experiments.iter().map(|experiment| experiment.id).collect::<Vec<_>>())
+        };
+        assert_eq!(chosen("--only=txn,count,large"), Some(vec!["txn-put", "txn-put-3", "count"]));
+        assert_eq!(chosen("--rows=put,large"), Some(vec!["put", "large"]));
+        assert_eq!(chosen("--rows=put,txn"), None);
+    }
+
+    #[test]
+    fn shrinking_changes_only_sizes_and_never_reaches_zero() {
+        let setup = Setup { data: PathBuf::new(), pin: false, large_gib: 1, shrink: 100 };
+        assert_eq!(setup.shrunk_line("put --total=500 --seconds=5 --rate=200"), "put --total=5 --seconds=1 --rate=200");
+    }
+
+    #[test]
     fn every_experiment_has_a_valid_command_line() {
-        for experiment in rows::EXPERIMENTS {
+        for experiment in rows::all() {
             let measured = match &experiment.measured {
                 Run::Line(line) => Some(line),
-                Run::Restart | Run::Large | Run::MostNodes => None,
+                Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory => None,
             };
             for line in experiment.before.iter().chain(measured) {
                 assert!(Line::try_parse_from(line.split_whitespace()).is_ok(), "{}: {line}", experiment.id);

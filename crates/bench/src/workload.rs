@@ -1,7 +1,9 @@
 //! `tailwater bench`: generates load on any etcd v3 endpoint.
 
 mod kube;
+mod migrate;
 mod reads;
+mod renewals;
 mod watches;
 pub(crate) mod writes;
 
@@ -14,6 +16,7 @@ use tokio::task::AbortHandle;
 
 use crate::connection::{Access, Connection};
 use crate::drive::Pace;
+use crate::meter::Meter;
 use crate::report::Report;
 
 /// Interval between progress updates during a run.
@@ -49,6 +52,9 @@ pub(crate) struct Common {
     validate: bool,
     #[command(flatten)]
     access: Access,
+    /// Set if the suite measures the servers during the run.
+    #[arg(skip)]
+    meter: Option<Arc<Meter>>,
 }
 
 /// Arguments of `tailwater bench`.
@@ -67,7 +73,9 @@ enum Workload {
     /// Kubernetes' compare-and-put: a transaction that compares mod_revision, puts, and otherwise reads.
     TxnPut(writes::TxnPut),
     /// Renew one lease object per node by compare-and-put, round-robin.
-    LeaseFlood(writes::LeaseFlood),
+    LeaseFlood(renewals::LeaseFlood),
+    /// Rewrite all objects of one type, as a Kubernetes storage migration does.
+    Migrate(migrate::Migrate),
     /// Send lease keep-alives, with one stream per client.
     Keepalive(writes::Keepalive),
     /// Get single keys.
@@ -110,6 +118,7 @@ pub(crate) async fn measure(arguments: Arguments) -> anyhow::Result<Report> {
         Workload::Put(put) => put.run(&common).await?,
         Workload::TxnPut(txn) => txn.run(&common).await?,
         Workload::LeaseFlood(flood) => flood.run(&common).await?,
+        Workload::Migrate(migrate) => migrate.run(&common).await?,
         Workload::Keepalive(keepalive) => keepalive.run(&common).await?,
         Workload::Range(range) => range.run(&common).await?,
         Workload::List(list) => list.run(&common).await?,
@@ -120,7 +129,23 @@ pub(crate) async fn measure(arguments: Arguments) -> anyhow::Result<Report> {
     })
 }
 
+impl Arguments {
+    /// Lets the workload restart `meter` once it has prepared its data.
+    pub(crate) fn metered(mut self, meter: &Arc<Meter>) -> Self {
+        self.common.meter = Some(Arc::clone(meter));
+        self
+    }
+}
+
 impl Common {
+    /// Excludes all load so far from the servers' measured usage.
+    async fn start_measuring(&self) -> anyhow::Result<()> {
+        match &self.meter {
+            Some(meter) => meter.restart().await,
+            None => Ok(()),
+        }
+    }
+
     fn pace(&self) -> Pace {
         Pace { rate: self.rate, total: self.total, time: Duration::from_secs(self.seconds) }
     }

@@ -7,25 +7,28 @@ use anyhow::Context;
 use hdrhistogram::Histogram;
 use tailwater_api::etcdserverpb as pb;
 
-use super::rows::{self, Told};
-use super::{Sample, load};
-use crate::load::{Kv, connect, histogram, kv, micros};
+use super::experiment::Told;
+use super::rows::long as rows;
+use super::{Sample, Setup, load};
+use crate::load::{Kv, connect, histogram, kv};
+use crate::meter::Stages;
 use crate::report::Report;
 use crate::server::{Program, Running, Usage};
+use crate::tier::memory;
 use crate::tier::puts::Target;
 
 /// The key prefix, which is followed by eight digits.
-const PREFIX: &str = "/registry/pods/default/pod-";
-const PREFIX_END: &str = "/registry/pods/default/pod.";
+pub(super) const PREFIX: &str = "/registry/pods/default/pod-";
+pub(super) const PREFIX_END: &str = "/registry/pods/default/pod.";
 
-fn told(figures: &[(&Told, f64)], operations: &Histogram<u64>, elapsed: Duration, used: Usage) -> Sample {
+pub(super) fn told(figures: &[(&Told, f64)], operations: &Histogram<u64>, elapsed: Duration, used: Usage) -> Sample {
     let mut report = Report::of("long", "operations", operations, elapsed);
     report.figures = figures.iter().map(|(told, value)| (told.name.to_owned(), *value)).collect();
-    Sample { report, used }
+    Sample { report, used, stages: Stages::new() }
 }
 
 /// Compacts at the newest revision.
-async fn compact(kv: &mut Kv) -> anyhow::Result<()> {
+pub(super) async fn compact(kv: &mut Kv) -> anyhow::Result<()> {
     let newest = kv.range(pb::RangeRequest { key: "any".into(), ..Default::default() }).await?.into_inner();
     let revision = newest.header.context("an answer has a header")?.revision;
     kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
@@ -41,96 +44,35 @@ async fn count(kv: &mut Kv) -> anyhow::Result<u64> {
 /// Measures disk usage, and the time to restart after the server is killed. The store has 1,000,000 keys with 512 B
 /// values. Each key is written twice, then the history is compacted.
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
-pub(super) async fn restart(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
-    const KEYS: u64 = 1_000_000;
+pub(super) async fn restart(program: &Program, setup: &Setup) -> anyhow::Result<Sample> {
     const VALUE_BYTES: usize = 512;
-    let begin = Instant::now();
-    let mut running = Running::start(program, data, pin, &[]).await?;
-    let target = Target { endpoint: running.endpoint.clone(), prefix: PREFIX, keys: KEYS, value_bytes: VALUE_BYTES };
-    target.fill(2 * KEYS).await?;
+    let (begin, keys) = (Instant::now(), setup.shrunk(1_000_000));
+    let mut running = Running::start(program, &setup.data, setup.pin, &[]).await?;
+    let target = Target { endpoint: running.endpoint.clone(), prefix: PREFIX, keys, value_bytes: VALUE_BYTES };
+    target.fill(2 * keys).await?;
     let mut kv = kv(&connect(&running.endpoint, 1).await?[0]);
     compact(&mut kv).await?;
     running.settle().await?;
-    let live = KEYS as f64 * (PREFIX.len() + 8 + VALUE_BYTES) as f64;
+    let live = keys as f64 * (PREFIX.len() + 8 + VALUE_BYTES) as f64;
     let disk = running.disk_bytes()? as f64 / live;
     let ready = running.restart().await?.as_secs_f64();
     // Reconnect after the restart.
     let mut kv = crate::load::kv(&connect(&running.endpoint, 1).await?[0]);
-    anyhow::ensure!(count(&mut kv).await? == KEYS, "keys are missing after the restart");
+    anyhow::ensure!(count(&mut kv).await? == keys, "keys are missing after the restart");
     let used = running.usage()?;
     running.stop().await?;
     Ok(told(&[(&rows::READY, ready), (&rows::DISK, disk)], &histogram(), begin.elapsed(), used))
 }
 
-/// The results for one store size. Latencies are in milliseconds, and `ready` is in seconds.
-struct Sized {
-    p99: f64,
-    p99_compaction: f64,
-    page: f64,
-    ready: f64,
-    used: Usage,
-}
-
-/// Compares a 12 GiB store with a 1 GiB store.
-pub(super) async fn large(program: &Program, data: &Path, pin: bool) -> anyhow::Result<Sample> {
-    let begin = Instant::now();
-    let small = sized(program, data, pin, 1).await?;
-    let large = sized(program, data, pin, 12).await?;
-    let figures = [
-        (&rows::LARGE_P99, large.p99 / small.p99),
-        (&rows::LARGE_COMPACTION, large.p99_compaction / small.p99_compaction),
-        (&rows::LARGE_PAGE, large.page / small.page),
-        (&rows::LARGE_READY, large.ready / small.ready),
-    ];
-    Ok(told(&figures, &histogram(), begin.elapsed(), large.used))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
-async fn sized(program: &Program, data: &Path, pin: bool, gib: u64) -> anyhow::Result<Sized> {
-    const VALUE_BYTES: usize = 4096;
-    const RATE: u64 = 1000;
-    const PHASE: Duration = Duration::from_secs(20);
-    const PAGES: usize = 500;
-    let keys = (gib << 30) / VALUE_BYTES as u64;
-    let quota = ["--quota-backend-bytes".to_owned(), (32u64 << 30).to_string()];
-    let mut running = Running::start(program, data, pin, &quota).await?;
-    let target = Target { endpoint: running.endpoint.clone(), prefix: PREFIX, keys, value_bytes: VALUE_BYTES };
-    target.fill(keys).await?;
-    running.settle().await?;
-    let p99 = |measured: crate::drive::Measured| {
-        anyhow::ensure!(measured.failed == 0, "puts failed: {}", measured.first_error.unwrap_or_default());
-        Ok(measured.latency.value_at_quantile(0.99) as f64 / 1000.0)
-    };
-    let quiet = p99(target.open_loop(RATE, PHASE).await?)?;
-    let mut kv = kv(&connect(&running.endpoint, 1).await?[0]);
-    let mut compacting = kv.clone();
-    let compaction = tokio::spawn(async move {
-        tokio::time::sleep(PHASE / 4).await;
-        compact(&mut compacting).await
-    });
-    let p99_compaction = p99(target.open_loop(RATE, PHASE).await?)?;
-    compaction.await??;
-    // Wait out the background work of the first full compaction. It takes minutes, but happens only once.
-    running.settle().await?;
-    let (mut pages, mut key) = (histogram(), bytes::Bytes::from_static(PREFIX.as_bytes()));
-    for _ in 0..PAGES {
-        let (begin, range_end) = (Instant::now(), PREFIX_END.into());
-        let page = pb::RangeRequest { key: key.clone(), range_end, limit: 500, ..Default::default() };
-        let kvs = kv.range(page).await?.into_inner().kvs;
-        pages.record(micros(begin))?;
-        key = [&kvs.last().context("an empty page")?.key[..], &[0]].concat().into();
-    }
-    let ready = running.restart().await?.as_secs_f64();
+/// Measures the memory per key of a fanout that has loaded 1,000,000 keys.
+pub(super) async fn fanout_memory(program: &Program, setup: &Setup) -> anyhow::Result<Sample> {
+    let (begin, keys) = (Instant::now(), setup.shrunk(1_000_000));
+    let mut running = Running::start(program, &setup.data, setup.pin, &[]).await?;
+    memory::fill(&running, keys).await?;
+    let bytes = memory::new_fanout_bytes(program, &running, setup.pin).await?;
     let used = running.usage()?;
-    let page = pages.value_at_quantile(0.5) as f64 / 1000.0;
-    let disk = running.disk_bytes()? >> 20;
     running.stop().await?;
-    eprintln!(
-        "  {gib} GiB: put p99 {quiet:.2} ms, {p99_compaction:.2} beside a compaction, page {page:.2} ms, ready {ready:.2} s, \
-         {disk} MiB on the disk, {} MiB of memory after the restart",
-        used.memory_bytes_max >> 20
-    );
-    Ok(Sized { p99: quiet, p99_compaction, page, ready, used })
+    Ok(told(&[(&rows::KEY_BYTES, memory::above_values(bytes, keys))], &histogram(), begin.elapsed(), used))
 }
 
 /// Finds the largest node count in the Kubernetes model at which p99 write latency and p99 watch lag stay below one

@@ -11,7 +11,7 @@ use plotters::prelude::*;
 use serde::Serialize;
 
 use super::Row;
-use super::rows::{Run, Size};
+use super::experiment::{Run, Size};
 
 /// The conditions of a run.
 pub(crate) struct About {
@@ -19,6 +19,9 @@ pub(crate) struct About {
     pub(crate) syncs: f64,
     pub(crate) commit: String,
     pub(crate) pinned: bool,
+    pub(crate) shrink: u64,
+    /// Whether an earlier Tailwater build ran too.
+    pub(crate) has_before: bool,
 }
 
 /// A row of the JSON output.
@@ -34,6 +37,11 @@ struct Entry {
     least: Option<f64>,
     greatest: Option<f64>,
     met: Option<bool>,
+    /// The value or ratio that the target limits.
+    measured: Option<f64>,
+    ratio_to_target: Option<f64>,
+    before: Option<f64>,
+    ratio_to_before: Option<f64>,
 }
 
 fn known(figure: f64) -> Option<f64> {
@@ -41,7 +49,7 @@ fn known(figure: f64) -> Option<f64> {
 }
 
 fn entry(row: &Row) -> Entry {
-    let ratio = row.ratio();
+    let ratio = row.ratio_to(&row.theirs);
     Entry {
         id: format!("{}/{}", row.experiment.id, row.figure.id()),
         what: format!("{}: {}", row.experiment.what, row.figure.what()),
@@ -53,6 +61,10 @@ fn entry(row: &Row) -> Entry {
         least: ratio.map(|ratio| ratio.least),
         greatest: ratio.map(|ratio| ratio.greatest),
         met: row.is_met(),
+        measured: row.measured(),
+        ratio_to_target: row.measured().zip(row.target).map(|(measured, target)| measured / target.limit()),
+        before: known(row.before.median()),
+        ratio_to_before: row.ratio_to(&row.before).map(|ratio| ratio.median),
     }
 }
 
@@ -88,7 +100,11 @@ pub(crate) fn line(row: &Row) -> String {
     };
     let (ours, etcd, ratio) = (cell(entry.ours), cell(entry.etcd), cell(entry.ratio));
     let target = entry.target.unwrap_or_default();
-    format!("{}: tailwater {ours}, etcd {etcd}, ratio {ratio} {target} {met}", entry.id)
+    let others = [("echo", &row.echo), ("before", &row.before)].into_iter().filter_map(|(name, series)| {
+        Some(format!("; {name} {}, ratio {}", cell(known(series.median())), cell(Some(row.ratio_to(series)?.median))))
+    });
+    let line = format!("{}: tailwater {ours}, etcd {etcd}, ratio {ratio} {target} {met}", entry.id);
+    format!("{}{}", line.trim_end(), others.collect::<String>())
 }
 
 /// Writes `.json`, `.md` and `.svg` files named `quick`, `full` or `long`. Returns the Markdown and the file paths.
@@ -126,10 +142,15 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
         about.rounds,
         about.commit
     )?;
-    writeln!(
-        text,
-        "| row | figure | tailwater | etcd | bare echo | ratio to etcd | least-greatest | target | |\n|---|---|---|---|---|---|---|---|---|"
-    )?;
+    if about.shrink > 1 {
+        writeln!(text, "This is only a trial: sizes and durations were divided by {}.\n", about.shrink)?;
+    }
+    let mut heads = vec!["row", "figure", "tailwater", "etcd", "bare echo", "ratio to etcd", "least-greatest"];
+    heads.extend(["target", "", "measured", "ratio to target"]);
+    if about.has_before {
+        heads.extend(["before", "ratio to before (least-greatest)"]);
+    }
+    writeln!(text, "| {} |\n|{}", heads.join(" | "), "---|".repeat(heads.len()))?;
     for row in rows {
         let entry = entry(row);
         let spread = match (entry.least, entry.greatest) {
@@ -141,9 +162,9 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
             Some(false) => "missed",
             None => "",
         };
-        writeln!(
+        write!(
             text,
-            "| {} | {} | {} | {} | {} | {} | {spread} | {} | {met} |",
+            "| {} | {} | {} | {} | {} | {} | {spread} | {} | {met} | {} | {} |",
             row.experiment.id,
             row.figure.what(),
             cell(entry.ours),
@@ -151,7 +172,14 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
             cell(entry.echo),
             cell(entry.ratio),
             entry.target.unwrap_or_default(),
+            cell(entry.measured),
+            cell(entry.ratio_to_target),
         )?;
+        if about.has_before {
+            let ratio = row.ratio_to(&row.before).map_or_else(|| "-".to_owned(), |ratio| ratio.to_string());
+            write!(text, " {} | {ratio} |", cell(entry.before))?;
+        }
+        writeln!(text)?;
     }
     writeln!(text, "\nBy hand, on any server: `tailwater bench …` with")?;
     let mut told = Vec::new();
@@ -161,8 +189,8 @@ fn table(about: &About, rows: &[Row]) -> anyhow::Result<String> {
             let before = row.experiment.before.map_or_else(String::new, |before| format!(" (before: `{before}`)"));
             let how = match row.experiment.measured {
                 Run::Line(line) => format!("`{line}`{before}"),
-                Run::Restart | Run::Large | Run::MostNodes => {
-                    format!("`tailwater-bench suite --only {}`", row.experiment.id)
+                Run::Restart | Run::Large | Run::MostNodes | Run::FanoutMemory => {
+                    format!("`tailwater-bench suite --size long --rows {}`", row.experiment.id)
                 }
             };
             writeln!(text, "- {}, {}: {how}", row.experiment.id, row.experiment.what)?;

@@ -17,9 +17,13 @@ use super::cluster::{Cluster, Fanout};
 use super::figures::Figures;
 use super::puts::Target;
 use crate::load::{connect, kv};
-use crate::server::Program;
+use crate::server::{Program, Running};
 
 const PREFIX: &str = "/memory/";
+/// Size of the stored values.
+const VALUE_BYTES: usize = 512;
+/// The target for a fanout's memory per key, not counting the value.
+pub(crate) const KEY_BYTES_MAX: f64 = 150.0;
 /// Time allowed for a server to release unused memory.
 const SETTLING: Duration = Duration::from_secs(3);
 
@@ -85,7 +89,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
     }
     for (scenario, figure, limit) in
-        [("streams x many", "idle B/watch", 200.0), ("store of a fanout", "B/key above values", 250.0)]
+        [("streams x many", "idle B/watch", 200.0), ("store of a fanout", "B/key above values", KEY_BYTES_MAX)]
     {
         let ours = figures.get("tailwater", scenario, figure).median();
         if arguments.common.tailwater.is_none() {
@@ -157,36 +161,43 @@ async fn watchers(
 
 #[expect(clippy::cast_precision_loss, reason = "figures for people")]
 async fn stored(arguments: &Arguments, program: &Program, figures: &mut Figures) -> anyhow::Result<()> {
-    const VALUE_BYTES: usize = 512;
     let common = Common { members: 1, fanouts: 0, ..arguments.common.clone() };
     let cluster = Cluster::start(&common, program, &[]).await?;
-    let target = Target {
-        endpoint: cluster.members.endpoint.clone(),
-        prefix: PREFIX,
-        keys: arguments.stored,
-        value_bytes: VALUE_BYTES,
-    };
-    target.fill(arguments.stored).await?;
-    tokio::time::sleep(SETTLING).await;
+    fill(&cluster.members, arguments.stored).await?;
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    let values = arguments.stored as f64 * VALUE_BYTES as f64;
     let mut add = |scenario: &str, bytes: u64| {
         figures.add(program.name, scenario, "keys", arguments.stored as f64);
         figures.add(program.name, scenario, "RSS MiB", mib(bytes));
         eprintln!("  {scenario}: {:.0} MiB resident", mib(bytes));
-        let above = (bytes as f64 - values) / arguments.stored as f64;
-        figures.add(program.name, scenario, "B/key above values", above);
+        figures.add(program.name, scenario, "B/key above values", above_values(bytes, arguments.stored));
     };
     add("store", cluster.members.memory_bytes()?);
     // Data in memory-mapped files becomes resident only after it is read.
     read_once(&cluster.members.endpoint, arguments.stored).await?;
     add("store, read once", cluster.members.memory_bytes()?);
     if program.name == "tailwater" {
-        let fanout = Fanout::start(program, &cluster.members.peers, common.pin, &[]).await?;
-        tokio::time::sleep(SETTLING).await;
-        add("store of a fanout", fanout.resident_bytes()?);
+        add("store of a fanout", new_fanout_bytes(program, &cluster.members, common.pin).await?);
     }
     cluster.stop().await
+}
+
+/// Stores `keys` keys, and gives the members time to release unused memory.
+pub(crate) async fn fill(members: &Running, keys: u64) -> anyhow::Result<()> {
+    Target { endpoint: members.endpoint.clone(), prefix: PREFIX, keys, value_bytes: VALUE_BYTES }.fill(keys).await?;
+    tokio::time::sleep(SETTLING).await;
+    Ok(())
+}
+
+/// Starts a fanout, and returns its resident memory once it has loaded the store.
+pub(crate) async fn new_fanout_bytes(program: &Program, members: &Running, pin: bool) -> anyhow::Result<u64> {
+    let fanout = Fanout::start(program, &members.peers, pin, &[]).await?;
+    tokio::time::sleep(SETTLING).await;
+    fanout.resident_bytes()
+}
+
+/// Converts the memory of a process that holds the keys of [`fill`] to bytes per key, not counting the values.
+pub(crate) fn above_values(bytes: u64, keys: u64) -> f64 {
+    bytes as f64 / keys as f64 - VALUE_BYTES as f64
 }
 
 /// Lists everything in pages.

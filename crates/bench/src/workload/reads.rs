@@ -7,6 +7,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use tailwater_api::etcdserverpb as pb;
 
+use super::renewals::Beside;
 use super::writes::{Put, Writer};
 use super::{Common, conclude, measured};
 use crate::connection::Connection;
@@ -19,7 +20,7 @@ use crate::validate::Validator;
 const LOADERS: usize = 64;
 
 /// Writes every key in the key space once.
-async fn load(channels: &[Connection], put: &Put) -> anyhow::Result<()> {
+pub(super) async fn load(channels: &[Connection], put: &Put) -> anyhow::Result<()> {
     let put = Put { sequential: true, ..put.clone() };
     let pace = Pace { rate: 0, total: Some(put.key_space), time: std::time::Duration::from_secs(3600) };
     let writer = Writer::new(&channels[0], put, None);
@@ -144,6 +145,8 @@ pub(super) struct List {
     /// Skip writing the keys, because they already exist.
     #[arg(long)]
     no_load: bool,
+    #[command(flatten)]
+    beside: Beside,
 }
 
 impl List {
@@ -161,7 +164,8 @@ impl List {
         let clients =
             (0..common.clients).map(|at| Lister { kv: kv(&channels[at % channels.len()]), list: self.clone() });
         let clients = clients.collect();
-        Ok(Report::new("list", "lists", measured(common, "lists", clients).await?))
+        let work = async { Ok(Report::new("list", "lists", measured(common, "lists", clients).await?)) };
+        self.beside.run(common, work).await
     }
 }
 

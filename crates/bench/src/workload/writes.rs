@@ -123,32 +123,6 @@ impl TxnPut {
     }
 }
 
-/// Renew objects that resemble Kubernetes node leases, round-robin.
-#[derive(Args, Clone, Debug)]
-pub(super) struct LeaseFlood {
-    /// Number of nodes, each with one lease object. With --rate, each is renewed every (nodes ÷ rate) seconds.
-    #[arg(long, default_value_t = 10_000)]
-    nodes: u64,
-    /// Object size in bytes.
-    #[arg(long, default_value_t = 510)]
-    val_size: usize,
-}
-
-impl LeaseFlood {
-    pub(super) async fn run(self, common: &Common) -> anyhow::Result<Report> {
-        let channels = common.channels().await?;
-        let count = common.clients as u64;
-        anyhow::ensure!(self.nodes >= count, "--nodes must be at least --clients");
-        let clients = (0..common.clients).map(|at| {
-            let nodes = (at as u64..self.nodes).step_by(common.clients);
-            let keys = nodes.map(|node| format!("/registry/leases/kube-node-lease/node-{node:07}"));
-            Updater::new(&channels[at % channels.len()], keys, self.val_size)
-        });
-        let clients = clients.collect();
-        Ok(Report::new("lease-flood", "renewals", measured(common, "renewals", clients).await?))
-    }
-}
-
 /// Updates keys that no other client writes. Each update is conditional on the key's last known revision.
 pub(super) struct Updater {
     kv: Kv,
@@ -159,7 +133,11 @@ pub(super) struct Updater {
 
 impl Updater {
     pub(super) fn new(channel: &Connection, keys: impl Iterator<Item = String>, val_size: usize) -> Self {
-        let keys = keys.map(|key| (key.into(), 0)).collect();
+        Self::with_revisions(channel, keys.map(|key| (key.into(), 0)).collect(), val_size)
+    }
+
+    /// Takes each key with its current revision, which is 0 if the key doesn't exist.
+    pub(super) fn with_revisions(channel: &Connection, keys: Vec<(Bytes, i64)>, val_size: usize) -> Self {
         Self { kv: kv(channel), keys, next: 0, value_bytes: val_size }
     }
 }

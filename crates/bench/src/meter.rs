@@ -1,0 +1,152 @@
+//! Measures what servers use during a load, and splits the leader's CPU time into the stages of the write path.
+//!
+//! Each stage has its own threads, so the thread names in /proc are enough to tell the stages apart. A stage's time
+//! includes its system calls.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use anyhow::Context;
+use parking_lot::Mutex;
+
+use crate::server::{Usage, settle, usage_of_all};
+
+/// A stage of Tailwater's write path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Rpc,
+    Replica,
+    Log,
+    Apply,
+    Tail,
+    /// Flushes and compactions. Writes to the memtable count for the stage that makes them.
+    RocksDb,
+    /// All remaining threads, and those that ended during the load.
+    Other,
+}
+
+impl Stage {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Rpc => "RPC",
+            Self::Replica => "replica",
+            Self::Log => "log",
+            Self::Apply => "apply",
+            Self::Tail => "tail",
+            Self::RocksDb => "RocksDB",
+            Self::Other => "other",
+        }
+    }
+
+    fn of_thread(name: &str) -> Self {
+        match name {
+            "clients" => Self::Rpc,
+            "replica" => Self::Replica,
+            "log" => Self::Log,
+            "apply" => Self::Apply,
+            "fanout-tail" => Self::Tail,
+            _ if name.starts_with("rocksdb") => Self::RocksDb,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// CPU seconds by stage. A stage without threads is missing.
+pub(crate) type Stages = BTreeMap<Stage, f64>;
+
+/// Measures running servers from a starting point.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    /// The process IDs of all members, leader first.
+    processes: Vec<u32>,
+    start: Mutex<Reading>,
+}
+
+#[derive(Debug)]
+struct Reading {
+    all: Usage,
+    leader: Usage,
+    threads: Threads,
+}
+
+/// The stage and CPU seconds of each thread, by thread ID.
+type Threads = BTreeMap<u32, (Stage, f64)>;
+
+impl Meter {
+    /// Starts measuring now. The first process is the leader.
+    pub(crate) fn start(processes: Vec<u32>) -> anyhow::Result<Self> {
+        Ok(Self { start: Mutex::new(Reading::take(&processes)?), processes })
+    }
+
+    /// Waits until the servers are idle and starts over, so that a workload's preparation isn't counted.
+    pub(crate) async fn restart(&self) -> anyhow::Result<()> {
+        settle(&self.processes).await?;
+        *self.start.lock() = Reading::take(&self.processes)?;
+        Ok(())
+    }
+
+    /// Returns the usage of all members and the stages of the leader since the start.
+    pub(crate) fn read(&self) -> anyhow::Result<(Usage, Stages)> {
+        let (now, start) = (Reading::take(&self.processes)?, self.start.lock());
+        let total = now.leader.since(&start.leader).cpu_seconds;
+        Ok((now.all.since(&start.all), split(total, &start.threads, &now.threads)))
+    }
+}
+
+impl Reading {
+    fn take(processes: &[u32]) -> anyhow::Result<Self> {
+        let leader = *processes.first().context("there is no server to measure")?;
+        let mut threads = Threads::new();
+        for task in fs::read_dir(format!("/proc/{leader}/task"))? {
+            let task = task?;
+            let read = |name| fs::read_to_string(task.path().join(name));
+            // A thread may end after it was listed.
+            let (Ok(comm), Ok(schedstat)) = (read("comm"), read("schedstat")) else { continue };
+            threads.insert(task.file_name().to_string_lossy().parse()?, parse_thread(&comm, &schedstat)?);
+        }
+        Ok(Self { all: usage_of_all(processes)?, leader: usage_of_all(&[leader])?, threads })
+    }
+}
+
+/// Parses a thread's `comm` and `schedstat` files. The first number in `schedstat` is its CPU time in nanoseconds.
+fn parse_thread(comm: &str, schedstat: &str) -> anyhow::Result<(Stage, f64)> {
+    let nanoseconds: f64 = schedstat.split_whitespace().next().context("schedstat is empty")?.parse()?;
+    Ok((Stage::of_thread(comm.trim_end()), nanoseconds / 1e9))
+}
+
+/// Splits the CPU time that a process used between two readings.
+fn split(total_seconds: f64, start: &Threads, end: &Threads) -> Stages {
+    let mut stages = Stages::new();
+    for (id, (stage, seconds)) in end {
+        *stages.entry(*stage).or_default() += seconds - start.get(id).map_or(0.0, |(_, seconds)| *seconds);
+    }
+    // The total is counted in ticks of 10 ms, so it can be a little less than the sum of the threads.
+    let ended = (total_seconds - stages.values().sum::<f64>()).max(0.0);
+    *stages.entry(Stage::Other).or_default() += ended;
+    stages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn threads(listed: &[(u32, &str, u64)]) -> Threads {
+        let parse = |name, seconds| parse_thread(&format!("{name}\n"), &format!("{seconds}000000000 77 5\n"));
+        listed.iter().map(|(id, name, seconds)| (*id, parse(name, seconds).expect("the files are valid"))).collect()
+    }
+
+    #[test]
+    fn stages_add_up_although_threads_start_and_end() {
+        let start = threads(&[(1, "clients", 1), (2, "clients", 50), (3, "log", 2), (4, "log-rotation", 0)]);
+        let end = threads(&[
+            (1, "clients", 4),
+            (3, "log", 4),
+            (4, "log-rotation", 1),
+            (5, "clients", 1),
+            (6, "rocksdb:low", 5),
+        ]);
+        let expected = [(Stage::Rpc, 4.0), (Stage::Log, 2.0), (Stage::RocksDb, 5.0), (Stage::Other, 3.0)];
+        assert_eq!(split(14.0, &start, &end), Stages::from(expected));
+        assert!(parse_thread("log\n", "").is_err());
+    }
+}

@@ -1,0 +1,185 @@
+//! The types that describe an experiment: its load, its measurements and their targets.
+
+use clap::ValueEnum;
+
+use crate::meter::Stage;
+use crate::server::{BEFORE, ECHO};
+
+/// The set of experiments to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Size {
+    /// A few short experiments, once each.
+    Quick,
+    /// All experiments that take seconds, in several rounds.
+    Full,
+    /// The experiments that take minutes, once each.
+    Long,
+}
+
+impl Size {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Quick => "quick",
+            Self::Full => "full",
+            Self::Long => "long",
+        }
+    }
+
+    /// Whether a run of this size includes the experiments of size `rows`.
+    pub(crate) fn has(self, rows: Self) -> bool {
+        self == rows || (self, rows) == (Self::Full, Self::Quick)
+    }
+}
+
+/// A measurement that the workload itself reports.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Told {
+    pub(crate) id: &'static str,
+    pub(crate) what: &'static str,
+    /// The measurement's key in [`crate::report::Report::figures`].
+    pub(crate) name: &'static str,
+}
+
+/// A measurement to compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Figure {
+    /// Operations per second.
+    PerSecond,
+    /// Server CPU time per operation, in microseconds.
+    CpuPerOperation,
+    /// Megabytes of keys and values per second of the servers' CPU time.
+    BytesPerCpuSecond,
+    /// Median latency, in milliseconds.
+    P50,
+    P99,
+    /// Peak resident memory, in MiB.
+    MemoryMax,
+    /// The same as `MemoryMax`, for an experiment that has a second target for it.
+    MemoryParity,
+    /// Increase in peak resident memory during the load, in MiB.
+    MemoryAdded,
+    /// Bytes written to disk per byte of keys and values.
+    WrittenPerByte,
+    /// The leader's CPU time per operation in one stage, in microseconds.
+    StageCpu(Stage),
+    /// The operations per second at which a single-threaded stage fills a core.
+    StageRate(Stage),
+    Told(&'static Told),
+}
+
+impl Figure {
+    pub(crate) fn id(self) -> String {
+        let fixed = match self {
+            Self::PerSecond => "per-second",
+            Self::CpuPerOperation => "cpu-us",
+            Self::BytesPerCpuSecond => "mb-per-cpu-second",
+            Self::P50 => "p50-ms",
+            Self::P99 => "p99-ms",
+            Self::MemoryMax => "memory-mib",
+            Self::MemoryAdded => "memory-added-mib",
+            Self::WrittenPerByte => "written-per-byte",
+            Self::Told(told) => told.id,
+            Self::MemoryParity => "memory-parity-mib",
+            Self::StageCpu(stage) => return format!("{}-us", stage.name().to_lowercase()),
+            Self::StageRate(stage) => return format!("{}-per-core", stage.name().to_lowercase()),
+        };
+        fixed.to_owned()
+    }
+
+    pub(crate) fn what(self) -> String {
+        let fixed = match self {
+            Self::PerSecond => "per second",
+            Self::CpuPerOperation => "server CPU, us per operation",
+            Self::BytesPerCpuSecond => "MB per CPU-second",
+            Self::P50 => "p50, ms",
+            Self::P99 => "p99, ms",
+            Self::MemoryMax | Self::MemoryParity => "most memory, MiB",
+            Self::MemoryAdded => "memory that the load added, MiB",
+            Self::WrittenPerByte => "bytes written per byte",
+            Self::Told(told) => told.what,
+            Self::StageCpu(stage) => return format!("{} stage, us per operation", stage.name()),
+            Self::StageRate(stage) => return format!("{} stage, operations per second that fill a core", stage.name()),
+        };
+        fixed.to_owned()
+    }
+}
+
+/// The target for a measurement.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Target {
+    /// An upper bound on the ratio to etcd.
+    AtMost(f64),
+    /// A lower bound on the ratio to etcd.
+    AtLeast(f64),
+    /// An upper bound on the measured value itself.
+    Itself(f64),
+    /// An upper bound on the ratio to the no-op server.
+    OfEcho(f64),
+}
+
+impl Target {
+    pub(crate) fn limit(self) -> f64 {
+        let (Self::AtMost(limit) | Self::AtLeast(limit) | Self::Itself(limit) | Self::OfEcho(limit)) = self;
+        limit
+    }
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::AtMost(limit) => write!(f, "<= {limit:.2}"),
+            Self::AtLeast(limit) => write!(f, ">= {limit:.2}"),
+            Self::Itself(limit) => write!(f, "itself <= {limit:.2}"),
+            Self::OfEcho(limit) => write!(f, "<= {limit:.2} of the echo"),
+        }
+    }
+}
+
+/// The servers to measure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Who {
+    Both,
+    /// Both servers and the no-op server, which shows the cost of the RPC layer.
+    BothAndEcho,
+    Ours,
+}
+
+impl Who {
+    pub(crate) fn has(self, name: &str) -> bool {
+        match self {
+            Self::Both => name != ECHO,
+            Self::BothAndEcho => true,
+            Self::Ours => matches!(name, "tailwater" | BEFORE),
+        }
+    }
+}
+
+/// The load to measure.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Run {
+    /// A `tailwater bench` command line.
+    Line(&'static str),
+    /// This variant and the following ones are the multi-step experiments in [`super::long`] and [`super::large`].
+    Restart,
+    Large,
+    MostNodes,
+    FanoutMemory,
+}
+
+/// The measurements of an experiment, each with its target if it has one.
+pub(crate) type Figures = &'static [(Figure, Option<Target>)];
+
+/// One workload on one cluster configuration.
+#[derive(Debug)]
+pub(crate) struct Experiment {
+    pub(crate) id: &'static str,
+    pub(crate) what: &'static str,
+    /// The smallest suite size that includes this experiment.
+    pub(crate) size: Size,
+    pub(crate) members: usize,
+    /// A `tailwater bench` command line that loads data before the measurement.
+    pub(crate) before: Option<&'static str>,
+    pub(crate) measured: Run,
+    pub(crate) who: Who,
+    pub(crate) figures: Figures,
+}
