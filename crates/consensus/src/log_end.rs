@@ -10,7 +10,7 @@ use raft::eraftpb::{EntryType, HardState};
 use tailwater_eventlog::{EventLog, Installed, LogState};
 
 use crate::machine::Machine;
-use crate::raft_log::{FoundLog, LogPoint, Lost, RaftLog, Recovered};
+use crate::raft_log::{FoundLog, LogPoint, Lost, RaftLog, RaftLogView, Recovered};
 use crate::replica::core::Change;
 use crate::replica::entry::commands;
 use crate::start::raft_log_error;
@@ -27,7 +27,7 @@ pub(crate) fn refuse_loss(
     machine: &Machine,
     config: &ConsensusConfig,
 ) -> Result<(), StartError> {
-    let (applied, last) = (machine.state().applied.0, found.view().last_index());
+    let (applied, last) = (machine.state().applied.0, valid_end(&found.view(), machine.state()));
     if let Some(lost) = found.lost() {
         let (reason, synced) = (&lost.reason, lost.last_index);
         tracing::warn!(reason, last, synced, applied, "the raft log has lost its end");
@@ -55,6 +55,16 @@ pub(crate) fn refuse_loss(
     )))
 }
 
+/// Returns the last index of the log that can belong to the same past as `state`.
+///
+/// The files keep entries that a later leader has replaced. If the replacements are lost, the old entries reappear.
+/// They were never committed, and if the state has applied a replacement, its term gives them away.
+fn valid_end(view: &RaftLogView, state: LogState) -> u64 {
+    let (applied, committed) = (state.applied.0, view.hard_state().commit);
+    let is_replaced = committed < applied && view.term_at(applied).is_some_and(|term| term != state.applied_term);
+    if is_replaced { committed } else { view.last_index() }
+}
+
 /// Whether the latest membership stored in this directory includes another voter.
 fn has_other_voters(found: &FoundLog, machine: &Machine, config: &ConsensusConfig) -> Result<bool, StartError> {
     let cell = machine.cell();
@@ -63,7 +73,7 @@ fn has_other_voters(found: &FoundLog, machine: &Machine, config: &ConsensusConfi
     let mut voters: BTreeSet<u64> = voters.map(|member| member.id.0).collect();
     let view = found.view();
     let mut next = view.first_index().max(machine.state().applied.0 + 1);
-    while next <= view.last_index() {
+    while next <= valid_end(&view, machine.state()) {
         let entries = view.entries(next, view.last_index() + 1, Some(BATCH_BYTES_MAX)).map_err(raft_log_error)?;
         next += entries.len() as u64;
         for entry in entries.iter().filter(|entry| entry.entry_type() != EntryType::EntryNormal) {
@@ -89,7 +99,7 @@ pub(crate) fn follow_state(log: &mut RaftLog, recovered: &mut Recovered, state: 
         let reason = format!("the state was applied up to {applied}, but the log begins at {first}");
         return Err(StartError::RaftLog(reason));
     }
-    if applied > recovered.last_index {
+    if applied > valid_end(&log.view(), state) {
         log.doubt(applied).map_err(raft_log_error)?;
         recovered.doubtful = true;
         settle_install(log, recovered, Installed { applied: state.applied, term: state.applied_term })?;

@@ -122,6 +122,34 @@ fn a_member_recovers_lost_entries_from_its_cell_before_it_votes() {
     }
 }
 
+/// The member would otherwise take the old entries for committed ones, and refuse every leader.
+#[test]
+fn replaced_entries_that_reappear_after_a_loss_are_discarded() {
+    let mut cluster = Cluster::new(3);
+    let old = cluster.leader();
+    cluster.put(old, "shared");
+    cluster.cut_off(old, true);
+    for n in 0..20 {
+        let _never_committed = cluster.propose(old, put(format!("replaced{n}"), 0));
+        cluster.ticks(usize::from(n < 5));
+    }
+    let before_replacement = cluster.disks[&old].kill();
+    let stale_end = cluster.node(old).consensus.log.last_index();
+    cluster.ticks(50);
+    cluster.leader();
+    cluster.cut_off(old, false);
+    cluster.ticks(30);
+    cluster.assert_same();
+    assert!(cluster.node(old).applied().0 <= stale_end, "the old entries reach beyond the state");
+    cluster.halt(old);
+    cluster.disks.insert(old, before_replacement);
+    cluster.start(old, &all(3), |_| {});
+    let leader = cluster.leader();
+    cluster.put(leader, "after");
+    cluster.ticks(30);
+    cluster.assert_same();
+}
+
 #[test]
 fn no_leader_is_elected_while_every_copy_of_a_committed_entry_is_lost() {
     let mut cluster = Cluster::empty();
