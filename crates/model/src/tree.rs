@@ -15,6 +15,7 @@ use crate::KeyRange;
 mod iter;
 mod keys;
 mod node;
+mod prefetch;
 
 pub use iter::TreeIter;
 use keys::Keys;

@@ -10,28 +10,30 @@ pub struct TreeIter<'a, V> {
     path: Vec<(&'a Branch<V>, usize)>,
     /// The leaf being read, and the entry that comes next.
     leaf: Option<(&'a Leaf<V>, usize)>,
+    /// Whether the rest of the leaf is known to be in the range, which saves comparing each key.
+    is_inside: bool,
     range: KeyRange,
     live_only: bool,
 }
 
 impl<'a, V> TreeIter<'a, V> {
     pub(super) fn new(root: &'a Child<V>, range: KeyRange, after: Option<&[u8]>, live_only: bool) -> Self {
-        let mut iter = Self { path: Vec::new(), leaf: None, range, live_only };
+        let mut iter = Self { path: Vec::new(), leaf: None, is_inside: false, range, live_only };
         if iter.range.is_empty() {
             return iter;
         }
         let after = after.filter(|after| iter.range.start().as_ref() <= *after);
-        let start = after.unwrap_or(iter.range.start()).to_vec();
+        let start = after.unwrap_or(iter.range.start());
         let mut child = root;
         loop {
             match child.node.as_ref() {
                 Node::Branch(branch) => {
-                    let place = branch.child_of(&start);
+                    let place = branch.child_of(start);
                     iter.path.push((branch, place + 1));
                     child = &branch.children[place];
                 }
                 Node::Leaf(leaf) => {
-                    let place = match leaf.find(&start) {
+                    let place = match leaf.find(start) {
                         Ok(place) => place + usize::from(after.is_some()),
                         Err(place) => place,
                     };
@@ -57,7 +59,11 @@ impl<'a, V> TreeIter<'a, V> {
             }
             match child.node.as_ref() {
                 Node::Branch(below) => self.path.push((below, 0)),
-                Node::Leaf(leaf) => return Some((leaf, 0)),
+                Node::Leaf(leaf) => {
+                    let last = leaf.keys.len().checked_sub(1);
+                    self.is_inside = last.is_some_and(|last| !ends_before(&self.range, leaf.keys.get(last)));
+                    return Some((leaf, 0));
+                }
             }
         }
     }
@@ -74,7 +80,7 @@ impl<'a, V> Iterator for TreeIter<'a, V> {
                 continue;
             }
             let key = leaf.keys.get(place);
-            if ends_before(&self.range, key) {
+            if !self.is_inside && ends_before(&self.range, key) {
                 self.leaf = None;
                 return None;
             }

@@ -58,16 +58,28 @@ impl Keys {
         self.len() * self.prefix.len() + self.bytes.len()
     }
 
+    #[inline]
     fn begin(&self, at: usize) -> usize {
         at.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
     }
 
+    #[inline]
     fn rest(&self, at: usize) -> &[u8] {
         &self.bytes[self.begin(at)..self.ends[at] as usize]
     }
 
+    #[inline]
     pub(super) fn get(&self, at: usize) -> TreeKey<'_> {
         TreeKey { prefix: &self.prefix, rest: self.rest(at) }
+    }
+
+    /// Reads the places where a search begins, and returns a number that depends on all of them.
+    #[inline]
+    pub(super) fn touch(&self) -> usize {
+        let byte = |bytes: &[u8], quarter: usize| bytes.get(bytes.len() * quarter / 4).map_or(0, |byte| *byte);
+        let end = |quarter: usize| self.ends.get(self.len() * quarter / 4).map_or(0, |end| *end as usize);
+        let first = usize::from(byte(&self.prefix, 0) ^ byte(&self.prefix, 3));
+        (0..4).fold(first, |sum, quarter| sum ^ end(quarter) ^ usize::from(byte(&self.bytes, quarter)))
     }
 
     /// Returns the index of `key`, or its insertion point as the error.
@@ -75,10 +87,13 @@ impl Keys {
         let Some(wanted) = key.strip_prefix(&*self.prefix) else {
             return Err(if key < &*self.prefix { 0 } else { self.len() });
         };
-        let (mut low, mut high) = (0, self.len());
+        let (mut low, mut high, wanted_head) = (0, self.len(), head(wanted, wanted.len()));
         while low < high {
             let middle = low.midpoint(high);
-            match self.rest(middle).cmp(wanted) {
+            let (begin, end) = (self.begin(middle), self.ends[middle] as usize);
+            // Most steps are decided by one comparison of numbers.
+            let order = head(&self.bytes[begin..], end - begin).cmp(&wanted_head);
+            match order.then_with(|| self.bytes[begin..end].cmp(wanted)) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Ok(middle),
@@ -91,14 +106,17 @@ impl Keys {
         if self.ends.is_empty() {
             self.prefix = key.into();
         }
-        self.shorten_prefix(common(&self.prefix, key));
+        if !key.starts_with(&self.prefix) {
+            self.shorten_prefix(common(&self.prefix, key));
+        }
         let (begin, rest) = (self.begin(at), &key[self.prefix.len()..]);
         // Grow by only an eighth, because spare capacity is wasted in every leaf.
         let room = self.bytes.capacity() - self.bytes.len();
         if room < rest.len() {
             self.bytes.reserve_exact(rest.len().max(self.bytes.len() / 8).max(16));
         }
-        self.bytes.splice(begin..begin, rest.iter().copied());
+        self.bytes.extend_from_slice(rest);
+        self.bytes[begin..].rotate_right(rest.len());
         self.ends.insert(at, end(begin));
         for later in &mut self.ends[at..] {
             *later = end(*later as usize + rest.len());
@@ -162,9 +180,6 @@ impl Keys {
     }
 
     fn shorten_prefix(&mut self, len: usize) {
-        if len == self.prefix.len() {
-            return;
-        }
         let more = self.prefix[len..].to_vec();
         let mut bytes = Vec::with_capacity(self.bytes.len() + self.len() * more.len());
         for at in 0..self.len() {
@@ -177,6 +192,17 @@ impl Keys {
         self.bytes = bytes;
         self.prefix = self.prefix[..len].into();
     }
+}
+
+/// Returns the first eight bytes of the key `bytes[..len]` as a number, padded with zeros. Keys with different heads
+/// sort as their heads do.
+#[inline]
+fn head(bytes: &[u8], len: usize) -> u64 {
+    let word = match bytes.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        None => bytes.iter().rev().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+    };
+    if len < 8 { word & !(u64::MAX >> (8 * len)) } else { word }
 }
 
 /// Returns the length of the common prefix of two keys.

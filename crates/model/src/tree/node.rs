@@ -55,6 +55,16 @@ fn low_bits(count: usize) -> u64 {
     if count >= 64 { u64::MAX } else { (1 << count) - 1 }
 }
 
+impl<V> Node<V> {
+    /// The keys that a search of this node compares.
+    pub(super) fn keys(&self) -> &Keys {
+        match self {
+            Self::Leaf(leaf) => &leaf.keys,
+            Self::Branch(branch) => &branch.separators,
+        }
+    }
+}
+
 impl<V> Leaf<V> {
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         self.keys.find(key)

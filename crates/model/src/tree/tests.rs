@@ -136,3 +136,33 @@ fn large_keys_make_small_leaves_and_stay_in_order() {
     }
     assert!(tree.is_empty());
 }
+
+proptest! {
+    /// A search compares eight bytes at a time, and must not mistake padding for zeros or the next key for this one.
+    #[test]
+    fn keys_of_zeros_and_ones_keep_their_order(
+        keys in prop::collection::vec(prop::collection::vec(prop::sample::select(vec![0, 0, 0, 255u8]), 0..12), 1..200),
+    ) {
+        let (mut tree, mut model) = (CountedTree::new(), BTreeMap::new());
+        for (number, key) in keys.into_iter().enumerate() {
+            prop_assert_eq!(tree.insert(&key, number, true), model.insert(key, number));
+        }
+        let listed = tree.range(&KeyRange::From(Bytes::new())).map(|(key, number, _)| (key.to_vec(), *number));
+        prop_assert!(listed.eq(model));
+    }
+}
+
+#[test]
+fn a_prefetch_reaches_the_values_of_existing_keys() {
+    let mut tree = CountedTree::new();
+    for number in 0..20_000 {
+        tree.insert(&key(number), number, true);
+    }
+    let keys: Vec<_> = (0..40).map(|number| key(number * 1000)).collect();
+    let touched = std::cell::RefCell::new(Vec::new());
+    tree.prefetch(keys.iter().map(Vec::as_slice), |value| {
+        touched.borrow_mut().push(*value);
+        0
+    });
+    assert!(touched.into_inner().into_iter().eq((0..20_000).step_by(1000)));
+}

@@ -1,0 +1,48 @@
+//! Loads the paths of several keys into the processor's cache at once.
+//!
+//! A lookup in a large tree mostly waits for memory, because each read needs the result of the previous one. Reads for
+//! different keys are independent. If they are issued together, the processor waits for all of them at the same time.
+
+use std::hint::black_box;
+
+use super::CountedTree;
+use super::node::Node;
+
+/// Number of keys that descend together. Processors can wait for about this many reads at once.
+const KEYS_MAX: usize = 16;
+/// Fewer keys gain too little to pay for the extra search.
+const KEYS_MIN: usize = 4;
+/// A smaller tree stays in the cache anyway.
+const TREE_LEN_MIN: usize = 16_384;
+
+impl<V> CountedTree<V> {
+    /// Speeds up imminent lookups of `keys`. `touch` should read whatever the caller will need from a value, and return
+    /// any number derived from it. This is only a hint, so `touch` may not be called at all.
+    pub fn prefetch<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>, touch: impl Fn(&V) -> usize) {
+        if self.len() < TREE_LEN_MIN || keys.size_hint().1.is_some_and(|len| len < KEYS_MIN) {
+            return;
+        }
+        let (mut paths, mut values) = (Vec::with_capacity(KEYS_MAX), Vec::with_capacity(KEYS_MAX));
+        loop {
+            paths.extend(keys.by_ref().take(KEYS_MAX).map(|key| (key, &self.root)));
+            if paths.len() < KEYS_MIN {
+                return;
+            }
+            while !paths.is_empty() {
+                black_box(paths.iter().fold(0, |sum, (_, child)| sum ^ child.node.keys().len()));
+                black_box(paths.iter().fold(0, |sum, (_, child)| sum ^ child.node.keys().touch()));
+                paths.retain_mut(|(key, child)| match child.node.as_ref() {
+                    Node::Branch(branch) => {
+                        *child = &branch.children[branch.child_of(key)];
+                        true
+                    }
+                    Node::Leaf(leaf) => {
+                        values.extend(leaf.find(key).map(|place| &leaf.values[place]));
+                        false
+                    }
+                });
+            }
+            black_box(values.drain(..).fold(0, |sum, value| sum ^ touch(value)));
+        }
+    }
+}
