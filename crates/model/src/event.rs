@@ -228,6 +228,7 @@ impl Event {
 
     /// Put or delete.
     #[must_use]
+    #[inline]
     pub fn kind(&self) -> EventKind {
         layout::kind(&self.bytes)
     }
@@ -271,6 +272,7 @@ impl Event {
 
     /// Returns the encoded `mvccpb.KeyValue` without its value, as two slices to concatenate.
     #[must_use]
+    #[inline]
     pub fn key_value_without_value(&self) -> [&[u8]; 2] {
         let (before, behind) = layout::around_value(&self.bytes);
         [&self.bytes[before], &self.bytes[behind]]
@@ -278,6 +280,7 @@ impl Event {
 
     /// The key.
     #[must_use]
+    #[inline]
     pub fn key(&self) -> &[u8] {
         &self.bytes[layout::key(&self.bytes)]
     }
@@ -294,8 +297,19 @@ impl Event {
     /// Panics if the event's value was omitted.
     #[must_use]
     pub fn to_row(&self) -> Vec<u8> {
+        let mut row = Vec::new();
+        self.write_row(&mut row);
+        row
+    }
+
+    /// Like [`Event::to_row`], but replaces the contents of `row`, so that one buffer serves many events.
+    ///
+    /// # Panics
+    /// Panics if the event's value was omitted.
+    pub fn write_row(&self, row: &mut Vec<u8>) {
         assert!(self.is_whole(), "an event is stored with its value");
-        let mut row = Vec::with_capacity(ROW_HEAD_BYTES + self.bytes.len() + ROW_CHECKSUM_BYTES);
+        row.clear();
+        row.reserve_exact(ROW_HEAD_BYTES + self.bytes.len() + ROW_CHECKSUM_BYTES);
         row.put_u8(ROW_FORMAT);
         row.put_u8(match self.kind() {
             EventKind::Put => 0,
@@ -305,9 +319,8 @@ impl Event {
         row.put_i64_le(self.prev_revision.0);
         row.put_u32_le(self.prev_sub);
         row.put_slice(&self.bytes);
-        let checksum = crc32c::crc32c(&row);
+        let checksum = crc32c::crc32c(row);
         row.put_u32_le(checksum);
-        row
     }
 
     /// Reads the stored form. The event shares the row's memory.

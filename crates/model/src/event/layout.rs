@@ -66,37 +66,67 @@ impl Layout {
 }
 
 /// Returns the kind of a validated event. A put has type 0, so its type field is omitted.
+#[inline]
 pub(super) fn kind(bytes: &[u8]) -> EventKind {
     if bytes[0] == TYPE_TAG { EventKind::Delete } else { EventKind::Put }
 }
 
 /// Returns the offset of the key-value, after its tag and length, in a validated event.
+#[inline]
 pub(super) fn key_value_start(bytes: &[u8]) -> usize {
-    let at = if bytes[0] == TYPE_TAG { 2 } else { 0 };
-    let mut rest = Reader { bytes, at };
-    rest.bytes_header(EVENT_KV).expect(CHECKED);
-    rest.at
+    varint_end(bytes, if bytes[0] == TYPE_TAG { 3 } else { 1 })
 }
 
 /// Returns the byte range of the key in a validated event. This is the most frequent lookup, so parsing stops at the
 /// key.
+#[inline]
 pub(super) fn key(bytes: &[u8]) -> Range<usize> {
-    let mut rest = Reader { bytes, at: key_value_start(bytes) };
-    let (start, len) = rest.bytes_field(KV_KEY).expect(CHECKED);
-    start..start + len
+    payload(bytes, key_value_start(bytes), KV_KEY)
 }
 
 /// Returns the byte ranges before and after the value field (tag, length and value) in a validated key-value.
+#[inline]
 pub(super) fn around_value(bytes: &[u8]) -> (Range<usize>, Range<usize>) {
     let start = key_value_start(bytes);
-    let mut rest = Reader { bytes, at: start };
-    rest.bytes_field(KV_KEY).expect(CHECKED);
+    let mut end = payload(bytes, start, KV_KEY).end;
     for field in [KV_CREATE_REVISION, KV_MOD_REVISION, KV_VERSION] {
-        rest.skip_uint_field(field);
+        if is_tag(bytes, end, field, wire::VARINT) {
+            end = varint_end(bytes, end + 1);
+        }
     }
-    let end = rest.at;
-    rest.bytes_field(KV_VALUE).expect(CHECKED);
-    (start..end, rest.at..bytes.len())
+    (start..end, payload(bytes, end, KV_VALUE).end..bytes.len())
+}
+
+/// Whether the byte at `at` is this tag. Every tag here is one byte.
+#[inline]
+fn is_tag(bytes: &[u8], at: usize, field: u32, wire_type: u32) -> bool {
+    bytes.get(at).is_some_and(|byte| u32::from(*byte) == field << 3 | wire_type)
+}
+
+/// Returns the end of the varint at `at` in a validated event.
+#[inline]
+fn varint_end(bytes: &[u8], mut at: usize) -> usize {
+    while bytes[at] >= 0x80 {
+        at += 1;
+    }
+    at + 1
+}
+
+/// Returns the payload of the bytes field at `at` in a validated event. The range is empty if the field is omitted.
+#[inline]
+fn payload(bytes: &[u8], mut at: usize, field: u32) -> Range<usize> {
+    if !is_tag(bytes, at, field, wire::BYTES) {
+        return at..at;
+    }
+    let (mut len, mut shift) = (0, 0);
+    loop {
+        at += 1;
+        len |= usize::from(bytes[at] & 0x7f) << shift;
+        if bytes[at] < 0x80 {
+            return at + 1..at + 1 + len;
+        }
+        shift += 7;
+    }
 }
 
 #[expect(clippy::cast_possible_wrap, reason = "int64 is encoded as its two's complement")]
@@ -128,9 +158,9 @@ impl Reader<'_> {
         Err("a varint is above 64 bits")
     }
 
-    /// Consumes the tag if it comes next, and returns whether it did. Every tag here is one byte.
+    /// Consumes the tag if it comes next, and returns whether it did.
     fn tag(&mut self, field: u32, wire_type: u32) -> bool {
-        let here = self.bytes.get(self.at).is_some_and(|byte| u32::from(*byte) == field << 3 | wire_type);
+        let here = is_tag(self.bytes, self.at, field, wire_type);
         self.at += usize::from(here);
         here
     }
@@ -143,13 +173,6 @@ impl Reader<'_> {
         match self.varint()? {
             0 => Err("a zero is written out"),
             value => Ok(value),
-        }
-    }
-
-    /// Skips a varint field in validated bytes.
-    fn skip_uint_field(&mut self, field: u32) {
-        if self.tag(field, wire::VARINT) {
-            self.at += 1 + self.bytes[self.at..].iter().take_while(|byte| **byte >= 0x80).count();
         }
     }
 
