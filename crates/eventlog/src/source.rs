@@ -1,10 +1,11 @@
 //! The event log as a [`Source`] for readers in the same process.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tailwater_model::Bookmark;
 
 use crate::log::{Generation, Places};
 use crate::{
@@ -21,13 +22,14 @@ pub struct LocalSource {
     pub tail: Tail,
     /// The number of the last notice that the reader received.
     noticed: AtomicU64,
+    /// Created when the reader starts to follow.
+    bookmark: OnceLock<Bookmark>,
 }
 
 impl Clone for LocalSource {
     /// Creates a source for a new reader, which has received no notices yet.
     fn clone(&self) -> Self {
-        let Self { log, tail, .. } = self;
-        Self { log: log.clone(), tail: tail.clone(), noticed: AtomicU64::new(0) }
+        Self::new(self.log.clone(), self.tail.clone())
     }
 }
 
@@ -40,7 +42,7 @@ impl LocalSource {
     /// Creates a source for one reader.
     #[must_use]
     pub fn new(log: EventLog, tail: Tail) -> Self {
-        Self { log, tail, noticed: AtomicU64::new(0) }
+        Self { log, tail, noticed: AtomicU64::new(0), bookmark: OnceLock::new() }
     }
 
     /// Returns the end of the tail and the facts there, and marks all notices as received.
@@ -226,6 +228,7 @@ impl Source for LocalSource {
     }
 
     fn follow(&self, cursor: Cursor, bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {
+        self.bookmark.get_or_init(|| self.tail.bookmark()).set(cursor.position);
         match self.tail.wait_noticing(cursor, self.noticed.load(Ordering::Relaxed), bytes_max, timeout) {
             Ok((frames, noticed)) => {
                 self.noticed.store(noticed, Ordering::Relaxed);

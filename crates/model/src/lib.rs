@@ -41,6 +41,6 @@ pub use revision::{HistoryId, LeaseId, MemberId, Position, Revision, Term};
 pub use scope::Scope;
 pub use source::{LiveChunk, Source, SourceError};
 pub use storage_error::StorageError;
-pub use tail::{Tail, TailConfig, TailError};
+pub use tail::{Bookmark, Tail, TailConfig, TailError};
 pub use terms::ELECTIONS_MAX;
 pub use tree::{CountedTree, TreeIter, TreeKey};

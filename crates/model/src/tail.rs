@@ -25,11 +25,16 @@ use crate::fact::LatestFacts;
 use crate::terms::Terms;
 use crate::{Cursor, Fact, Frame, Position, Revision, Term};
 
+mod demand;
+
+pub use demand::Bookmark;
+use demand::{Demand, SPARE_BYTES};
+
 /// Limits for the in-memory part of the tail.
 #[derive(Clone, Copy, Debug)]
 pub struct TailConfig {
     /// Bytes of frames kept in memory for readers that lag slightly. The newest frame is always kept, whatever its
-    /// size.
+    /// size. A tail whose readers have [`Bookmark`]s keeps less while they keep up.
     pub hot_bytes_max: usize,
 }
 
@@ -85,6 +90,7 @@ struct Hot {
     end: Cursor,
     facts: LatestFacts,
     terms: Terms,
+    demand: Demand,
     closed: bool,
 }
 
@@ -104,6 +110,7 @@ impl Tail {
             end: start,
             facts: latest,
             terms,
+            demand: Demand::default(),
             closed: false,
         };
         Self { shared: Arc::new(Shared { config, hot: Mutex::new(hot), grown: Condvar::new() }) }
@@ -174,6 +181,12 @@ impl Tail {
         drop(dropped);
     }
 
+    /// Registers a reader, which needs every frame until it sets its bookmark.
+    #[must_use]
+    pub fn bookmark(&self) -> Bookmark {
+        self.shared.hot.lock().demand.bookmark()
+    }
+
     /// The newest cursor.
     #[must_use]
     pub fn end(&self) -> Cursor {
@@ -240,7 +253,11 @@ impl Tail {
             |hot| !hot.is_of_other_past(cursor) && !hot.is_ahead_of(cursor, noticed) && !hot.closed,
             timeout,
         );
-        hot.read(cursor, noticed, bytes_max)
+        let read = hot.read(cursor, noticed, bytes_max);
+        if matches!(read, Err(TailError::Behind(_))) {
+            hot.demand.missed(self.shared.config.hot_bytes_max);
+        }
+        read
     }
 
     /// Continues at `start` after this member has installed a later state. The frames in between are unknown, so a
@@ -346,13 +363,20 @@ impl Hot {
             }
         }
         self.bytes += bytes;
+        self.demand.published(bytes);
         self.frames.push_back(Slot { frame, bytes, notice: if is_notice { self.notices } else { 0 } });
     }
 
-    /// Removes and returns the oldest frames until the rest fit in `bytes_max`. Always keeps the newest frame.
+    /// Removes and returns the oldest frames that exceed `bytes_max` or that no reader wants. Always keeps the newest
+    /// frame.
     fn trim(&mut self, bytes_max: usize) -> Vec<Arc<Frame>> {
         let mut dropped = Vec::new();
-        while self.bytes > bytes_max && self.frames.len() > 1 {
+        let wanted_from = self.demand.wanted_from();
+        while self.frames.len() > 1 {
+            let is_spare = self.frames[0].frame.position < wanted_from;
+            if self.bytes <= if is_spare { SPARE_BYTES.min(bytes_max) } else { bytes_max } {
+                break;
+            }
             let slot = self.frames.pop_front().expect("there are at least two");
             self.bytes -= slot.bytes;
             self.begin = (slot.frame.position, slot.frame.revision);

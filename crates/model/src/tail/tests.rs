@@ -242,3 +242,23 @@ fn reader_at_a_later_position_misses_no_events_read_from_a_log() {
     short.pass_on(frames);
     assert_eq!(short.read(cursor(13, 20), 1).unwrap_err(), TailError::Behind(cursor(13, 20)));
 }
+
+#[test]
+fn frames_are_kept_for_the_slowest_reader_and_after_a_miss() {
+    let tail = tail(64 << 20);
+    let (fast, slow) = (tail.bookmark(), tail.bookmark());
+    let publish = |positions: std::ops::Range<u64>| {
+        for position in positions {
+            tail.publish(vec![frame(position, 1 << 20)]);
+            fast.set(Position(position));
+        }
+    };
+    slow.set(Position(15));
+    publish(11..30);
+    assert!(tail.read(cursor(15, 15), 1).is_ok() && tail.read(cursor(12, 12), 1).is_err());
+    drop(slow);
+    publish(30..31);
+    assert_eq!(tail.wait(cursor(25, 25), 1, Duration::ZERO).unwrap_err(), TailError::Behind(cursor(25, 25)));
+    publish(31..50);
+    assert!(tail.read(cursor(30, 30), 1).is_ok());
+}

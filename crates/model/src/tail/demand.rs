@@ -1,0 +1,55 @@
+//! Decides how many frames a tail keeps below its limit, so that readers that keep up cost little memory.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use crate::Position;
+
+/// Bytes of frames that are kept even if every reader has them. They serve readers that reconnect.
+pub(super) const SPARE_BYTES: usize = 2 << 20;
+/// After a reader has missed frames, the tail uses its whole limit until this multiple of it has been published.
+const LIMITS_AFTER_MISS: usize = 16;
+
+/// How far one reader has read. While the bookmark exists, its tail keeps all later frames that fit in its limit.
+#[derive(Debug)]
+pub struct Bookmark(Arc<AtomicU64>);
+
+impl Bookmark {
+    /// Records that the reader continues from `position`.
+    pub fn set(&self, position: Position) {
+        self.0.store(position.0, Ordering::Relaxed);
+    }
+}
+
+/// The needs of a tail's readers.
+#[derive(Default)]
+pub(super) struct Demand {
+    bookmarks: Vec<Weak<AtomicU64>>,
+    /// Bytes still to be published before the last miss is forgotten.
+    after_miss_bytes: usize,
+}
+
+impl Demand {
+    pub(super) fn bookmark(&mut self) -> Bookmark {
+        let position = Arc::default();
+        self.bookmarks.retain(|bookmark| bookmark.strong_count() > 0);
+        self.bookmarks.push(Arc::downgrade(&position));
+        Bookmark(position)
+    }
+
+    /// Records that a reader asked for frames that were gone.
+    pub(super) fn missed(&mut self, bytes_max: usize) {
+        self.after_miss_bytes = bytes_max.saturating_mul(LIMITS_AFTER_MISS);
+    }
+
+    pub(super) fn published(&mut self, bytes: usize) {
+        self.after_miss_bytes = self.after_miss_bytes.saturating_sub(bytes);
+    }
+
+    /// Returns the position below which no frame is wanted. Without bookmarks, nothing is known about the readers, so
+    /// every frame is wanted.
+    pub(super) fn wanted_from(&self) -> Position {
+        let read = self.bookmarks.iter().filter_map(Weak::upgrade).map(|position| position.load(Ordering::Relaxed));
+        Position(read.min().filter(|_| self.after_miss_bytes == 0).unwrap_or(0))
+    }
+}
