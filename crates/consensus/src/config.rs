@@ -50,7 +50,8 @@ pub struct ConsensusConfig {
     pub lease_ttl_min: i64,
     /// Bytes of storage above which the NOSPACE alarm is raised. Default 0, which means no quota.
     pub quota_bytes: u64,
-    /// The state is flushed when its memtables reach this many bytes. Default 64 MiB.
+    /// The state is flushed when its memtables reach this many bytes, or earlier in a small or idle store. Default 64
+    /// MiB.
     pub memtable_bytes: usize,
     /// Bytes of RocksDB block cache. Default 128 MiB.
     pub block_cache_bytes: usize,

@@ -230,6 +230,7 @@ pub fn assemble_at(
         is_new,
         end,
         rounds: 0,
+        unchanged: (0, 0),
         purge: None,
     };
     let consensus = Consensus {

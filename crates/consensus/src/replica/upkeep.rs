@@ -21,6 +21,12 @@ const FOLD_EVENTS: usize = 1000;
 const SLOW_PEER_FACTOR: u64 = 4;
 /// Number of rounds between disk usage measurements.
 const DISK_PERIODS: u32 = 25;
+/// Memtables may always grow to this size, unless their limit is lower.
+const MEMTABLE_BYTES_MIN: usize = 4 << 20;
+/// Above that, they may hold the store's size divided by this number.
+const MEMTABLE_PART: u64 = 16;
+/// After this many rounds without a write, the member counts as idle.
+const IDLE_PERIODS: u32 = 500;
 
 /// The thread's state.
 pub(crate) struct Upkeep {
@@ -33,6 +39,8 @@ pub(crate) struct Upkeep {
     /// Disconnects when the thread should stop.
     pub(crate) end: channel::Receiver<()>,
     pub(crate) rounds: u32,
+    /// The applied position in the last round, and for how many rounds it has been the same.
+    pub(crate) unchanged: (u64, u32),
     pub(crate) purge: Option<Purge>,
 }
 
@@ -74,7 +82,11 @@ impl Upkeep {
         // Flush right after bootstrap. If the raft log's directory or disk is lost later, the state proves that a log
         // existed.
         let is_founded = *is_new && shared.bootstrapped.load(Ordering::Acquire);
-        let is_full = events.unflushed_bytes() >= shared.config.memtable_bytes;
+        let (applied, (before, rounds)) = (shared.applied.get(), self.unchanged);
+        let is_quiet = applied == before && !shared.fold_wanted.load(Ordering::Relaxed);
+        self.unchanged = (applied, if is_quiet { rounds.saturating_add(1) } else { 0 });
+        let bytes_max = flush_bytes(shared.config.memtable_bytes, events.disk_bytes().0, self.unchanged.1);
+        let is_full = events.unflushed_bytes() >= bytes_max;
         if is_founded || is_full || log_is_long && trimmable(shared, view) {
             let durable = events.flush().map_err(|error| error.to_string())?;
             *is_new &= !is_founded;
@@ -137,6 +149,13 @@ impl Upkeep {
     }
 }
 
+/// Returns the size at which memtables are flushed. Large memtables save merging in a large, busy store. In a small or
+/// idle one, they would only take memory.
+fn flush_bytes(limit: usize, store_bytes: u64, quiet_rounds: u32) -> usize {
+    let needed = if quiet_rounds >= IDLE_PERIODS { 0 } else { store_bytes / MEMTABLE_PART };
+    usize::try_from(needed).unwrap_or(usize::MAX).max(MEMTABLE_BYTES_MIN).min(limit)
+}
+
 /// Returns the index to trim to once the log exceeds its size limit. The newest entries, up to half the limit, are kept
 /// for peers that were briefly offline. Entries that an active peer lacks are kept too, but only up to a bound, so that
 /// a slow peer can't fill the disk.
@@ -154,4 +173,16 @@ fn trimmable(shared: &Shared, view: &RaftLogView) -> bool {
     let held = (view.last_index() + 1).saturating_sub(view.first_index());
     let index = shared.applied.get().min(trim_to(shared, view));
     (index + 1).saturating_sub(view.first_index()) > held / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memtables_grow_with_the_store_and_shrink_when_idle() {
+        let mib = |limit: usize, store: u64, quiet| flush_bytes(limit << 20, store << 20, quiet) >> 20;
+        assert_eq!([mib(64, 0, 0), mib(64, 256, 0), mib(64, 12_000, 0)], [4, 16, 64]);
+        assert_eq!([mib(64, 12_000, IDLE_PERIODS), mib(1, 0, 0)], [4, 1]);
+    }
 }
