@@ -433,8 +433,9 @@ fn enqueue(shared: &Arc<Shared>, caller: Option<Caller>, command: Command) -> Re
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
     shared.waiters.lock().insert(proposal_id, Waiter { answer, deadline, bytes });
-    let command = command.encode_to_vec().into();
-    shared.inbox.lock().proposals.push(Pending { proposal_id, command, change });
+    let mut encoded = Vec::with_capacity(bytes);
+    command.encode_raw(&mut encoded);
+    shared.inbox.lock().proposals.push(Pending { proposal_id, command: encoded.into(), change });
     shared.wake();
     if shared.stopping() {
         shared.fail_waiter(proposal_id, ProposeError::Stopped);

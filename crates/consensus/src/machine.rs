@@ -278,6 +278,11 @@ impl Machine {
         }
     }
 
+    /// Speeds up the next commands, which use `keys`.
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.index.prefetch(keys);
+    }
+
     /// Applies one command if `caller` has permission. A `caller` of `None` means an internal command. `waiting` says
     /// whether a client is waiting for the response. If not, prev_kv and range results aren't computed.
     pub(crate) fn apply(
@@ -358,9 +363,8 @@ impl Machine {
         Ok(Answer::Compact(pb::CompactionResponse { header: header(self.state.revision) }))
     }
 
-    /// Adds an event to the revision being built, and to the key index.
+    /// Adds an event to the revision being built. The key index must have it already.
     fn record(&mut self, event: Event) {
-        self.index.insert(&event);
         self.output_bytes += event.bytes().len();
         self.output.write.events.push(Arc::new(event));
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::{CountedTree, Event, EventKind, KeyRange, LeaseId, Revision};
+use crate::{CountedTree, Envelope, Event, EventKind, KeyRange, LeaseId, Revision};
 
 mod history;
 
@@ -59,10 +59,18 @@ impl KeyIndex {
     /// # Panics
     /// Panics if the index already has an event for this key at the same or a later (revision, sub).
     pub fn insert(&mut self, event: &Event) {
-        self.newest = self.newest.max(event.revision());
-        let version = Version::of(event);
-        let live = event.kind() == EventKind::Put;
-        self.tree.lock().upsert(event.key(), |history| match history {
+        self.insert_envelope(event.key(), &event.envelope());
+    }
+
+    /// Like [`KeyIndex::insert`], for a caller that already has the event's envelope.
+    ///
+    /// # Panics
+    /// See [`KeyIndex::insert`].
+    pub fn insert_envelope(&mut self, key: &[u8], envelope: &Envelope) {
+        self.newest = self.newest.max(envelope.revision);
+        let version = Version::of(envelope);
+        let live = envelope.kind == EventKind::Put;
+        self.tree.lock().upsert(key, |history| match history {
             None => (Some(KeyHistory::new(version)), live),
             Some(history) => {
                 history.push(version);
@@ -75,6 +83,17 @@ impl KeyIndex {
     #[must_use]
     pub fn get(&self, key: &[u8], at: Revision) -> Option<KeyMeta> {
         self.tree.lock().get(key)?.live_at(at).map(|version| version.meta(key.to_vec()))
+    }
+
+    /// Speeds up imminent reads and writes of `keys`; see [`CountedTree::prefetch`].
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.tree.lock().prefetch(keys, KeyHistory::touch);
+    }
+
+    /// Like [`KeyIndex::get`], but the result shares the bytes of `key` instead of copying them.
+    #[must_use]
+    pub fn get_shared(&self, key: &Bytes, at: Revision) -> Option<KeyMeta> {
+        self.tree.lock().get(key)?.live_at(at).map(|version| version.meta(key.clone()))
     }
 
     /// Returns the newest live version of `key`, including writes of the revision that is being applied.

@@ -71,6 +71,8 @@ pub use staging::{CopyStep, Staged, Staging};
 
 /// Folding should pause once this many bytes in the `base` column family are waiting for RocksDB to merge them.
 const UNMERGED_BYTES_MAX: u64 = 512 << 20;
+/// Room in a write batch for a row's key, head, checksum and lengths.
+const ROW_EXTRA_BYTES: usize = 48;
 
 /// Storage settings.
 #[derive(Clone, Debug)]
@@ -167,10 +169,12 @@ impl EventLog {
         let current = self.current.load();
         check_batch(&current.state(), batch);
         let engine = &current.engine;
-        let mut rows = rocksdb::WriteBatch::default();
+        let bytes: usize = batch.events.iter().map(|event| event.bytes().len() + ROW_EXTRA_BYTES).sum();
+        let mut rows = rocksdb::WriteBatch::with_capacity_bytes(bytes + 2 * ROW_EXTRA_BYTES);
+        let (log, mut row) = (engine.family(Family::Log), Vec::new());
         for event in &batch.events {
-            let key = format::log_key(event.revision(), event.sub());
-            rows.put_cf(engine.family(Family::Log), key, event.to_row());
+            event.write_row(&mut row);
+            rows.put_cf(log, format::log_key(event.revision(), event.sub()), &row);
         }
         for (key, value) in &batch.state {
             let key = format::state_key(key);

@@ -74,7 +74,7 @@ impl Machine {
         request: pb::PutRequest,
         waiting: bool,
     ) -> Result<pb::PutResponse, StorageError> {
-        let previous = self.index.latest(&request.key);
+        let previous = self.index.get_shared(&request.key, step.begin.next());
         let mut value = request.value;
         let mut lease = LeaseId(request.lease);
         let mut response = pb::PutResponse::default();
@@ -104,6 +104,7 @@ impl Machine {
             prev: previous.as_ref().and_then(|meta| self.before(step, meta)),
         };
         let old_lease = previous.map_or(LeaseId(0), |meta| meta.lease);
+        self.index.insert_envelope(&request.key, &envelope);
         self.record(Event::put(envelope, &request.key, &value));
         step.sub += 1;
         self.attach(&request.key, old_lease, lease);
@@ -150,7 +151,9 @@ impl Machine {
     /// Deletes one live key.
     pub(super) fn delete_key(&mut self, step: &mut Step, meta: &KeyMeta) {
         let prev = self.before(step, meta);
-        self.record(Event::delete(step.begin.next(), step.sub, &meta.key, prev));
+        let event = Event::delete(step.begin.next(), step.sub, &meta.key, prev);
+        self.index.insert(&event);
+        self.record(event);
         step.sub += 1;
         self.attach(&meta.key, meta.lease, LeaseId(0));
     }

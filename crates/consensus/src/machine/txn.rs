@@ -120,14 +120,21 @@ impl Machine {
 
     /// Whether every key of the compare's range satisfies it.
     fn holds(&self, values: &dyn Values, compare: &pb::Compare) -> Result<bool, StorageError> {
-        let range = KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone());
-        let found = self.index.range(&range, self.state.revision, 0);
+        let (one, many);
+        let found = if compare.range_end.is_empty() {
+            one = self.index.get_shared(&compare.key, self.state.revision);
+            one.as_slice()
+        } else {
+            let range = KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone());
+            many = self.index.range(&range, self.state.revision, 0);
+            &many
+        };
         let by_value = compare.target == CompareTarget::Value as i32;
         if found.is_empty() {
             // A missing key has no value to compare, and its numeric fields are 0.
             return Ok(!by_value && holds(compare, Compared::default()));
         }
-        for meta in &found {
+        for meta in found {
             let event = match by_value {
                 true => Some(self.event(values, &meta.key, meta.mod_revision, meta.sub)?),
                 false => None,

@@ -16,7 +16,7 @@ use tailwater_model::{
 use tokio::sync::oneshot;
 
 use super::core::Install;
-use super::entry::{commands, unreadable};
+use super::entry::{decode, first_key, take_commands, unreadable};
 use super::queue::Receiver;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
@@ -32,6 +32,8 @@ const ANSWERS_MAX: usize = 4096;
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 /// Number of index keys to process between two batches during a compaction.
 const INDEX_KEYS: usize = 1000;
+/// Number of commands whose keys are prefetched together. Their index nodes must fit in the processor's cache.
+const PREFETCHED_COMMANDS: usize = 64;
 
 /// A job for the apply thread.
 pub(crate) enum ApplyJob {
@@ -183,7 +185,7 @@ impl Applier {
             ApplyJob::Entries(entries) => {
                 self.entry_bytes += entry_bytes(&entries);
                 for entry in entries {
-                    self.entry(&entry)?;
+                    self.entry(entry)?;
                 }
             }
             ApplyJob::Leader(leader, term) => {
@@ -203,7 +205,7 @@ impl Applier {
         Ok(())
     }
 
-    fn entry(&mut self, entry: &Entry) -> Result<(), MachineError> {
+    fn entry(&mut self, mut entry: Entry) -> Result<(), MachineError> {
         if entry.index <= self.installed.0 {
             return Ok(());
         }
@@ -213,11 +215,16 @@ impl Applier {
         }
         self.machine.advance(position, term);
         self.entries += 1;
-        for command in commands(entry)? {
-            self.command(position, command).map_err(|error| match error {
-                MachineError::Unknown => unreadable(entry, &error),
-                error => error,
-            })?;
+        for commands in take_commands(&mut entry)?.chunks(PREFETCHED_COMMANDS) {
+            self.machine.prefetch(commands.iter().filter_map(|command| first_key(command)));
+            for command in commands {
+                // Decode one command at a time, so that each reuses the memory of the previous one.
+                let command = decode(command).map_err(|reason| unreadable(&entry, &reason))?;
+                self.command(position, command).map_err(|error| match error {
+                    MachineError::Unknown => unreadable(&entry, &error),
+                    error => error,
+                })?;
+            }
         }
         if self.machine.take_cell_changed() {
             self.cells.push((entry.index, self.machine.cell()));

@@ -1,6 +1,7 @@
 //! Decodes the commands in a raft entry, and checks that every member can decode a command before it is proposed.
 
 use bytes::Bytes;
+use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use prost::{DecodeError, Message};
 use raft::eraftpb::{Entry, EntryType};
 use tailwater_api::etcdserverpb as pb;
@@ -9,6 +10,13 @@ use tailwater_api::write::{self, Caller, CommandBatch, command::Command};
 use super::core::ENTRY_FORMAT;
 use crate::limits::nested_txns;
 use crate::machine::MachineError;
+
+/// The numbers of the fields that lead to a command's first key.
+const COMMAND_PUT: u32 = 10;
+const COMMAND_TXN: u32 = 12;
+const PUT_KEY: u32 = 1;
+const TXN_COMPARE: u32 = 1;
+const COMPARE_KEY: u32 = 3;
 
 /// Whether every member, including those of earlier releases, can decode this command from its log.
 ///
@@ -29,15 +37,16 @@ pub(crate) fn is_readable(command: &write::Command) -> bool {
 /// # Errors
 /// Fails if a command can't be decoded. The error, [`MachineError::Unreadable`], identifies the entry.
 pub(crate) fn commands(entry: &Entry) -> Result<Vec<write::Command>, MachineError> {
-    each_command(entry)?.into_iter().map(|command| command.map_err(|reason| unreadable(entry, &reason))).collect()
+    let encoded = take_commands(&mut entry.clone())?;
+    encoded.iter().map(|command| decode(command).map_err(|reason| unreadable(entry, &reason))).collect()
 }
 
 /// Returns an entry's readable commands, and the errors for the rest.
 pub(crate) fn readable_commands(entry: &Entry) -> (Vec<write::Command>, Vec<MachineError>) {
     let mut readable = Vec::new();
     let mut errors = Vec::new();
-    match each_command(entry) {
-        Ok(commands) => commands.into_iter().for_each(|command| match command {
+    match take_commands(&mut entry.clone()) {
+        Ok(commands) => commands.iter().for_each(|command| match decode(command) {
             Ok(command) => readable.push(command),
             Err(reason) => errors.push(unreadable(entry, &reason)),
         }),
@@ -51,35 +60,55 @@ pub(crate) fn unreadable(entry: &Entry, reason: &dyn std::fmt::Display) -> Machi
     MachineError::Unreadable { index: entry.index, term: entry.term, reason: reason.to_string() }
 }
 
-type ReadCommand = Result<write::Command, DecodeError>;
-
-fn each_command(entry: &Entry) -> Result<Vec<ReadCommand>, MachineError> {
-    match entry.entry_type() {
-        EntryType::EntryNormal => {
-            // A new leader's first entry is empty.
-            let Some((format, batch)) = entry.data.split_first() else { return Ok(Vec::new()) };
-            if *format != ENTRY_FORMAT {
-                return Err(unreadable(entry, &format_args!("it has format {format}, not {ENTRY_FORMAT}")));
-            }
-            // Keys and values are slices of one copy of the entry.
-            let batch = Bytes::copy_from_slice(batch);
-            if let Ok(batch) = CommandBatch::decode(batch.clone()) {
-                return Ok(batch.commands.into_iter().map(Ok).collect());
-            }
-            let batch = EncodedCommands::decode(batch).map_err(|reason| unreadable(entry, &reason))?;
-            Ok(batch.commands.into_iter().map(deep_command).collect())
+/// Moves the encoded commands out of an entry, without copying them.
+///
+/// # Errors
+/// Fails if the entry as a whole can't be read.
+pub(crate) fn take_commands(entry: &mut Entry) -> Result<Vec<Bytes>, MachineError> {
+    Ok(match (entry.entry_type(), entry.data.first()) {
+        // A new leader's first entry is empty.
+        (EntryType::EntryNormal, None) => Vec::new(),
+        (EntryType::EntryNormal, Some(&ENTRY_FORMAT)) => {
+            let batch = Bytes::from(std::mem::take(&mut entry.data)).slice(1..);
+            EncodedCommands::decode(batch).map_err(|reason| unreadable(entry, &reason))?.commands
         }
-        EntryType::EntryConfChange => Ok(vec![write::Command::decode(entry.context.as_slice())]),
-        EntryType::EntryConfChangeV2 => Err(unreadable(entry, &"it is an unsupported kind of membership change")),
+        (EntryType::EntryNormal, Some(format)) => {
+            return Err(unreadable(entry, &format_args!("it has format {format}, not {ENTRY_FORMAT}")));
+        }
+        (EntryType::EntryConfChange, _) => vec![std::mem::take(&mut entry.context).into()],
+        (EntryType::EntryConfChangeV2, _) => {
+            return Err(unreadable(entry, &"it is an unsupported kind of membership change"));
+        }
+    })
+}
+
+/// Returns the key of an encoded put, or the key that an encoded txn compares first.
+pub(crate) fn first_key(command: &[u8]) -> Option<&[u8]> {
+    match field(command, COMMAND_TXN) {
+        Some(txn) => field(field(txn, TXN_COMPARE)?, COMPARE_KEY),
+        None => field(field(command, COMMAND_PUT)?, PUT_KEY),
     }
+}
+
+/// Returns the payload of the first length-delimited field with this number.
+fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
+    while !message.is_empty() {
+        let (found, wire_type) = decode_key(&mut message).ok()?;
+        if (found, wire_type) == (number, WireType::LengthDelimited) {
+            let len = prost::decode_length_delimiter(&mut message).ok()?;
+            return message.get(..len);
+        }
+        skip_field(wire_type, found, &mut message, DecodeContext::default()).ok()?;
+    }
+    None
 }
 
 /// Decodes a command, allowing txns to nest as deeply as a gateway does. Earlier releases wrote txns of 50 and 51
 /// levels. These pass a gateway's decoder but not the batch decoder, where the enclosing command and batch add to the
 /// depth. Those releases stop at such an entry and never skip it, so applying the txn here can't make members diverge.
-fn deep_command(command: Bytes) -> ReadCommand {
+pub(crate) fn decode(command: &Bytes) -> Result<write::Command, DecodeError> {
     write::Command::decode(command.clone()).or_else(|error| {
-        let EncodedTxn { proposal_id, proposer_id, caller, txn } = EncodedTxn::decode(command)?;
+        let EncodedTxn { proposal_id, proposer_id, caller, txn } = EncodedTxn::decode(command.clone())?;
         let txn = pb::TxnRequest::decode(txn.ok_or(error)?)?;
         Ok(write::Command { proposal_id, proposer_id, caller, command: Some(Command::Txn(txn)) })
     })

@@ -1,7 +1,9 @@
 //! The versions of one key.
 
+use bytes::Bytes;
+
 use super::KeyMeta;
-use crate::{Event, EventKind, LeaseId, Revision};
+use crate::{Envelope, Event, EventKind, LeaseId, Revision};
 
 /// One version of a key: a put, or the tombstone of a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,8 +17,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    pub(crate) fn of(event: &Event) -> Self {
-        let envelope = event.envelope();
+    pub(crate) fn of(envelope: &Envelope) -> Self {
         Self {
             revision: envelope.revision,
             create_revision: envelope.create_revision,
@@ -37,7 +38,7 @@ impl Version {
         (self.revision, self.sub) == (event.revision(), event.sub())
     }
 
-    pub(crate) fn meta(&self, key: Vec<u8>) -> KeyMeta {
+    pub(crate) fn meta(&self, key: impl Into<Bytes>) -> KeyMeta {
         KeyMeta {
             key: key.into(),
             mod_revision: self.revision,
@@ -75,7 +76,8 @@ impl KeyHistory {
             self.newest.sub
         );
         let superseded = std::mem::replace(&mut self.newest, version);
-        self.older.get_or_insert_with(|| Box::new(Older(Vec::new()))).0.push(superseded);
+        // A `Vec` would start with room for four, which most keys never need.
+        self.older.get_or_insert_with(|| Box::new(Older(Vec::with_capacity(1)))).0.push(superseded);
     }
 
     /// The newest version at or below `at`, when it is a put.
@@ -86,6 +88,11 @@ impl KeyHistory {
     /// The newest version at or below `at`.
     pub(crate) fn newest_at(&self, at: Revision) -> Option<&Version> {
         if self.newest.revision <= at { Some(&self.newest) } else { self.older_at(at) }
+    }
+
+    /// Reads the memory that [`KeyHistory::push`] needs.
+    pub(crate) fn touch(&self) -> usize {
+        (self.newest.sub ^ self.older().last().map_or(0, |last| last.sub)) as usize
     }
 
     fn older(&self) -> &[Version] {

@@ -106,13 +106,19 @@ impl Engine {
         Ok(found.map(Bytes::from))
     }
 
-    /// Values of several keys, in the order of the keys.
+    /// Values of several keys, in the order of the keys. `is_scan` keeps them out of the block cache.
     pub(super) fn multi_get(
         &self,
         family: Family,
         keys: &[[u8; 12]],
+        is_scan: bool,
     ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, StorageError> {
-        let found = self.db.batched_multi_get_cf(self.family(family), keys, false);
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut options = ReadOptions::default();
+        options.fill_cache(!is_scan);
+        let found = self.db.batched_multi_get_cf_opt(self.family(family), keys, false, &options);
         self.unreadable.note(found.into_iter().collect())
     }
 

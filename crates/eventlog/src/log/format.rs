@@ -125,13 +125,21 @@ pub(super) fn encode_head(event: &Event, value_bytes: usize) -> Vec<u8> {
 
 /// Decodes a `heads` row. Returns the put without its value, and the value's length.
 pub(super) fn decode_head(key: &[u8], head: &[u8]) -> Result<(Event, usize), StorageError> {
+    let (envelope, value_bytes) = decode_head_envelope(key, head)?;
+    Ok((Event::put_without_value(envelope, key).expect("the sub-revision was checked"), value_bytes))
+}
+
+/// Like [`decode_head`], but doesn't build the event.
+pub(super) fn decode_head_envelope(key: &[u8], head: &[u8]) -> Result<(Envelope, usize), StorageError> {
     let read = || {
         let numbers: [[u8; 8]; 6] = numbers(body(key, head)?)?;
         let [revision, sub, create_revision, version, lease, value_bytes] = numbers.map(i64::from_le_bytes);
         let envelope = Envelope {
             kind: EventKind::Put,
             revision: Revision(revision),
-            sub: u32::try_from(sub).map_err(|_| RowError::Malformed("sub-revision out of range"))?,
+            sub: i32::try_from(sub)
+                .and_then(u32::try_from)
+                .map_err(|_| RowError::Malformed("sub-revision out of range"))?,
             create_revision: Revision(create_revision),
             version,
             lease: LeaseId(lease),
@@ -139,7 +147,7 @@ pub(super) fn decode_head(key: &[u8], head: &[u8]) -> Result<(Event, usize), Sto
             prev: None,
         };
         let value_bytes = usize::try_from(value_bytes).map_err(|_| RowError::Malformed("length of the value"))?;
-        Ok((Event::put_without_value(envelope, key)?, value_bytes))
+        Ok((envelope, value_bytes))
     };
     read().map_err(|source| StorageError::Row { place: format!("head of key {}", key.escape_ascii()), source })
 }

@@ -15,6 +15,8 @@ use crate::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
 
 /// Number of keys per lookup. With maximum-size values, this is about 50 MB.
 const KEYS_PER_LOOKUP: usize = 32;
+/// Scans of larger log rows bypass the block cache, so that they don't evict what writes need.
+const SMALL_ROW_BYTES: usize = 1024;
 
 /// A key and its version.
 type Wanted<'a> = (TreeKey<'a>, Version);
@@ -87,6 +89,8 @@ struct Lookup<'a> {
     /// Whether base is scanned sequentially, which is much cheaper than point lookups. Reads of a few keys may be
     /// repeated, so they use point lookups, which fill the block cache.
     scans_base: bool,
+    /// Whether the last rows from the log were small. A block then holds many, and even a scan needs it again.
+    has_small_rows: bool,
     /// Iterator over the `base` column family, opened on first use.
     base: Option<Rows<'a>>,
     /// Iterator over the `heads` column family, opened on first use. Serves puts whose value isn't needed.
@@ -98,7 +102,7 @@ impl<'a> Lookup<'a> {
     /// Prepares to read about `keys` keys.
     fn new(log: &'a Generation, keys: usize) -> Self {
         let (fold_point, scans_base) = (log.state().fold_point, keys >= KEYS_PER_LOOKUP);
-        Self { log, fold_point, scans_base, base: None, heads: None, unread_bytes_min: None }
+        Self { log, fold_point, scans_base, has_small_rows: false, base: None, heads: None, unread_bytes_min: None }
     }
 
     /// Returns the events of `wanted`, skipping those that no longer exist. The keys must be greater than in the
@@ -108,7 +112,10 @@ impl<'a> Lookup<'a> {
         let is_folded = |revision: Revision| revision <= fold_point;
         let above = wanted.iter().filter(|(_, version)| !is_folded(version.revision));
         let above: Vec<_> = above.map(|(_, version)| format::log_key(version.revision, version.sub)).collect();
-        let mut above = self.log.engine.multi_get(Family::Log, &above)?.into_iter();
+        let above = self.log.engine.multi_get(Family::Log, &above, self.scans_base && !self.has_small_rows)?;
+        self.has_small_rows =
+            above.iter().flatten().map(|row| row.len()).sum::<usize>() < above.len() * SMALL_ROW_BYTES;
+        let mut above = above.into_iter();
         let mut events = Vec::with_capacity(wanted.len());
         for (key, version) in wanted {
             let (key, Version { revision, sub, .. }) = (key.to_vec(), *version);

@@ -86,3 +86,15 @@ fn an_unreadable_command_names_its_entry_and_leaves_the_others_readable() {
     let (readable, errors) = readable_commands(&entry);
     assert_eq!((readable, errors.len()), (vec![good], 1));
 }
+
+#[test]
+fn the_first_key_is_found_without_decoding() {
+    let put = pb::PutRequest { key: "key".into(), value: "value".into(), ..Default::default() };
+    let compare = vec![pb::Compare { key: "key".into(), target: 2, ..Default::default() }];
+    for command in [Command::Put(put), Command::Txn(pb::TxnRequest { compare, ..Default::default() })] {
+        let (caller, command) = (Some(Caller::default()), Some(command));
+        let encoded = write::Command { proposal_id: 1, proposer_id: 2, caller, command }.encode_to_vec();
+        assert_eq!(first_key(&encoded), Some(&b"key"[..]));
+        assert!((0..encoded.len()).all(|len| first_key(&encoded[..len]).is_none()));
+    }
+}
