@@ -15,6 +15,7 @@ use tailwater_model::{
 
 use crate::hub::Hub;
 use crate::metrics;
+use crate::store::demand::WindowDemand;
 use crate::store::version::UnreadValues;
 use crate::store::{Published, Store, segment_bytes};
 use crate::watch::delivery::{UNAVAILABLE, text};
@@ -57,6 +58,7 @@ pub(crate) struct Follower {
     store: Store,
     recent: RecentChunks,
     phase: Phase,
+    demand: WindowDemand,
     /// Whether the last turn left events to evict.
     is_evicting: bool,
     /// A position that reads are waiting for, and when the wait began.
@@ -84,6 +86,7 @@ impl Follower {
             store: Store::default(),
             recent: RecentChunks::default(),
             phase: Phase::Begin,
+            demand: WindowDemand::default(),
             is_evicting: false,
             awaited: None,
             lost: None,
@@ -140,6 +143,8 @@ impl Follower {
         if self.hub.is_stopped() {
             return Err(Ended::Stopped);
         }
+        let is_memory_short = self.hub.is_memory_short.load(Ordering::Relaxed);
+        self.store.set_memory_short(is_memory_short);
         match &self.phase {
             Phase::Begin => {
                 let Some((begin, facts)) = self.ask(timeout, |source| source.transfer_begin())? else { return Ok(()) };
@@ -147,7 +152,7 @@ impl Follower {
                 if least.is_none() {
                     self.lose();
                 }
-                let unread = UnreadValues { bytes_min: self.hub.config.unread_value_bytes_min };
+                let unread = UnreadValues { bytes_min: self.hub.config.unread_value_bytes_min, is_memory_short };
                 let past = self.hub.published.load().snapshot.past;
                 self.store = Store::at(begin, past, &facts, least, unread);
                 self.phase = Phase::Rows(0, None);
@@ -296,10 +301,12 @@ impl Follower {
         let frames = self.frames(if self.is_evicting { Duration::ZERO } else { timeout })?;
         let now = self.hub.now();
         self.look_behind(now);
+        let window_bytes_max = self.demand.bytes_max(&self.hub, now);
         if !frames.is_empty() {
-            self.batch(&frames, now);
-        } else if self.is_evicting {
-            self.evict(0);
+            let added = self.batch(&frames, now);
+            self.evict(added, window_bytes_max);
+        } else if self.is_evicting || self.hub.window.bytes() > window_bytes_max {
+            self.evict(0, window_bytes_max);
             // The published tree would keep the removed keys alive, and the next batch would free them all at once.
             self.hub.published.store(Arc::new(self.store.publish()));
         }
@@ -308,18 +315,17 @@ impl Follower {
         Ok(())
     }
 
-    fn batch(&mut self, frames: &[Arc<Frame>], now: Instant) {
+    /// Applies and publishes frames. Returns the number of events that entered the window.
+    fn batch(&mut self, frames: &[Arc<Frame>], now: Instant) -> usize {
         let hub = self.hub.clone();
         let FanoutConfig { window_bytes_max, stream_chunk_bytes, watch_memory_bytes_max, .. } = hub.config;
         // Existing shared chunks may use an eighth of the memory, and this batch's chunks another eighth.
         self.recent.shrink(watch_memory_bytes_max / 8, now);
         let bounds = ShareBounds { chunk_bytes: stream_chunk_bytes, batch_bytes: watch_memory_bytes_max / 8 };
-        let mut events = Vec::new();
-        for frame in frames {
-            let held = frame.events.iter().filter(|event| hub.scope.contains(event.key()));
-            events.extend(held.map(|event| self.store.apply(event.clone())));
-            self.frame(frame);
-        }
+        let mut held = Vec::with_capacity(frames.iter().map(|frame| frame.events.len()).sum());
+        held.extend(frames.iter().flat_map(|frame| &frame.events).filter(|event| hub.scope.contains(event.key())));
+        let events = self.store.apply_all(&held);
+        frames.iter().for_each(|frame| self.frame(frame));
         let Cursor { revision, position, .. } = self.store.cursor();
         let committed = committed(frames, now);
         hub.times.note(revision, committed);
@@ -338,14 +344,14 @@ impl Follower {
         }
         self.reached.send_modify(|reached| reached.position = position);
         hub.wakeups.published(groups);
-        self.evict(added);
+        added
     }
 
     /// Does one turn's share of eviction, after `added` events have entered the window.
-    fn evict(&mut self, added: usize) {
+    fn evict(&mut self, added: usize, window_bytes_max: usize) {
         // Keep pace with ordinary batches. Only a huge revision exceeds this cap.
         let events_max = EVICTED_EVENTS_MAX + added.min(8 * EVICTED_EVENTS_MAX);
-        self.is_evicting = self.store.evict(&self.hub.window, self.hub.config.window_bytes_max, events_max);
+        self.is_evicting = self.store.evict(&self.hub.window, window_bytes_max, events_max);
         metrics::window(self.hub.window.bytes(), self.store.cursor().revision.0);
     }
 

@@ -185,6 +185,13 @@ impl Fanout {
         Ok(permit)
     }
 
+    /// Tells the fanout whether its process is short of memory. While it is, values read from the source aren't kept,
+    /// and unread values of changed keys are dropped too. Has no effect without
+    /// [`FanoutConfig::unread_value_bytes_min`].
+    pub fn set_memory_short(&self, is_short: bool) {
+        self.hub.is_memory_short.store(is_short, Ordering::Relaxed);
+    }
+
     /// Returns the memory limit for large lists, in bytes.
     #[must_use]
     pub fn list_memory_bytes_max(&self) -> usize {

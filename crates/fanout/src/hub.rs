@@ -58,6 +58,10 @@ pub(crate) struct Hub {
     pub(crate) ring: ArcSwapOption<Tail>,
     /// The highest position that a read has waited for.
     pub(crate) awaited: AtomicU64,
+    /// Set by reads at older revisions, and cleared by the tail thread.
+    pub(crate) has_read_past: AtomicBool,
+    /// See [`crate::Fanout::set_memory_short`].
+    pub(crate) is_memory_short: AtomicBool,
     pub(crate) stopped: AtomicBool,
     clock: Clock,
 }
@@ -85,6 +89,8 @@ impl Hub {
             census: Census::default(),
             lists: ListMemory::new(config.list_memory_bytes_max),
             pages: Pages::default(),
+            has_read_past: AtomicBool::new(false),
+            is_memory_short: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             clock,
             config,

@@ -4,10 +4,12 @@
 //! version is above the floor; the tree's counts reflect the newest revision.
 
 pub(crate) mod commit_times;
+pub(crate) mod demand;
 pub(crate) mod keys;
 pub(crate) mod version;
 pub(crate) mod window;
 
+use std::hint::black_box;
 use std::sync::Arc;
 
 use tailwater_model::{AuthFacts, Cursor, Event, EventKind, Fact, Position, Revision, Term};
@@ -19,6 +21,8 @@ use crate::store::window::{Window, WindowEvent};
 
 /// Approximate size of a window segment, in bytes. A small window uses an eighth of its own size instead.
 const SEGMENT_BYTES: usize = 64 << 10;
+/// Number of events whose memory is prefetched together. It must fit in the processor's cache.
+const PREFETCHED_EVENTS: usize = 64;
 
 /// The state that readers see: a snapshot of the key tree and the matching cluster metadata.
 #[derive(Debug, Default)]
@@ -95,34 +99,50 @@ impl Store {
 
     /// Applies an event before the in-memory history starts. Only the newest version of the key is kept.
     pub(crate) fn settle(&mut self, event: Arc<Event>) {
-        let envelope = event.envelope();
-        if let Some(node) = self.keys.get(event.key()) {
+        let is_outdated = |node: &KeyNode| {
             let newest = node.newest();
-            if (newest.revision(), newest.sub()) >= (envelope.revision, envelope.sub) {
-                return;
-            }
-        }
-        match envelope.kind {
-            EventKind::Put => {
-                let event = self.unread.held(event);
-                if let Some(node) = self.keys.get(event.key()) {
-                    node.replace(event);
-                } else {
-                    self.keys.insert(event.key(), Arc::new(KeyNode::single(event.clone())), true);
+            (newest.revision(), newest.sub()) < (event.revision(), event.sub())
+        };
+        match event.kind() {
+            EventKind::Put => self.keys.upsert(event.key(), |node| {
+                let held = self.unread.held(event.clone());
+                let Some(node) = node else { return Some(KeyNode::single(held)) };
+                if is_outdated(node) {
+                    node.replace(held);
+                }
+                None
+            }),
+            EventKind::Delete => {
+                if self.keys.get(event.key()).is_some_and(|node| is_outdated(node)) {
+                    self.keys.remove(event.key());
                 }
             }
-            EventKind::Delete => self.keys.remove(event.key()),
         }
+    }
+
+    /// See [`crate::Fanout::set_memory_short`].
+    pub(crate) fn set_memory_short(&mut self, is_short: bool) {
+        self.unread.is_memory_short = is_short;
+    }
+
+    /// Applies events from the tail, and returns their entries for the window.
+    pub(crate) fn apply_all(&mut self, events: &[&Arc<Event>]) -> Vec<WindowEvent> {
+        let mut applied = Vec::with_capacity(events.len());
+        for events in events.chunks(PREFETCHED_EVENTS) {
+            // The events of one large revision are deletes in key order, so their nodes are in the cache already.
+            self.keys.prefetch(events.iter().filter(|event| event.sub() == 0).map(|event| event.key()));
+            applied.extend(events.iter().map(|event| self.apply(Arc::clone(event))));
+        }
+        applied
     }
 
     /// Applies an event from the tail, and returns its entry for the window.
     pub(crate) fn apply(&mut self, event: Arc<Event>) -> WindowEvent {
         let live = event.kind() == EventKind::Put;
         let key = event.key();
-        let (version, node, was_live) = match self.keys.get(key) {
-            Some(node) => {
+        let (version, node, was_live) = match self.keys.get_entry(key) {
+            Some((node, was_live)) => {
                 let node = node.clone();
-                let was_live = node.newest().kind() == EventKind::Put;
                 let version = node.push(event.clone());
                 if was_live != live {
                     self.keys.set_live(key, live);
@@ -188,20 +208,34 @@ impl Store {
     /// Shrinks the window to `bytes_max`, and removes deleted keys whose tombstone has left the window.
     /// Handles at most `events_max` events, and returns `true` if it stopped at that limit.
     pub(crate) fn evict(&mut self, window: &Window, bytes_max: usize, events_max: usize) -> bool {
-        for _ in 0..events_max {
+        let mut left = events_max;
+        while left > 0 {
             if self.evicted.len() == 0 {
-                self.evicted = window.evict(bytes_max, self.snapshot.compacted).unwrap_or_default().into_iter();
+                let Some(events) = window.evict(bytes_max, self.snapshot.compacted) else { return false };
+                self.evicted = events.into_iter();
             }
-            let Some(WindowEvent { version, node, .. }) = self.evicted.next() else { return false };
-            version.cut();
-            if version.is_put() {
-                node.collapse(&version, self.unread);
-            } else if node.is_newest(&version) {
-                self.keys.remove(version.event().key());
+            let count = self.evicted.len().min(left).min(PREFETCHED_EVENTS);
+            left -= count;
+            free_older(&self.evicted.as_slice()[..count]);
+            for WindowEvent { version, node, .. } in self.evicted.by_ref().take(count) {
+                if version.is_put() {
+                    node.collapse(&version, self.unread);
+                } else if node.is_newest(&version) {
+                    self.keys.remove(version.event().key());
+                }
             }
         }
         true
     }
+}
+
+/// Frees the versions that `events` have superseded. All of them left the processor's cache long ago, so each step
+/// first reads what it needs in a tight loop, where the waits for memory overlap.
+fn free_older(events: &[WindowEvent]) {
+    black_box(events.iter().fold(0, |sum, event| sum ^ event.version.touch() ^ Arc::strong_count(&event.node)));
+    let mut older = Vec::with_capacity(events.len());
+    older.extend(events.iter().filter_map(|event| event.version.cut()));
+    black_box(older.iter().fold(0, |sum, version| sum ^ version.touch()));
 }
 
 /// Returns the segment size for a window of `window_bytes_max` bytes.

@@ -146,6 +146,7 @@ fn run(seed: u64, window_bytes_max: usize) {
     }
     let unread_value_bytes_min = [None, Some(1)][usize::try_from(seed % 2).unwrap()];
     let fanout = start(&world, FanoutConfig { window_bytes_max, unread_value_bytes_min, ..config() });
+    fanout.set_memory_short(seed % 4 == 1);
     let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -246,5 +247,38 @@ fn page_is_counted_in_memory_even_if_values_come_from_the_source() {
     }
     let [read, counted] = [0, 1].map(|at: usize| world.states[at].load(Ordering::SeqCst));
     assert_eq!((read, counted), (3, 0), "pages read at the source, and those counted there");
+    fanout.stop();
+}
+
+#[test]
+fn listed_values_stay_in_memory_unless_it_is_short() {
+    let world = World::new();
+    world.put("k", b"value");
+    let fanout = start(&world, FanoutConfig { unread_value_bytes_min: Some(1), ..config() });
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    for (is_short, source_reads) in [(true, 1), (true, 2), (false, 3), (false, 3), (true, 3)] {
+        fanout.set_memory_short(is_short);
+        let answer = runtime.block_on(fanout.range(page_of(KeyRange::all(), None, 10))).unwrap();
+        assert_eq!(answer.events[0].value(), b"value");
+        assert_eq!(world.states[0].load(Ordering::SeqCst), source_reads);
+    }
+    fanout.stop();
+}
+
+#[test]
+fn a_member_fills_its_window_once_older_revisions_are_read() {
+    let world = World::new();
+    let fanout = start(&world, FanoutConfig { is_beside_writes: true, window_bytes_max: 64 << 20, ..config() });
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    for round in 0..2 {
+        let first = Revision(world.revision() + 1);
+        for _ in 0..8 {
+            world.put("k", &vec![round; 1 << 20]);
+            world.settle(&fanout);
+        }
+        let answer = runtime.block_on(fanout.range(page_of(KeyRange::all(), Some(first), 10))).unwrap();
+        assert_eq!(answer.events[0].revision(), first);
+        assert_eq!(world.states[0].load(Ordering::SeqCst), 1, "only the first read needs the source");
+    }
     fanout.stop();
 }

@@ -88,6 +88,7 @@ pub(crate) struct Config {
     progress_interval: Duration,
     raft_log_bytes: u64,
     cache_bytes: usize,
+    pub(crate) soft_memory_bytes: Option<u64>,
     window_bytes: usize,
     stream_chunk_bytes: usize,
     watch_memory_bytes: usize,
@@ -204,6 +205,7 @@ impl Config {
             progress_interval: progress_interval(flags)?,
             raft_log_bytes: flags.raft_log_bytes.max(RAFT_LOG_BYTES_MIN),
             cache_bytes: at_least("cache-bytes", flags.cache_bytes, CACHE_BYTES_MIN)?,
+            soft_memory_bytes: flags.soft_memory_bytes,
             window_bytes: flags.window_bytes.unwrap_or(if roles.is_member() {
                 defaults::MEMBER_WINDOW_BYTES
             } else {

@@ -7,3 +7,4 @@ pub(crate) mod gateway_node;
 pub(crate) mod host;
 pub(crate) mod member;
 pub(crate) mod member_front;
+mod memory;

@@ -109,6 +109,7 @@ impl ListStream {
             return Err(ReadError::Compacted);
         }
         drop(published);
+        hub.has_read_past.store(true, Ordering::Relaxed);
         hub.memory.lists.fetch_add(1, Ordering::Relaxed);
         Ok(Self { hub, query, at, header_revision, past, after: None, sent: 0, held: 0, job: None, is_done: false })
     }

@@ -4,6 +4,7 @@
 //! source.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -57,6 +58,9 @@ impl Plan {
         }
         if at < published.snapshot.compacted {
             return Err(ReadError::Compacted);
+        }
+        if at < now {
+            hub.has_read_past.store(true, Ordering::Relaxed);
         }
         Ok(Self { query, beside, published, at })
     }
@@ -117,6 +121,8 @@ impl Plan {
     }
 
     fn read_source(&self, hub: &Hub) -> Result<RangeAnswer, ReadError> {
+        // A long read can be overtaken by writes, even if it began at the newest revision.
+        hub.has_read_past.fetch_or(hub.window.floor() > self.at, Ordering::Relaxed);
         let limit = if self.query.count_only { 0 } else { self.fetch_limit() };
         // Without a limit all keys are returned, so no separate count is needed.
         let counts = limit != usize::MAX;
@@ -233,7 +239,7 @@ impl Plan {
 
 /// Caches values that were read from the source, in case they had been dropped from memory.
 pub(crate) fn restore(hub: &Hub, events: &[Arc<Event>]) {
-    if hub.config.unread_value_bytes_min.is_none() {
+    if hub.config.unread_value_bytes_min.is_none() || hub.is_memory_short.load(Ordering::Relaxed) {
         return;
     }
     let published = hub.published.load();

@@ -17,6 +17,22 @@ impl KeyTree {
         self.tree.get(key)
     }
 
+    /// The node of `key`, and whether the key is live.
+    pub(crate) fn get_entry(&self, key: &[u8]) -> Option<(&Arc<KeyNode>, bool)> {
+        self.tree.get_entry(key)
+    }
+
+    /// See [`CountedTree::prefetch`].
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.tree.prefetch(keys, Arc::strong_count);
+    }
+
+    /// Adds a live key with the node that `change` returns. If the key exists, `change` gets its node instead, and must
+    /// return `None`.
+    pub(crate) fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&KeyNode>) -> Option<KeyNode>) {
+        self.tree.upsert(key, |node| (change(node.map(|node| &**node)).map(Arc::new), true));
+    }
+
     pub(crate) fn insert(&mut self, key: &[u8], node: Arc<KeyNode>, live: bool) {
         self.tree.insert(key, node, live);
     }

@@ -65,10 +65,15 @@ impl Version {
         None
     }
 
-    /// Drops all older versions.
-    pub(crate) fn cut(&self) {
-        let older = self.older.lock().take();
-        drop(older);
+    /// Unlinks and returns the older versions.
+    pub(crate) fn cut(&self) -> Option<Arc<Self>> {
+        self.older.lock().take()
+    }
+
+    /// Reads the memory that freeing this version needs, and returns a number that depends on it.
+    pub(crate) fn touch(&self) -> usize {
+        let bytes = self.event.bytes();
+        Arc::strong_count(&self.event) ^ usize::from(bytes[0] ^ bytes[bytes.len() - 1])
     }
 
     fn older(&self) -> Option<Arc<Self>> {
@@ -225,10 +230,13 @@ impl KeyNode {
     /// The put visible at `at`.
     pub(crate) fn live_at(&self, at: Revision) -> Option<Arc<Event>> {
         let is_put = |event: &Event| event.kind() == EventKind::Put;
-        let mut version = match self.load() {
-            Newest::Single { event, .. } => return (event.revision() <= at && is_put(&event)).then_some(event),
-            Newest::Chain { head, .. } => Some(head.skip_towards(at)),
+        let visible = |event: &Arc<Event>| (event.revision() <= at && is_put(event)).then(|| event.clone());
+        let head = match &*self.0.lock() {
+            Newest::Single { event, .. } => return visible(event),
+            Newest::Chain { head, .. } if head.revision() <= at => return visible(&head.event),
+            Newest::Chain { head, .. } => head.clone(),
         };
+        let mut version = Some(head.skip_towards(at));
         while let Some(current) = version {
             if current.revision() <= at {
                 return current.is_put().then(|| current.event.clone());
@@ -239,19 +247,22 @@ impl KeyNode {
     }
 }
 
-/// Decides which unread values are dropped from memory. Only a key's initial value is dropped: the values of keys that
-/// change are likely to be needed by watches, and are scattered across the log.
+/// Decides which unread values are dropped from memory. Normally only a key's initial value is dropped: the values of
+/// keys that change are likely to be needed by watches, and are scattered across the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct UnreadValues {
     /// Values of at least this many bytes are dropped. `None` keeps all values.
     pub(crate) bytes_min: Option<usize>,
+    /// Whether memory is so short that the values of changed keys are dropped too.
+    pub(crate) is_memory_short: bool,
 }
 
 impl UnreadValues {
     /// Returns the form in which an event outside of the window is kept.
     pub(crate) fn held(self, event: Arc<Event>) -> Arc<Event> {
+        let may_drop = || self.is_memory_short || event.envelope().version == 1;
         match self.bytes_min {
-            Some(min) if event.is_whole() && event.value().len() >= min && event.envelope().version == 1 => {
+            Some(min) if event.is_whole() && may_drop() && event.value().len() >= min => {
                 Arc::new(event.without_value())
             }
             _ => event,
@@ -306,7 +317,7 @@ mod tests {
 
     #[test]
     fn value_is_dropped_until_it_is_requested() {
-        let unread = UnreadValues { bytes_min: Some(1) };
+        let unread = UnreadValues { bytes_min: Some(1), is_memory_short: false };
         let pushed = |node: &KeyNode, revision| {
             let version = node.push(put(revision, 0, 2));
             version.cut();
@@ -333,7 +344,7 @@ mod tests {
         let envelope = Envelope { version: 2, ..whole.envelope() };
         assert!(unread.held(Arc::new(Event::put(envelope, b"k", b"v"))).is_whole());
         assert!(unread.held(held).revision() == Revision(3));
-        assert!(UnreadValues { bytes_min: Some(2) }.held(whole).is_whole());
+        assert!(UnreadValues { bytes_min: Some(2), ..unread }.held(whole).is_whole());
     }
 
     #[test]

@@ -89,6 +89,9 @@ pub(crate) struct Flags {
     /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
     #[arg(long, default_value = size_text(defaults::CACHE_BYTES), value_parser = size::<usize>)]
     pub(crate) cache_bytes: usize,
+    /// Memory use above which a member keeps no further values in memory, and reads them from its disk [default: three quarters of the container's or machine's memory]
+    #[arg(long, value_parser = size::<u64>)]
+    pub(crate) soft_memory_bytes: Option<u64>,
     /// Size of the recent events kept in memory [default: 256MiB; 64MiB on a member, which has older ones on its disk]
     #[arg(long, value_parser = size::<usize>)]
     pub(crate) window_bytes: Option<usize>,

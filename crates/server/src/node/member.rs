@@ -80,6 +80,7 @@ pub(crate) struct MemberNode {
     identity: Identity,
     /// Tasks that track which nodes are excluded because of their data, and whether this member must stop serving.
     _watching: [AbortOnDropHandle<()>; 2],
+    _watching_memory: Option<AbortOnDropHandle<()>>,
     /// Whether this member rejects clients because its data has diverged from the cluster's ("stands aside").
     stands_aside: watch::Receiver<bool>,
     /// Keeps the data directory locked.
@@ -173,7 +174,9 @@ impl MemberNode {
         tail.vouch_with(logins::answer(voucher));
         let (told, stands_aside) = watch::channel(false);
         let watching = host.control.spawn(aside::watch(consensus.clone(), tail, read.clone(), told));
+        let memory = read.as_ref().map(|(fanout, _)| super::memory::watch(fanout.clone(), config.soft_memory_bytes));
         Ok(Some(Self {
+            _watching_memory: memory.map(|watch| AbortOnDropHandle::new(host.control.spawn(watch))),
             _watching: [watching_others, AbortOnDropHandle::new(watching)],
             stands_aside,
             config: config.clone(),

@@ -1,0 +1,66 @@
+//! Tells a member's fanout when to stop keeping values, so that the data can be larger than the memory.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tailwater_fanout::Fanout;
+
+use crate::metrics::process::resident_bytes;
+
+/// The interval between checks. Lists load at most about 100 MB per core in this time.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// Compares the process's memory with `limit`, or else with three quarters of the available memory. Never returns.
+pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
+    let limit = limit.unwrap_or_else(|| available_bytes(|path| std::fs::read_to_string(path).ok()) / 4 * 3);
+    let mut has_warned = false;
+    loop {
+        let resident = resident_bytes();
+        fanout.set_memory_short(resident > limit);
+        if resident > limit && !std::mem::replace(&mut has_warned, true) {
+            tracing::warn!(resident, limit, "memory exceeds --soft-memory-bytes; further values are read from disk");
+        }
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+/// Returns the machine's memory, or the lowest limit of this process's control groups. `read` returns a file's text.
+fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> u64 {
+    let number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
+    let machine = read(Path::new("/proc/meminfo")).and_then(|text| number(text.strip_prefix("MemTotal:")?));
+    let mut available = machine.map_or(u64::MAX, |kib| kib.saturating_mul(1024));
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        let (root, group, files): (_, _, &[&str]) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("/sys/fs/cgroup", group, &["memory.max", "memory.high"]),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", group, &["memory.limit_in_bytes"]),
+            _ => continue,
+        };
+        // A container may see its own group as the root, so missing directories are skipped.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let limits = files.iter().filter_map(|file| number(&read(&Path::new(root).join(group).join(file))?));
+            available = limits.fold(available, u64::min);
+        }
+    }
+    available
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn available(files: &[(&str, &str)]) -> u64 {
+        available_bytes(|path| files.iter().find(|file| Path::new(file.0) == path).map(|file| file.1.to_owned()))
+    }
+
+    #[test]
+    fn the_lowest_limit_counts() {
+        let machine = ("/proc/meminfo", "MemTotal:    8 kB\nMemFree: 1 kB\n");
+        let group = ("/proc/self/cgroup", "0::/pod/main\n");
+        let unlimited = ("/sys/fs/cgroup/pod/main/memory.max", "max\n");
+        assert_eq!(available(&[]), u64::MAX);
+        assert_eq!(available(&[machine, group, unlimited]), 8192);
+        assert_eq!(available(&[machine, group, unlimited, ("/sys/fs/cgroup/pod/memory.max", "500\n")]), 500);
+        let first_version = ("/proc/self/cgroup", "5:cpu:/a\n4:memory:/docker/a\n");
+        assert_eq!(available(&[machine, first_version, ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "70")]), 70);
+    }
+}
