@@ -23,7 +23,10 @@ use crate::body::check_len;
 use crate::checks;
 use crate::status::Fault;
 
+mod kvs;
 mod stream;
+
+use kvs::Kvs;
 
 /// Small events are batched into chunks of about this size, so that one write carries many events.
 const CHUNK_BYTES: usize = 48 * 1024;
@@ -161,8 +164,7 @@ fn sort(events: &mut [Arc<Event>], by: SortBy) {
 pub(crate) struct RangeMessage {
     /// The response header. In a `KV.RangeStream` call, only the last message has one.
     header: Option<pb::ResponseHeader>,
-    events: Vec<Arc<Event>>,
-    keys_only: bool,
+    kvs: Kvs,
     more: bool,
     count: i64,
     permit: Option<Arc<ListPermit>>,
@@ -172,8 +174,7 @@ impl RangeMessage {
     pub(crate) fn new(header: pb::ResponseHeader, answer: RangeAnswer, keys_only: bool) -> Self {
         Self {
             header: Some(header),
-            events: answer.events,
-            keys_only,
+            kvs: Kvs::new(answer.events, keys_only),
             more: answer.more,
             count: answer.count,
             permit: Some(answer.permit),
@@ -182,7 +183,7 @@ impl RangeMessage {
 
     /// The encoded size of the message, in bytes.
     pub(crate) fn encoded_len(&self) -> usize {
-        let kvs: usize = self.events.iter().map(|event| self.field_len(event)).sum();
+        let kvs: usize = self.kvs.iter().map(Bytes::len).sum();
         let header = self.header.as_ref();
         header.map_or(0, |header| wire::bytes_field_len(FIELD_HEADER, header.encoded_len()))
             + kvs
@@ -219,16 +220,11 @@ impl RangeMessage {
         self.chunks(len, Lead::Bytes(lead))
     }
 
-    fn chunks(mut self, len: usize, lead: Lead) -> RangeChunks {
-        let events = std::mem::take(&mut self.events).into_iter();
+    fn chunks(self, len: usize, lead: Lead) -> RangeChunks {
         // A list that is held in memory in full is sent in pieces. A message of a streamed list is small, so it is
         // copied in one go. That way a partly sent message doesn't keep its key versions alive.
         let piece_bytes = if self.permit.is_some() { CHUNK_BYTES } else { usize::MAX };
-        RangeChunks { message: self, events, len, lead, piece_bytes, state: ChunkState::Head }
-    }
-
-    fn field_len(&self, event: &Event) -> usize {
-        if self.keys_only { wire::bytes_field_len(FIELD_KVS, key_only_len(event)) } else { event.bytes().len() }
+        RangeChunks { message: self, len, lead, piece_bytes, state: ChunkState::Head }
     }
 
     fn write_head(&self, out: &mut BytesMut) {
@@ -238,42 +234,16 @@ impl RangeMessage {
         }
     }
 
-    fn write_field(&self, event: &Event, out: &mut BytesMut) {
-        if self.keys_only {
-            write_key_only(event, out);
-        } else {
-            out.put_slice(event.bytes());
-        }
-    }
-
     fn write_end(&self, out: &mut BytesMut) {
         wire::put_uint_field(out, FIELD_MORE, u64::from(self.more));
         wire::put_int_field(out, FIELD_COUNT, self.count);
     }
 }
 
-/// The encoded size of a `KeyValue` without its value.
-fn key_only_len(event: &Event) -> usize {
-    event.key_value_without_value().iter().map(|part| part.len()).sum()
-}
-
-/// Appends a `kvs` field without its value. The lease is included, as in etcd 3.6.
-fn write_key_only(event: &Event, out: &mut BytesMut) {
-    let [before, behind] = event.key_value_without_value();
-    wire::put_bytes_header(out, FIELD_KVS, before.len() + behind.len());
-    out.put_slice(before);
-    out.put_slice(behind);
-}
-
-/// Extra capacity for the last field of a keys-only chunk. A longer field makes the buffer grow.
-const KEY_ONLY_BYTES: usize = 512;
-
 /// A range response that is being sent to a client. Chunks are built when the transport asks for them, and events are
 /// released once they are sent.
 pub(crate) struct RangeChunks {
-    /// The message, with its events moved to `events`.
     message: RangeMessage,
-    events: std::vec::IntoIter<Arc<Event>>,
     len: usize,
     lead: Lead,
     /// Target size of a chunk of copied events.
@@ -305,12 +275,12 @@ impl RangeChunks {
             return None;
         }
         if self.state == ChunkState::Events
-            && let Some(event) = self.events.as_slice().first()
-            && self.is_shared(event)
+            && let Some(part) = self.message.kvs.first().filter(|part| part.len() >= SHARED_BYTES_MIN).cloned()
         {
-            return self.events.next().map(|event| event.bytes().clone());
+            self.message.kvs.advance();
+            return Some(part);
         }
-        let mut out = BytesMut::with_capacity(self.capacity(self.events.as_slice()));
+        let mut out = BytesMut::with_capacity(self.capacity());
         if self.state == ChunkState::Head {
             match &self.lead {
                 Lead::Framed => grpc::put_prefix(&mut out, self.len),
@@ -323,12 +293,12 @@ impl RangeChunks {
             self.message.write_head(&mut out);
             self.state = ChunkState::Events;
         }
-        while let Some(event) = self.events.as_slice().first() {
-            if out.len() >= self.piece_bytes || self.is_shared(event) {
+        while let Some(part) = self.message.kvs.first() {
+            if out.len() >= self.piece_bytes || part.len() >= SHARED_BYTES_MIN {
                 return Some(out.freeze());
             }
-            self.message.write_field(event, &mut out);
-            self.events.next();
+            out.put_slice(part);
+            self.message.kvs.advance();
         }
         self.message.write_end(&mut out);
         self.state = ChunkState::Ended;
@@ -336,21 +306,14 @@ impl RangeChunks {
         (!out.is_empty()).then(|| out.freeze())
     }
 
-    fn is_shared(&self, event: &Event) -> bool {
-        !self.message.keys_only && event.bytes().len() >= SHARED_BYTES_MIN
-    }
-
     /// Returns an upper bound for the size of the next copied chunk, so that its buffer is only allocated once.
-    fn capacity(&self, left: &[Arc<Event>]) -> usize {
-        if self.message.keys_only {
-            return self.len.min(self.piece_bytes).saturating_add(KEY_ONLY_BYTES);
-        }
+    fn capacity(&self) -> usize {
         let mut sum = 128;
-        for event in left {
-            if sum >= self.piece_bytes || self.is_shared(event) {
+        for part in self.message.kvs.iter() {
+            if sum >= self.piece_bytes || part.len() >= SHARED_BYTES_MIN {
                 break;
             }
-            sum += self.message.field_len(event);
+            sum += part.len();
         }
         sum
     }

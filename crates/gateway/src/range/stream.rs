@@ -96,8 +96,7 @@ impl RangeStreamCall {
     fn begin(&self, chunk: ListChunk) -> Result<RangeChunks, Fault> {
         let message = RangeMessage {
             header: chunk.end.map(|end| self.gateway.header(end.header_revision)),
-            events: chunk.events,
-            keys_only: self.keys_only,
+            kvs: super::Kvs::new(chunk.events, self.keys_only),
             more: chunk.end.is_some_and(|end| end.more),
             count: chunk.end.map_or(0, |end| end.count),
             permit: None,

@@ -82,8 +82,7 @@ proptest! {
         let header = pb::ResponseHeader { cluster_id: 3, member_id: 7, revision: 12, raft_term: 9 };
         let message = RangeMessage {
             header: is_last.then_some(header),
-            events: kvs.iter().map(event).collect(),
-            keys_only,
+            kvs: Kvs::new(kvs.iter().map(event).collect(), keys_only),
             more: is_last,
             count: if is_last { 77 } else { 0 },
             permit: None,
