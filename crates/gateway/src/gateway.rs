@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
-use tailwater_api::write::command::Command;
+use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Answer, Applied, ProposeError, WritePlane, check_limits};
 use tailwater_eventlog::{EventLog, StoreHash};
 use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
@@ -364,8 +364,18 @@ impl Gateway {
         if !view.rules.is_enabled() {
             return self.settle_proposal(past, self.shared.write_plane.propose_as(Some(caller), command).await).await;
         }
-        // Users or roles may have changed without this node knowing yet. The command then has no effect and can be
-        // retried.
+        Box::pin(self.propose_with_retry(credentials, caller, command, past)).await
+    }
+
+    /// Proposes a command while auth is enabled. Users or roles may have changed without this node knowing yet. The
+    /// command then has no effect, and is retried.
+    async fn propose_with_retry(
+        &self,
+        credentials: &Credentials,
+        caller: Caller,
+        command: Command,
+        past: u64,
+    ) -> Result<Answer, Fault> {
         let again = command.clone();
         match self.shared.write_plane.propose_as(Some(caller), command).await {
             Err(error) if is_stale(&error) => {
@@ -403,7 +413,7 @@ impl Gateway {
     /// wait fails, the error is ignored, because the write has taken effect.
     async fn follow_up(&self, position: Position) {
         if self.write_plane().status().applied < position
-            && let Err(fault) = self.reach(position).await
+            && let Err(fault) = Box::pin(self.reach(position)).await
         {
             tracing::debug!(reason = fault.status().1, "answered before it is visible here");
         }

@@ -52,7 +52,7 @@ impl Gateway {
     pub(crate) async fn txn(&self, credentials: &Credentials, request: pb::TxnRequest) -> Result<Answer, Fault> {
         checks::txn(&request, self.config().txn_ops_max)?;
         if txn::is_read_only(&request) {
-            return self.read_txn(credentials, &request).await;
+            return Box::pin(self.read_txn(credentials, &request)).await;
         }
         let request_bytes = request.encoded_len();
         let command = Command::Txn(request);

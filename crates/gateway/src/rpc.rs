@@ -142,7 +142,7 @@ impl Gateway {
         }
         // The client may have seen a newer state on another replica.
         if let Some(place) = Place::asked(headers) {
-            self.reach_place(place).await?;
+            Box::pin(self.reach_place(place)).await?;
         }
         let credentials = Credentials::of(head);
         self.learn(&credentials).await?;
@@ -165,10 +165,19 @@ impl Gateway {
                 return Err(Fault::NotSupportedForLearner);
             }
         }
-        match method.service() {
-            "v3electionpb.Election" | "v3lockpb.Lock" => self.dispatch_recipe(method, head, message).await,
-            _ => self.dispatch(method, &credentials, message).await,
-        }
+        let by = &credentials;
+        Ok(match method.path {
+            RANGE => Answer::Range(Box::new(self.range(by, decode(message)?).await?)),
+            "/etcdserverpb.KV/Put" => Answer::message(&self.put(by, decode(message)?).await?)?,
+            "/etcdserverpb.KV/Txn" => self.txn(by, decode(message)?).await?,
+            // Rarer methods are boxed, because every call allocates and copies the largest state that it could need.
+            _ => match method.service() {
+                "v3electionpb.Election" | "v3lockpb.Lock" => {
+                    Box::pin(self.dispatch_recipe(method, head, message)).await?
+                }
+                _ => Box::pin(self.dispatch(method, by, message)).await?,
+            },
+        })
     }
 
     /// Dispatches the election and lock methods, which are built from other calls.
@@ -196,16 +205,13 @@ impl Gateway {
         }
         let by = credentials;
         Ok(match method.path {
-            RANGE => Answer::Range(Box::new(self.range(by, decode(message)?).await?)),
             "/etcdserverpb.KV/RangeStream" => match decode::<pb::RangeRequest>(message)? {
                 request if request.sort_target == 0 || request.count_only => {
                     Answer::Stream(Box::new(self.range_stream(by, request).await?))
                 }
                 request => Answer::Range(Box::new(self.sorted_range_stream(by, request).await?)),
             },
-            "/etcdserverpb.KV/Put" => Answer::message(&self.put(by, decode(message)?).await?)?,
             "/etcdserverpb.KV/DeleteRange" => self.delete_range(by, decode(message)?).await?,
-            "/etcdserverpb.KV/Txn" => self.txn(by, decode(message)?).await?,
             "/etcdserverpb.KV/Compact" => Answer::message(&self.compact(by, decode(message)?).await?)?,
             "/etcdserverpb.Lease/LeaseGrant" => Answer::message(&self.lease_grant(by, decode(message)?).await?)?,
             "/etcdserverpb.Lease/LeaseRevoke" => Answer::message(&self.lease_revoke(by, decode(message)?).await?)?,

@@ -61,15 +61,16 @@ impl Gateway {
     /// Fails if the caller isn't authorized for the command, other responses hold too much memory, or the lists exceed
     /// gRPC's message size limit. A txn also fails if its own lists exceed `--list-memory-bytes`.
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
-        let mut lists = WriteLists::default();
         let has_lists = match command {
             Command::Txn(request) => values_max(request) > 1,
             Command::DeleteRange(request) => request.prev_kv && !request.range_end.is_empty(),
             _ => false,
         };
-        if !has_lists {
-            return Ok(lists);
-        }
+        if has_lists { Box::pin(self.reserve_lists(credentials, command)).await } else { Ok(WriteLists::default()) }
+    }
+
+    async fn reserve_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
+        let mut lists = WriteLists::default();
         self.authorize_command(credentials, command).await?;
         let now = self.fanout().snapshot().cursor.revision;
         match command {

@@ -23,7 +23,7 @@ pub(crate) fn no_leader<T: Send + 'static>() -> Reply<'static, T> {
 }
 
 impl WritePlane for Confirms {
-    fn propose_as(&self, _caller: Option<tailwater_api::write::Caller>, _command: Command) -> Reply<'_, Applied> {
+    fn propose_as(&self, _caller: Option<Caller>, _command: Command) -> Reply<'_, Applied> {
         no_leader()
     }
 
@@ -39,7 +39,7 @@ impl WritePlane for Confirms {
         no_leader()
     }
 
-    fn check_lease(&self, _caller: tailwater_api::write::Caller, _right: Right, _id: Option<LeaseId>) -> Reply<'_, ()> {
+    fn check_lease(&self, _caller: Caller, _right: Right, _id: Option<LeaseId>) -> Reply<'_, ()> {
         no_leader()
     }
 

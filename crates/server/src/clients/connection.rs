@@ -155,18 +155,18 @@ impl Answering {
         if self.is_secure {
             request.extensions_mut().insert(OverTls);
         }
-        request.extensions_mut().insert(self.identity.clone());
+        if self.identity.common_name.is_some() {
+            request.extensions_mut().insert(self.identity.clone());
+        }
         let (front, surface) = (self.front.clone(), self.surface);
         // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
-        Box::pin(async move {
-            match surface {
-                Surface::Client => front.serve(request).await,
-                Surface::Grpc => front.serve_one(request, true).await,
-                Surface::Http => front.serve_one(request, false).await,
-                Surface::Metrics => front.serve_metrics(request).await,
-                Surface::Full => front.serve_full(request).await,
-            }
-        })
+        match surface {
+            Surface::Client => Box::pin(async move { front.serve(request).await }),
+            Surface::Grpc => Box::pin(async move { front.serve_one(request, true).await }),
+            Surface::Http => Box::pin(async move { front.serve_one(request, false).await }),
+            Surface::Metrics => Box::pin(async move { front.serve_metrics(request).await }),
+            Surface::Full => Box::pin(async move { front.serve_full(request).await }),
+        }
     }
 }
 

@@ -163,7 +163,7 @@ impl Front {
             return gateway.serve(request).await;
         }
         let request = match self.forwarder.get() {
-            Some((forwarder, _)) if is_call(&request) => return forwarder.call(request).await,
+            Some((forwarder, _)) if is_call(&request) => return Box::pin(forwarder.call(request)).await,
             None if is_call(&request) => return self.refuse_call(),
             Some((forwarder, Some(access))) => match Box::pin(forwarder.call_json(request, access)).await {
                 Ok(response) => return response,

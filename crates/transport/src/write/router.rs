@@ -331,7 +331,8 @@ impl Inner {
                     Some(permit) => permit,
                     None => permit.insert(self.permit(&request)?),
                 };
-                self.ask_member(&question, (leader, known), (request, permit.clone()), deadline).await
+                // Boxed, like the pause, so that a request to the local replica has little state to copy.
+                Box::pin(self.ask_member(&question, (leader, known), (request, permit.clone()), deadline)).await
             };
             let error = match next {
                 Next::Done(answered) => return answered,
@@ -340,7 +341,7 @@ impl Inner {
             if Instant::now() >= deadline {
                 return Err(error);
             }
-            self.pause(known, deadline).await;
+            Box::pin(self.pause(known, deadline)).await;
         }
     }
 
