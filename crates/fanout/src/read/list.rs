@@ -245,8 +245,8 @@ impl ListStream {
             let counted = || count_rest(&hub, &hub.published.load(), &query.range, query.after.as_ref(), query.at);
             let counted = if counts { counted() } else { None };
             query.count = counts && counted.is_none();
-            let chunk = hub.source.state_at(&query)?;
-            restore(&hub, &chunk.events);
+            let mut chunk = hub.source.state_at(&query)?;
+            restore(&hub, &mut chunk.events);
             let is_end = chunk.resume_after.is_none();
             let mut found = Found { events: chunk.events, bytes: 0, after: chunk.resume_after, rest: Rest::Unknown };
             if found.events.len() == left {

@@ -139,8 +139,8 @@ impl Plan {
                 bytes_max: STATE_BYTES_MAX,
                 count: counts && counted.is_none(),
             };
-            let chunk = hub.source.state_at(&query)?;
-            restore(hub, &chunk.events);
+            let mut chunk = hub.source.state_at(&query)?;
+            restore(hub, &mut chunk.events);
             // These events are copies, so reserve memory as each chunk arrives. Single-key reads are exempt.
             if !events.is_empty() || chunk.events.len() > 1 || chunk.resume_after.is_some() {
                 hub.lists.grow(&mut permit, chunk.events.iter().map(|event| self.held(event)).sum())?;
@@ -238,7 +238,7 @@ impl Plan {
 }
 
 /// Caches values that were read from the source, in case they had been dropped from memory.
-pub(crate) fn restore(hub: &Hub, events: &[Arc<Event>]) {
+pub(crate) fn restore(hub: &Hub, events: &mut [Arc<Event>]) {
     if hub.config.unread_value_bytes_min.is_none() || hub.is_memory_short.load(Ordering::Relaxed) {
         return;
     }

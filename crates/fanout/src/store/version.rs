@@ -180,16 +180,20 @@ impl KeyNode {
         *self.0.lock().is_asked() = true;
     }
 
-    /// Restores a dropped value that was read from the source. Safe to call from any thread.
-    pub(crate) fn restore(&self, whole: &Arc<Event>) {
-        let (mut whole, place) = (whole.clone(), (whole.revision(), whole.sub()));
+    /// Restores a dropped value that was read from the source. If another reader has already restored it, `whole`
+    /// becomes that copy, so that concurrent lists share their values. Safe to call from any thread.
+    pub(crate) fn restore(&self, whole: &mut Arc<Event>) {
         let mut newest = self.0.lock();
         *newest.is_asked() = true;
         if let Newest::Single { event, .. } = &mut *newest
-            && !event.is_whole()
-            && (event.revision(), event.sub()) == place
+            && (event.revision(), event.sub()) == (whole.revision(), whole.sub())
         {
-            std::mem::swap(event, &mut whole);
+            let unused = match event.is_whole() {
+                true => std::mem::replace(whole, event.clone()),
+                false => std::mem::replace(event, whole.clone()),
+            };
+            drop(newest);
+            drop(unused);
         }
     }
 
@@ -335,9 +339,11 @@ mod tests {
         version.cut();
         node.collapse(&version, unread);
         // Restoring a superseded version has no effect, except that it marks the key as requested.
-        node.restore(&whole);
+        node.restore(&mut whole.clone());
         assert!(!node.newest().is_whole());
-        node.restore(&put(4, 0, 2));
+        let mut copies = [put(4, 0, 2), put(4, 0, 2)];
+        copies.iter_mut().for_each(|copy| node.restore(copy));
+        assert!(Arc::ptr_eq(&copies[0], &copies[1]), "readers share the restored value");
         assert_eq!(node.newest().value(), b"v");
         assert!(pushed(&node, 5).is_whole());
         // The value of a key that has been updated is kept.
