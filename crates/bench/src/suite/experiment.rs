@@ -56,6 +56,8 @@ pub(crate) enum Figure {
     MemoryMax,
     /// The same as `MemoryMax`, for an experiment that has a second target for it.
     MemoryParity,
+    /// The same as `CpuPerOperation`, for its second target: the ratio to the no-op server.
+    CpuOverEcho,
     /// Increase in peak resident memory during the load, in MiB.
     MemoryAdded,
     /// Bytes written to disk per byte of keys and values.
@@ -72,6 +74,7 @@ impl Figure {
         let fixed = match self {
             Self::PerSecond => "per-second",
             Self::CpuPerOperation => "cpu-us",
+            Self::CpuOverEcho => "cpu-over-echo-us",
             Self::BytesPerCpuSecond => "mb-per-cpu-second",
             Self::P50 => "p50-ms",
             Self::P99 => "p99-ms",
@@ -89,7 +92,7 @@ impl Figure {
     pub(crate) fn what(self) -> String {
         let fixed = match self {
             Self::PerSecond => "per second",
-            Self::CpuPerOperation => "server CPU, us per operation",
+            Self::CpuPerOperation | Self::CpuOverEcho => "server CPU, us per operation",
             Self::BytesPerCpuSecond => "MB per CPU-second",
             Self::P50 => "p50, ms",
             Self::P99 => "p99, ms",

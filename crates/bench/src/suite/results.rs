@@ -21,7 +21,7 @@ impl Sample {
         let seconds = |stage| self.stages.get(&stage).copied().filter(|seconds| *seconds > 0.0);
         match figure {
             Figure::PerSecond => self.report.per_second,
-            Figure::CpuPerOperation => self.used.cpu_seconds * 1e6 / operations,
+            Figure::CpuPerOperation | Figure::CpuOverEcho => self.used.cpu_seconds * 1e6 / operations,
             Figure::BytesPerCpuSecond => self.report.bytes as f64 / 1e6 / self.used.cpu_seconds.max(0.01),
             Figure::P50 => latency.map_or(0.0, |at| at.p50),
             Figure::P99 => latency.map_or(0.0, |at| at.p99),

@@ -6,7 +6,8 @@ mod watches;
 
 use crate::meter::Stage;
 use crate::suite::experiment::Figure::{
-    BytesPerCpuSecond, CpuPerOperation, MemoryAdded, MemoryMax, MemoryParity, P50, P99, PerSecond, StageCpu, StageRate,
+    BytesPerCpuSecond, CpuOverEcho, CpuPerOperation, MemoryAdded, MemoryMax, MemoryParity, P50, P99, PerSecond,
+    StageCpu, StageRate,
 };
 use crate::suite::experiment::Run::Line;
 use crate::suite::experiment::Target::{AtLeast, AtMost, OfEcho};
@@ -24,7 +25,8 @@ const PUTS: Figures = &[
     (PerSecond, Some(AtLeast(2.0))),
     (P99, Some(AtMost(1.0))),
     (MemoryMax, Some(AtMost(1.0))),
-    (StageCpu(Stage::Rpc), Some(OfEcho(1.25))),
+    (CpuOverEcho, Some(OfEcho(1.25))),
+    (StageCpu(Stage::Rpc), None),
     (StageCpu(Stage::Replica), None),
     (StageCpu(Stage::Log), None),
     (StageCpu(Stage::Apply), None),
