@@ -14,10 +14,13 @@ fn moved_member_suggests_the_update_command() {
     let mut cluster = Cluster::new();
     let mut members: Vec<Server> = (0..3).map(|at| cluster.start(at, &[])).collect();
     members.iter_mut().for_each(Server::wait_ready);
+    // The advice names the other members' client URLs. A read and a clean stop ensure that the member has stored them.
+    run_commands(&format!("`etcdctl get key --endpoints=http://127.0.0.1:{}`", members[2].port));
+    members[2].signal("TERM");
+    members[2].wait();
 
     // The member's address changes, but it still advertises the old one. It can reach its peers, but they can't reach
     // it.
-    kill(&mut members[2]);
     let moved = format!("http://127.0.0.1:{}", free_port());
     let listen = format!("--listen-peer-urls={moved}");
     members[2] = cluster.start(2, &[&listen]);

@@ -64,6 +64,7 @@ pub(crate) fn run_commands(text: &str) {
     let mut commands = text.split('`').skip(1).step_by(2).peekable();
     assert!(commands.peek().is_some(), "{text}");
     for command in commands {
+        assert!(command.contains("--endpoints"), "the default port isn't this test's: {command}");
         let arguments: Vec<&str> = command.strip_prefix("etcdctl ").unwrap().split(' ').collect();
         let begun = Instant::now();
         let mut tries = 0;
