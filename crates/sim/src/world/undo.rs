@@ -57,6 +57,8 @@ impl World {
             Undo::Ahead => {
                 self.trace.step(self.now, "save", &[]);
                 self.watchers.iter_mut().for_each(super::Watcher::retire);
+                // Settling restarted crashed members early. Their planned restarts must not interrupt the scenario.
+                self.queue.retain(|scheduled| !matches!(scheduled.0.event, Event::Start(_)));
                 self.crash_all(&all);
                 let disks = self.members.iter().map(|member| member.save(self.root.path())).collect::<Result<_, _>>();
                 let disks = disks.map_err(unsound)?;
