@@ -26,6 +26,10 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Rpc, Self::Replica, Self::Log, Self::Apply, Self::Tail, Self::RocksDb, Self::Other];
+    pub(crate) const SINGLE_THREADED: [Self; 4] = [Self::Replica, Self::Log, Self::Apply, Self::Tail];
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Rpc => "RPC",

@@ -186,3 +186,16 @@ pub(crate) struct Experiment {
     pub(crate) who: Who,
     pub(crate) figures: Figures,
 }
+
+impl Experiment {
+    /// Returns the measurements with their targets. An experiment that names any stage measures all stages.
+    pub(crate) fn all_figures(&self) -> impl Iterator<Item = (Figure, Option<Target>)> {
+        let (stages, others): (Vec<_>, Vec<_>) =
+            self.figures.iter().copied().partition(|(figure, _)| matches!(figure, Figure::StageCpu(_)));
+        let has_stages = !stages.is_empty();
+        let all = Stage::ALL.map(Figure::StageCpu).into_iter().chain(Stage::SINGLE_THREADED.map(Figure::StageRate));
+        let with_target =
+            move |figure| stages.iter().copied().find(|named| named.0 == figure).unwrap_or((figure, None));
+        others.into_iter().chain(all.filter(move |_| has_stages).map(with_target))
+    }
+}

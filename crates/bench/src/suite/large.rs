@@ -15,6 +15,8 @@ use crate::tier::clients::{Arguments as Listing, Clients, Mode};
 use crate::tier::puts::Target;
 
 const VALUE_BYTES: usize = 4096;
+/// The small store fits in this memory, and the large one doesn't.
+const SOFT_MEMORY_BYTES: u64 = 3 << 30;
 const PUTS_PER_SECOND: u64 = 1000;
 const PHASE_SECONDS: u64 = 20;
 /// A list of everything must finish within this many phases.
@@ -55,8 +57,11 @@ pub(super) async fn run(program: &Program, setup: &Setup) -> anyhow::Result<Samp
 async fn sized(program: &Program, setup: &Setup, gib: u64) -> anyhow::Result<Sized> {
     let keys = setup.shrunk((gib << 30) / VALUE_BYTES as u64);
     let phase = Duration::from_secs(setup.shrunk(PHASE_SECONDS));
-    let quota = ["--quota-backend-bytes".to_owned(), ((3 * gib).max(32) << 30).to_string()];
-    let mut running = Running::start(program, &setup.data, setup.pin, &quota).await?;
+    let mut flags = vec![format!("--quota-backend-bytes={}", (3 * gib).max(32) << 30)];
+    if program.name == "tailwater" {
+        flags.push(format!("--soft-memory-bytes={SOFT_MEMORY_BYTES}"));
+    }
+    let mut running = Running::start(program, &setup.data, setup.pin, &flags).await?;
     let target = Target { endpoint: running.endpoint.clone(), prefix: PREFIX, keys, value_bytes: VALUE_BYTES };
     eprintln!("  {keys} keys:");
     target.fill(keys).await?;
@@ -68,11 +73,11 @@ async fn sized(program: &Program, setup: &Setup, gib: u64) -> anyhow::Result<Siz
     let disk = running.disk_bytes()?;
     let page = page_p50(&target).await?;
     let p99_lists = p99_of("beside lists", beside_lists(&target, phase, setup.pin).await?)?;
-    let ready = running.restart().await?.as_secs_f64();
     let used = running.usage()?;
+    let ready = running.restart().await?.as_secs_f64();
     running.stop().await?;
     eprintln!(
-        "    page {page:.2} ms, ready {ready:.2} s, {} MiB on the disk, {} MiB of memory after the restart",
+        "    page {page:.2} ms, ready {ready:.2} s, {} MiB on the disk, at most {} MiB of memory",
         disk >> 20,
         used.memory_bytes_max >> 20
     );

@@ -52,11 +52,11 @@ pub(crate) struct Row {
 impl Row {
     /// Returns an empty row for each of the experiment's measurements.
     pub(super) fn all_of(experiment: &'static Experiment) -> Vec<Self> {
-        let row = |&(figure, target)| {
+        let row = |(figure, target)| {
             let (ours, theirs, echo, before) = Default::default();
             Self { experiment, figure, target, ours, theirs, echo, before }
         };
-        experiment.figures.iter().map(row).collect()
+        experiment.all_figures().map(row).collect()
     }
 
     /// Adds one round's result for the program with this name.

@@ -7,7 +7,7 @@ mod watches;
 use crate::meter::Stage;
 use crate::suite::experiment::Figure::{
     BytesPerCpuSecond, CpuOverEcho, CpuPerOperation, MemoryAdded, MemoryMax, MemoryParity, P50, P99, PerSecond,
-    StageCpu, StageRate,
+    StageCpu,
 };
 use crate::suite::experiment::Run::Line;
 use crate::suite::experiment::Target::{AtLeast, AtMost, OfEcho};
@@ -26,30 +26,14 @@ const PUTS: Figures = &[
     (P99, Some(AtMost(1.0))),
     (MemoryMax, Some(AtMost(1.0))),
     (CpuOverEcho, Some(OfEcho(1.25))),
-    (StageCpu(Stage::Rpc), None),
-    (StageCpu(Stage::Replica), None),
-    (StageCpu(Stage::Log), None),
     (StageCpu(Stage::Apply), None),
-    (StageCpu(Stage::Tail), None),
-    (StageCpu(Stage::RocksDb), None),
-    (StageCpu(Stage::Other), None),
-    (StageRate(Stage::Replica), None),
-    (StageRate(Stage::Log), None),
-    (StageRate(Stage::Apply), None),
-    (StageRate(Stage::Tail), None),
 ];
 const STAGED_WRITES: Figures = &[
     (CpuPerOperation, Some(AtMost(0.5))),
     (PerSecond, Some(AtLeast(2.0))),
     (P99, Some(AtMost(1.0))),
     (MemoryMax, Some(AtMost(1.0))),
-    (StageCpu(Stage::Rpc), None),
-    (StageCpu(Stage::Replica), None),
-    (StageCpu(Stage::Log), None),
     (StageCpu(Stage::Apply), None),
-    (StageCpu(Stage::Tail), None),
-    (StageCpu(Stage::RocksDb), None),
-    (StageCpu(Stage::Other), None),
 ];
 const READS: Figures = &[(CpuPerOperation, Some(AtMost(0.4))), (PerSecond, Some(AtLeast(2.0))), (P99, None)];
 const LISTS: Figures = &[

@@ -4,9 +4,7 @@
 //! the puts and the creation of the watches.
 
 use crate::meter::Stage;
-use crate::suite::experiment::Figure::{
-    CpuPerOperation, MemoryMax, P50, P99, PerSecond, StageCpu, StageRate, Told as Tells,
-};
+use crate::suite::experiment::Figure::{CpuPerOperation, MemoryMax, P50, P99, PerSecond, StageCpu, Told as Tells};
 use crate::suite::experiment::Run::Line;
 use crate::suite::experiment::Target::{AtMost, Itself};
 use crate::suite::experiment::Who::{Both, BothAndEcho};
@@ -42,17 +40,8 @@ pub(super) const EXPERIMENTS: &[Experiment] = &[
             (PerSecond, None),
             (P99, Some(AtMost(1.0))),
             (MemoryMax, None),
-            (StageCpu(Stage::Rpc), None),
-            (StageCpu(Stage::Replica), None),
-            (StageCpu(Stage::Log), None),
             (StageCpu(Stage::Apply), Some(Itself(4.0))),
             (StageCpu(Stage::Tail), Some(Itself(4.0))),
-            (StageCpu(Stage::RocksDb), None),
-            (StageCpu(Stage::Other), None),
-            (StageRate(Stage::Replica), None),
-            (StageRate(Stage::Log), None),
-            (StageRate(Stage::Apply), None),
-            (StageRate(Stage::Tail), None),
         ],
     },
     Experiment {

@@ -69,6 +69,7 @@ pub(super) const EXPERIMENTS: &[Experiment] = &[
             (Tells(&LARGE_READY), None),
             (Tells(&READY_PER_KEYS), Some(Itself(15.0))),
             (Tells(&DISK), Some(Itself(1.3))),
+            (MemoryMax, None),
         ],
     },
     Experiment {
