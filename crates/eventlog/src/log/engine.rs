@@ -1,6 +1,7 @@
 //! A wrapper around RocksDB: four column families, no write-ahead log, atomic flushes.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use rocksdb::{
@@ -29,6 +30,11 @@ const MANIFEST_BYTES: usize = 64 << 10;
 /// Closing the last handle must not flush: the raft log has everything since the last [`Engine::flush`]. The Rust
 /// binding has no setter for this option.
 const NO_FLUSH_AT_CLOSE: &str = "avoid_flush_during_shutdown=true";
+/// A flush or merge waits for the disk after each [`BYTES_PER_SYNC`]. Otherwise it queues a whole file at once, and the
+/// raft log's next sync waits behind that file. The Rust binding has no setter for this option either.
+const PACED_WRITES: &str = "strict_bytes_per_sync=true";
+/// RocksDB's size for the last uncompressed level. Beyond it, every new file of the log is compressed sooner or later.
+const LONG_LOG_BYTES: u64 = 256 << 20;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +61,8 @@ impl Family {
 pub(super) struct Engine {
     db: DB,
     unreadable: Unreadable,
+    /// Whether flushes compress the log's files.
+    compresses_log: AtomicBool,
 }
 
 /// The first read error caused by a disk failure or corruption.
@@ -89,7 +97,7 @@ impl Engine {
         // Not all of RocksDB's open errors name the directory.
         let db = DB::open_cf_descriptors(&database_options()?, &config.path, families)
             .map_err(|error| StorageError::Engine(format!("{}: {error}", config.path.display())))?;
-        Ok(Self { db, unreadable: Unreadable::default() })
+        Ok(Self { db, unreadable: Unreadable::default(), compresses_log: AtomicBool::new(false) })
     }
 
     pub(super) fn family(&self, family: Family) -> &ColumnFamily {
@@ -161,9 +169,21 @@ impl Engine {
 
     /// Flushes the memtables of all column families atomically.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
+        self.compress_log_from(LONG_LOG_BYTES)?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
         Ok(self.db.flush_cfs_opt(&Family::ALL.map(|family| self.family(family)), &options)?)
+    }
+
+    /// Makes flushes compress the log once it has reached `bytes`. The log's files don't overlap, so RocksDB can then
+    /// move them to lower levels without writing them again.
+    fn compress_log_from(&self, bytes: u64) -> Result<(), StorageError> {
+        let log = self.family(Family::Log);
+        let size = self.db.property_int_value_cf(log, "rocksdb.live-sst-files-size")?.unwrap_or(0);
+        if size >= bytes && !self.compresses_log.swap(true, Ordering::Relaxed) {
+            self.db.set_options_cf(log, &[("compression_per_level", "kLZ4Compression")])?;
+        }
+        Ok(())
     }
 
     /// Deletes the files of `family` whose keys are all in the range. As in RocksDB, `last` is inclusive. A deleted
@@ -269,7 +289,7 @@ pub(super) fn prioritize_background() -> Result<(), StorageError> {
 }
 
 fn database_options() -> Result<Options, StorageError> {
-    let mut options = Options::default().get_options_from_string(NO_FLUSH_AT_CLOSE)?;
+    let mut options = Options::default().get_options_from_string([NO_FLUSH_AT_CLOSE, PACED_WRITES].join(";"))?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // After a crash, all column families must be at the same write.
@@ -315,4 +335,27 @@ fn family_options(family: Family, memtable_bytes: usize, cache: &Cache) -> Optio
     let new = if family == Family::Heads { cold } else { hot };
     options.set_compression_per_level(&[new, new, cold, cold, cold, cold, cold]);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_log_is_compressed_when_flushed() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = EventLogConfig { path: dir.path().into(), memtable_bytes: 8 << 20, block_cache_bytes: 1 << 20 };
+        let engine = Engine::open(&config).unwrap();
+        let size_after = |key: &[u8]| {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(engine.family(Family::Log), key, vec![7; 1 << 20]);
+            engine.write(batch).unwrap();
+            engine.compress_log_from(1 << 20).unwrap();
+            engine.flush().unwrap();
+            engine.property_sum("rocksdb.live-sst-files-size")
+        };
+        let (first, second) = (size_after(b"a"), size_after(b"b"));
+        assert!(first > 1 << 20 && second - first < 64 << 10, "{first}, then {second}");
+        assert_eq!(engine.get(Family::Log, b"b").unwrap().unwrap().len(), 1 << 20);
+    }
 }
