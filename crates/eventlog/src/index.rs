@@ -59,16 +59,16 @@ impl KeyIndex {
     /// # Panics
     /// Panics if the index already has an event for this key at the same or a later (revision, sub).
     pub fn insert(&mut self, event: &Event) {
-        self.insert_envelope(event.key(), &event.envelope());
+        self.insert_envelope(event.key(), &event.envelope(), event.value().len());
     }
 
     /// Like [`KeyIndex::insert`], for a caller that already has the event's envelope.
     ///
     /// # Panics
     /// See [`KeyIndex::insert`].
-    pub fn insert_envelope(&mut self, key: &[u8], envelope: &Envelope) {
+    pub fn insert_envelope(&mut self, key: &[u8], envelope: &Envelope, value_bytes: usize) {
         self.newest = self.newest.max(envelope.revision);
-        let version = Version::of(envelope);
+        let version = Version::of(envelope, value_bytes);
         let live = envelope.kind == EventKind::Put;
         self.tree.lock().upsert(key, |history| match history {
             None => (Some(KeyHistory::new(version)), live),

@@ -208,8 +208,8 @@ impl EventLog {
     /// later. A transfer takes its start revision from `state()` at the first call. A reader is ready once it has
     /// followed the tail past the highest revision seen during the transfer.
     ///
-    /// If `unread_bytes_min` is set, a key's initial value of at least that many bytes may be omitted
-    /// ([`Event::is_whole`]) when this saves a read.
+    /// If `unread_bytes_min` is set, a key's initial value of at least that many bytes is omitted
+    /// ([`Event::is_whole`]). A large store also omits such values that haven't changed since the last compaction.
     ///
     /// # Errors
     /// Fails if a storage error occurs or a row is corrupt.
@@ -220,7 +220,8 @@ impl EventLog {
         bytes_max: usize,
         unread_bytes_min: Option<usize>,
     ) -> Result<LiveChunk, StorageError> {
-        live::read(&self.current.load(), range, resume_after, bytes_max, unread_bytes_min)
+        let log = self.current.load();
+        live::read(&log, range, resume_after, bytes_max, unread_bytes_min.map(|min| live::Omitted::of(&log, min)))
     }
 
     /// Returns a value from the apply machine's own state.

@@ -56,8 +56,8 @@ pub trait Source: History {
         bytes_max: usize,
     ) -> Result<LiveChunk, SourceError>;
 
-    /// Like [`Source::transfer`], but may omit a key's initial value if that value has at least `unread_bytes_min`
-    /// bytes (see [`Event::is_whole`]). The reader fetches such a value when a client asks for it.
+    /// Like [`Source::transfer`], but may omit values that are unlikely to be needed and have at least
+    /// `unread_bytes_min` bytes (see [`Event::is_whole`]). The reader fetches such a value when a client asks for it.
     ///
     /// # Errors
     /// See [`SourceError`].

@@ -104,7 +104,7 @@ impl Machine {
             prev: previous.as_ref().and_then(|meta| self.before(step, meta)),
         };
         let old_lease = previous.map_or(LeaseId(0), |meta| meta.lease);
-        self.index.insert_envelope(&request.key, &envelope);
+        self.index.insert_envelope(&request.key, &envelope, value.len());
         self.record(Event::put(envelope, &request.key, &value));
         step.sub += 1;
         self.attach(&request.key, old_lease, lease);

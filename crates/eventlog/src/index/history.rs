@@ -14,10 +14,14 @@ pub(crate) struct Version {
     lease: LeaseId,
     pub(crate) sub: u32,
     pub(crate) kind: EventKind,
+    /// The value's length, capped so that it fits into the struct's padding.
+    value_bytes: u16,
 }
 
+const _: () = assert!(size_of::<Version>() <= 40, "the index holds one for each version of each key");
+
 impl Version {
-    pub(crate) fn of(envelope: &Envelope) -> Self {
+    pub(crate) fn of(envelope: &Envelope, value_bytes: usize) -> Self {
         Self {
             revision: envelope.revision,
             create_revision: envelope.create_revision,
@@ -25,7 +29,20 @@ impl Version {
             lease: envelope.lease,
             sub: envelope.sub,
             kind: envelope.kind,
+            value_bytes: u16::try_from(value_bytes).unwrap_or(u16::MAX),
         }
+    }
+
+    /// Whether the value is known to have at least this many bytes.
+    pub(crate) fn has_bytes(&self, bytes: usize) -> bool {
+        usize::from(self.value_bytes) >= bytes
+    }
+
+    /// Returns this put without its value. The event doesn't name its previous version.
+    pub(crate) fn without_value(&self, key: &[u8]) -> Event {
+        let Self { revision, create_revision, version, lease, sub, kind, .. } = *self;
+        let envelope = Envelope { kind, revision, sub, create_revision, version, lease, prev: None };
+        Event::put_without_value(envelope, key).expect("the sub-revision came from an event")
     }
 
     /// Whether this version is the put that created the key.

@@ -47,14 +47,14 @@ pub(super) fn load(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> R
     }
     let mut rows = engine.rows(Family::Heads, &[], None);
     while let Some((key, head)) = rows.row()? {
-        let (envelope, _) = format::decode_head_envelope(key, head)?;
+        let (envelope, value_bytes) = format::decode_head_envelope(key, head)?;
         if envelope.revision > state.fold_point {
             let (key, fold_point) = (key.escape_ascii(), state.fold_point);
             return Err(StorageError::Inconsistent(format!(
                 "base row of key {key} lies above fold point {fold_point}"
             )));
         }
-        index.insert_envelope(key, &envelope);
+        index.insert_envelope(key, &envelope, value_bytes);
         rows.step();
     }
     Ok(())

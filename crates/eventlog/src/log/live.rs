@@ -17,6 +17,29 @@ use crate::{Event, KeyRange, Revision, StateChunk, StateQuery, TreeKey};
 const KEYS_PER_LOOKUP: usize = 32;
 /// Scans of larger log rows bypass the block cache, so that they don't evict what writes need.
 const SMALL_ROW_BYTES: usize = 1024;
+/// From this size on, a store takes seconds to read.
+const LARGE_STORE_BYTES: u64 = 1 << 30;
+
+/// The values that a transfer omits. The index has everything else about their keys, so those cost no disk read.
+#[derive(Clone, Copy)]
+pub(super) struct Omitted {
+    /// Smaller values are never omitted.
+    pub(super) bytes_min: usize,
+    /// A key's initial value is always omitted, and a later one only up to this revision.
+    pub(super) changed_until: Revision,
+}
+
+impl Omitted {
+    /// A large store omits all values from before the last compaction, so that a start reads only what changed since.
+    pub(super) fn of(log: &Generation, bytes_min: usize) -> Self {
+        let is_large = log.engine.property_sum("rocksdb.live-sst-files-size") >= LARGE_STORE_BYTES;
+        Self { bytes_min, changed_until: if is_large { log.state().fold_point } else { Revision(0) } }
+    }
+
+    fn covers(self, version: &Version) -> bool {
+        version.has_bytes(self.bytes_min) && (version.is_first() || version.revision <= self.changed_until)
+    }
+}
 
 /// A key and its version.
 type Wanted<'a> = (TreeKey<'a>, Version);
@@ -26,7 +49,7 @@ pub(super) fn read(
     range: &KeyRange,
     resume_after: Option<&Bytes>,
     bytes_max: usize,
-    unread_bytes_min: Option<usize>,
+    omitted: Option<Omitted>,
 ) -> Result<LiveChunk, StorageError> {
     // Read the revision first. The tree may then have unwritten events above `at`, but lacks none up to `at`.
     let at = log.state().revision;
@@ -35,7 +58,7 @@ pub(super) fn read(
         .range_after(range, resume_after.map(Bytes::as_ref))
         .filter_map(|(key, history, _)| history.live_at(at).map(|version| (key, *version)));
     let mut chunk = LiveChunk::default();
-    let (mut bytes, mut lookup) = (0, Lookup { unread_bytes_min, ..Lookup::new(log, tree.count_live(range)) });
+    let (mut bytes, mut lookup) = (0, Lookup { omitted, ..Lookup::new(log, tree.count_live(range)) });
     loop {
         let wanted: Vec<Wanted<'_>> = versions.by_ref().take(KEYS_PER_LOOKUP).collect();
         let Some((last, ..)) = wanted.last() else { return Ok(chunk) };
@@ -93,24 +116,23 @@ struct Lookup<'a> {
     has_small_rows: bool,
     /// Iterator over the `base` column family, opened on first use.
     base: Option<Rows<'a>>,
-    /// Iterator over the `heads` column family, opened on first use. Serves puts whose value isn't needed.
-    heads: Option<Rows<'a>>,
-    unread_bytes_min: Option<usize>,
+    omitted: Option<Omitted>,
 }
 
 impl<'a> Lookup<'a> {
     /// Prepares to read about `keys` keys.
     fn new(log: &'a Generation, keys: usize) -> Self {
         let (fold_point, scans_base) = (log.state().fold_point, keys >= KEYS_PER_LOOKUP);
-        Self { log, fold_point, scans_base, has_small_rows: false, base: None, heads: None, unread_bytes_min: None }
+        Self { log, fold_point, scans_base, has_small_rows: false, base: None, omitted: None }
     }
 
     /// Returns the events of `wanted`, skipping those that no longer exist. The keys must be greater than in the
     /// previous call.
     fn read(&mut self, wanted: &[Wanted<'_>]) -> Result<Vec<Arc<Event>>, StorageError> {
-        let fold_point = self.fold_point;
+        let Self { fold_point, omitted, .. } = *self;
+        let is_omitted = |version: &Version| omitted.is_some_and(|omitted| omitted.covers(version));
         let is_folded = |revision: Revision| revision <= fold_point;
-        let above = wanted.iter().filter(|(_, version)| !is_folded(version.revision));
+        let above = wanted.iter().filter(|(_, version)| !is_folded(version.revision) && !is_omitted(version));
         let above: Vec<_> = above.map(|(_, version)| format::log_key(version.revision, version.sub)).collect();
         let above = self.log.engine.multi_get(Family::Log, &above, self.scans_base && !self.has_small_rows)?;
         self.has_small_rows =
@@ -119,14 +141,13 @@ impl<'a> Lookup<'a> {
         let mut events = Vec::with_capacity(wanted.len());
         for (key, version) in wanted {
             let (key, Version { revision, sub, .. }) = (key.to_vec(), *version);
-            let found = if !is_folded(revision) {
+            let found = if is_omitted(version) {
+                Some(Arc::new(version.without_value(&key)))
+            } else if !is_folded(revision) {
                 let row = above.next().flatten();
                 row.map(|row| format::copy_log_row(revision, sub, &row)).transpose()?.map(Arc::new)
             } else if self.scans_base {
-                match self.find_head(&key, version)? {
-                    Some(head) => Some(head),
-                    None => self.find_in_base(&key, version)?,
-                }
+                self.find_in_base(&key, version)?
             } else {
                 None
             };
@@ -141,15 +162,6 @@ impl<'a> Lookup<'a> {
             events.extend(event);
         }
         Ok(events)
-    }
-
-    /// Returns the put without its value, if the value may be omitted.
-    fn find_head(&mut self, key: &[u8], version: &Version) -> Result<Option<Arc<Event>>, StorageError> {
-        let Some(bytes_min) = self.unread_bytes_min.filter(|_| version.is_first()) else { return Ok(None) };
-        let heads = self.heads.get_or_insert_with(|| self.log.engine.rows(Family::Heads, key, None));
-        let Some(head) = heads.find(key)? else { return Ok(None) };
-        let (event, value_bytes) = format::decode_head(key, head)?;
-        Ok((value_bytes >= bytes_min && version.is_of(&event)).then(|| Arc::new(event)))
     }
 
     fn find_in_base(&mut self, key: &[u8], version: &Version) -> Result<Option<Arc<Event>>, StorageError> {

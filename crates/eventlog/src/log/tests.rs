@@ -117,8 +117,16 @@ pub(crate) fn check(log: &EventLog, index: &KeyIndex, model: &Writer) {
     assert_eq!(read_live(log, usize::MAX, None), live);
     check_heads(log);
     for (found, whole) in read_live(log, usize::MAX, Some(4)).iter().zip(&live) {
-        let may_lack = whole.envelope().version == 1 && whole.value().len() >= 4;
-        assert!(found == whole || may_lack && **found == whole.without_value(), "{found:?} for {whole:?}");
+        assert_eq!(found.is_whole(), whole.envelope().version > 1 || whole.value().len() < 4);
+        assert!(found == whole || **found == whole.without_value(), "{found:?} for {whole:?}");
+    }
+    let as_if_large = Some(live::Omitted { bytes_min: 4, changed_until: state.fold_point });
+    let loaded = live::read(&log.current(), &KeyRange::all(), None, usize::MAX, as_if_large).unwrap().events;
+    assert_eq!(loaded.len(), live.len());
+    for (found, whole) in loaded.iter().zip(&live) {
+        let is_hot = whole.envelope().version > 1 && whole.revision() > state.fold_point;
+        assert_eq!(found.is_whole(), is_hot || whole.value().len() < 4);
+        assert_eq!((found.without_value().bytes(), found.sub()), (whole.without_value().bytes(), whole.sub()));
     }
     let at_least = state.compacted.max(Revision(1));
     for at in (at_least.0..=state.revision.0).map(Revision) {

@@ -286,7 +286,8 @@ impl Source for World {
     ) -> Result<LiveChunk, SourceError> {
         let mut chunk = self.transfer(range, after, bytes_max)?;
         for event in &mut chunk.events {
-            if event.envelope().version == 1 && event.value().len() >= unread_bytes_min {
+            // Large stores also omit some values of changed keys.
+            if event.envelope().version % 3 == 1 && event.value().len() >= unread_bytes_min {
                 *event = Arc::new(event.without_value());
             }
         }
