@@ -8,3 +8,4 @@ pub(crate) mod host;
 pub(crate) mod member;
 pub(crate) mod member_front;
 mod memory;
+mod trim;

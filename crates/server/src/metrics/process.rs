@@ -41,6 +41,11 @@ pub(crate) fn resident_bytes() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
+/// Returns the CPU time of this process in seconds, or 0 if /proc doesn't provide it.
+pub(crate) fn used_cpu_seconds() -> f64 {
+    cpu_seconds(&fs::read_to_string("/proc/self/stat").unwrap_or_default()).unwrap_or(0.0)
+}
+
 #[expect(clippy::cast_precision_loss, reason = "a process has fewer than 2^53 files")]
 fn count(files: usize) -> f64 {
     files as f64

@@ -16,7 +16,7 @@ use tailwater_transport::{Listener, PortServer};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::clients::connection::{ConnectionLimits, Draining};
 use crate::clients::front::Front;
@@ -42,6 +42,7 @@ pub(crate) struct Host {
     connections: TaskTracker,
     /// The welcome message for a terminal, printed when the server first becomes ready.
     welcome: Mutex<Option<String>>,
+    _trimming: AbortOnDropHandle<()>,
     /// A small runtime for signals, member publication, compaction and metrics, so that they never queue behind client
     /// requests.
     pub(crate) control: Runtime,
@@ -56,6 +57,7 @@ impl Host {
     /// # Errors
     /// Fails if a port is taken, or no thread can be started.
     pub(crate) fn bind(config: &Config) -> anyhow::Result<Self> {
+        let control = Builder::new_multi_thread().worker_threads(1).thread_name("control").enable_all().build()?;
         Ok(Self {
             client_listeners: bind_all(&config.client_listens, &config.tls.client)?,
             http_listeners: bind_all(&config.http_listens, &config.tls.client)?,
@@ -65,7 +67,8 @@ impl Host {
             draining: watch::channel(Draining::No).0,
             connections: TaskTracker::new(),
             welcome: Mutex::new(welcome::text(config)),
-            control: Builder::new_multi_thread().worker_threads(1).thread_name("control").enable_all().build()?,
+            _trimming: AbortOnDropHandle::new(control.spawn(super::trim::when_idle())),
+            control,
             clients: Builder::new_multi_thread().thread_name("clients").enable_all().build()?,
         })
     }
