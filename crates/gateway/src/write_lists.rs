@@ -4,11 +4,13 @@
 //! applying the command. All members must get the same result, so none may reject a list for lack of memory.
 //!
 //! Instead, the node that received the request checks the memory before it proposes the command. It reads the lists at
-//! the current revision, and reserves their share of `--list-memory-bytes` until the response has been sent.
+//! the current revision, and reserves their share of `--list-memory-bytes` until the response has been sent. A read
+//! also sees the txn's earlier puts, so those are added to it.
 //!
 //! Single-key results share one reservation, which is only made if a txn may return several values. Kubernetes' txns
 //! return at most one value, so they skip the check.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,12 +18,15 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::write::command::Command;
 use tailwater_fanout::ListPermit;
-use tailwater_model::Revision;
+use tailwater_model::{KeyRange, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;
 use crate::body::check_len;
 use crate::status::{Code, Fault};
+
+/// About the size of a key's revisions, version and lease in a response.
+const KEY_EXTRA_BYTES: usize = 32;
 
 /// The memory reserved for the lists of one response. Released on drop.
 #[derive(Default)]
@@ -29,6 +34,8 @@ pub(crate) struct WriteLists {
     permits: Vec<Arc<ListPermit>>,
     /// Total size in bytes of the single values and small lists that have no separate memory reservation.
     loose_bytes: usize,
+    /// The keys that the txn has put so far, with the sizes of their values.
+    puts: BTreeMap<Bytes, usize>,
 }
 
 /// An encoded response together with its memory reservation.
@@ -51,6 +58,17 @@ impl WriteLists {
 
     fn bytes(&self) -> usize {
         self.permits.iter().map(|permit| permit.bytes()).sum()
+    }
+
+    /// Counts the earlier puts that `read` may return. Stops counting above `bytes_max`, which bounds the work.
+    fn count_own_puts(&mut self, read: &pb::RangeRequest, bytes_max: usize) {
+        let range = KeyRange::from_etcd(read.key.clone(), read.range_end.clone());
+        for (key, value_bytes) in self.puts.range(read.key.clone()..).take_while(|(key, _)| range.contains(key)) {
+            if self.loose_bytes > bytes_max {
+                return;
+            }
+            self.loose_bytes += key.len() + KEY_EXTRA_BYTES + if read.keys_only { 0 } else { *value_bytes };
+        }
     }
 }
 
@@ -78,6 +96,7 @@ impl Gateway {
             Command::DeleteRange(request) => self.admit_list(deleted(request), now, &mut lists).await?,
             _ => {}
         }
+        lists.puts.clear();
         let permit = self.fanout().reserve_list(lists.loose_bytes, lists.bytes())?;
         lists.permits.push(Arc::new(permit));
         check_len(lists.bytes())?;
@@ -96,7 +115,12 @@ impl Gateway {
         for op in branch {
             match &op.request {
                 Some(Request::RequestTxn(request)) => Box::pin(self.admit_txn(request, now, lists)).await?,
-                Some(request) => self.admit_list(list(request), now, lists).await?,
+                Some(request) => {
+                    self.admit_list(list(request), now, lists).await?;
+                    if let Request::RequestPut(put) = request {
+                        lists.puts.insert(put.key.clone(), put.value.len());
+                    }
+                }
                 None => {}
             }
         }
@@ -111,6 +135,9 @@ impl Gateway {
     ) -> Result<(), Fault> {
         let Some(request) = request else { return Ok(()) };
         let at = if request.revision > 0 { Revision(request.revision) } else { now };
+        if request.revision <= 0 {
+            lists.count_own_puts(&request, self.fanout().list_memory_bytes_max());
+        }
         match self.read(&request, Some(at), lists.bytes()).await {
             Ok(answer) if answer.permit.bytes() > 0 => lists.permits.push(answer.permit),
             Ok(answer) => {

@@ -235,3 +235,35 @@ async fn a_writing_txn_may_not_exceed_the_list_memory_even_alone() {
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(refused.message().contains("--list-memory-bytes"), "{refused}");
 }
+
+/// Regression test: a small request could return its own value thousands of times, and none of that was counted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_that_a_txn_puts_and_then_reads_count_as_list_memory() {
+    use pb::request_op::Request::{RequestPut, RequestRange};
+
+    let server = Server::start(&["--list-memory-bytes=1MiB"]);
+    let put = |key: &str| {
+        RequestPut(pb::PutRequest { key: key.to_owned().into(), value: vec![7; 50_000].into(), ..Default::default() })
+    };
+    let get = |key: &str| RequestRange(pb::RangeRequest { key: key.to_owned().into(), ..Default::default() });
+    for (ops, expected) in [
+        ([vec![put("a")], vec![get("a"); 100]], Some(Code::ResourceExhausted)),
+        (
+            [
+                vec![put("b")],
+                vec![
+                    RequestRange(pb::RangeRequest { key: "a".into(), range_end: "c".into(), ..Default::default() });
+                    100
+                ],
+            ],
+            Some(Code::ResourceExhausted),
+        ),
+        ([vec![put("c")], vec![get("c"); 10]], None),
+        ([vec![put("d")], vec![get("other"); 100]], None),
+        ([vec![get("e"); 100], vec![put("e")]], None),
+    ] {
+        let success = ops.concat().into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+        let answer = server.kv().await.txn(pb::TxnRequest { success, ..Default::default() }).await;
+        assert_eq!(answer.err().map(|status| status.code()), expected);
+    }
+}
