@@ -40,7 +40,9 @@ pub enum SnapshotError {
 /// partial file is left behind.
 pub async fn store_snapshot(pieces: Streaming<SnapshotResponse>, file: &Path) -> Result<String, SnapshotError> {
     let part = file.with_added_extension("part");
-    let options = File::options().write(true).create(true).truncate(true).mode(0o600).open(&part);
+    // A leftover file would pass its permissions on. If it can't be removed, the next step reports that.
+    fs::remove_file(&part).ok();
+    let options = File::options().write(true).create_new(true).mode(0o600).open(&part);
     let out = options.map_err(cannot_write(&part))?;
     let written = write(pieces, out, cannot_write(&part)).await;
     let renamed = written.and_then(|version| {

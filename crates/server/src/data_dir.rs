@@ -24,9 +24,11 @@ use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
 pub(crate) mod lock_file;
+mod log_owner;
 mod log_place;
 
-pub(crate) use access::keep_new_files_private;
+pub(crate) use access::{keep_new_files_private, original_umask};
+pub(crate) use log_owner::claim as claim_log;
 pub(crate) use log_place::move_to as move_log_to;
 
 const FORMAT: u32 = 1;

@@ -63,6 +63,7 @@ pub fn run() -> ExitCode {
         // As etcd: anyone who started this process sees which signal ended it.
         Ok(Ending::Signal(signal)) if as_etcd => host::end_by(signal),
         Ok(Ending::Again) => {
+            data_dir::original_umask().map(rustix::process::umask);
             let error = host::begin_again();
             tracing::error!(%error, "this process can't start itself again");
             host::end_at_once(1)
@@ -114,6 +115,7 @@ fn serve(config: Config) -> anyhow::Result<Ending> {
     if let Some(place) = &config.wal_dir {
         data_dir::move_log_to(&config.data_dir, place)?;
     }
+    data_dir::claim_log(&config.data_dir)?;
     let Some(node) = MemberNode::build(&config, locked)? else { return Ok(Ending::Own) };
     let outcome = node.run();
     node.drain();

@@ -3,6 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use rustix::fs::Mode;
 
@@ -11,10 +12,18 @@ use super::{CERTIFICATES, IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, is_written_
 /// Permission bits for group and others.
 const OTHERS: u32 = 0o077;
 
+/// The umask that this process started with, if it has been changed.
+static ORIGINAL_UMASK: OnceLock<Mode> = OnceLock::new();
+
 /// Sets the umask so that this process creates directories with mode 0700 and files with mode 0600. There is no other
 /// way to control the permissions of RocksDB's files.
 pub(crate) fn keep_new_files_private() {
-    rustix::process::umask(Mode::from_raw_mode(OTHERS));
+    ORIGINAL_UMASK.get_or_init(|| rustix::process::umask(Mode::from_raw_mode(OTHERS)));
+}
+
+/// Returns the umask from before [`keep_new_files_private`]. It still applies to files that hold no data.
+pub(crate) fn original_umask() -> Option<Mode> {
+    ORIGINAL_UMASK.get().copied()
 }
 
 /// Removes group and world access from files that earlier versions created. A data directory with unrelated files may
@@ -37,7 +46,8 @@ pub(super) fn close(data_dir: &Path) {
     }
 }
 
-fn is_ours(name: &str) -> bool {
+/// Whether a member creates an entry with this name in its data directory.
+pub(super) fn is_ours(name: &str) -> bool {
     is_written_here(name) || [IDENTITY_FILE, IDENTITY_STAGED, LOCK_FILE, CERTIFICATES].contains(&name)
 }
 

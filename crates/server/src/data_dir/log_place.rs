@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-use super::{access, belongs_to_volume, is_segment};
+use super::{ETCD_LOG, access, belongs_to_volume, is_segment};
 
 /// The raft log in the data directory.
-const LOG: &str = "raft";
+pub(super) const LOG: &str = "raft";
 /// The new symlink, before it is renamed to `raft`.
 const NEXT: &str = "raft.next";
 /// Name of the old log after a move, until it is removed.
@@ -33,6 +33,12 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
         // An earlier move crashed between the two renames.
         fs::rename(&next, &log)?;
     }
+    if place.ends_with(ETCD_LOG)
+        && place.ancestors().nth(2).is_some_and(|at| at.canonicalize().is_ok_and(|at| at == data_dir))
+    {
+        // This is etcd's default place. Creating it would make the data directory look like an etcd's.
+        return Ok(());
+    }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(place).with_context(unusable)?;
     let place = place.canonicalize().with_context(unusable)?;
     let mark = place.join(MARK);
@@ -41,8 +47,8 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
         // Without the mark no move is under way, so `raft.last` isn't ours.
         return if is_there(&mark) { finish(&last, &mark) } else { Ok(()) };
     }
-    if place.starts_with(&data_dir) {
-        bail!("--wal-dir: {} is inside the data directory; leave the flag out", place.display());
+    if place.strip_prefix(&data_dir).is_ok_and(is_needed) {
+        bail!("--wal-dir: the data directory needs {} for itself; leave the flag out", place.display());
     }
     if let Some(taken) = [&next, &last].into_iter().find(|path| is_there(path) && !path.is_symlink()) {
         bail!("--wal-dir: moving the raft log would overwrite {}; move it away", taken.display());
@@ -91,6 +97,12 @@ fn finish(last: &Path, mark: &Path) -> anyhow::Result<()> {
     remove(mark)
 }
 
+/// Whether the member writes other files to this path, which is relative to the data directory.
+fn is_needed(path: &Path) -> bool {
+    let is_ours = |name: &str| access::is_ours(name) || [NEXT, LAST].contains(&name);
+    path.iter().next().is_none_or(|first| first.to_str().is_some_and(is_ours))
+}
+
 /// Whether `file` may be left over from an interrupted move of `log`. Some of the copied segments may no longer exist
 /// in the log.
 fn is_left_by_move(file: &Path, log: &Path) -> bool {
@@ -103,10 +115,13 @@ fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Lists a directory's entries, except those that come with the volume, such as `lost+found`.
+/// Lists the entries that may belong to a raft log. It has neither subdirectories nor hidden files, so a volume may
+/// keep those.
 fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries: io::Result<Vec<_>> = fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect();
-    let is_ours = |path: &PathBuf| path.file_name().is_some_and(|name| !belongs_to_volume(name));
+    let is_subdirectory = |path: &Path| path.is_dir() && !path.is_symlink();
+    let is_ours =
+        |path: &PathBuf| !is_subdirectory(path) && path.file_name().is_some_and(|name| !belongs_to_volume(name));
     let mut files: Vec<_> = entries?.into_iter().filter(is_ours).collect();
     files.sort();
     Ok(files)
@@ -210,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn occupied_or_nested_wal_dir_is_rejected() {
+    fn occupied_wal_dir_is_rejected() {
         let home = home();
         let place = &home.places[0];
         fs::create_dir_all(place).expect("made");
@@ -219,7 +234,24 @@ mod tests {
         let error = move_to(&home.data, place).expect_err("not ours").to_string();
         assert!(error.contains("photo") && error.contains("name an empty directory"), "{error}");
         assert_eq!(entries(&home), "entries");
-        let error = move_to(&home.data, &home.data.join("wal")).expect_err("inside").to_string();
-        assert!(error.contains("leave the flag out"), "{error}");
+        for inside in ["", "state", "raft/more"] {
+            let error = move_to(&home.data, &home.data.join(inside)).expect_err("needed").to_string();
+            assert!(error.contains("leave the flag out"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_wal_dir_may_be_inside_the_data_directory_and_hold_other_folders() {
+        let home = home();
+        move_to(&home.data, &home.data.join(ETCD_LOG)).expect("etcd's default");
+        assert!(!is_there(&home.data.join("member")) && !home.data.join(LOG).is_symlink());
+        let place = home.data.join("wal");
+        fs::create_dir_all(place.join("backup")).expect("made");
+        move_to(&home.data, &place).expect("moved");
+        assert_eq!(
+            (entries(&home).as_str(), home.data.join(LOG).canonicalize().expect("there")),
+            ("entries", place.clone())
+        );
+        assert!(place.join("backup").is_dir());
     }
 }

@@ -1,4 +1,4 @@
-//! Tests the permissions of the files created by a server, a restore and a backup.
+//! Tests who may use the files of a server, a restore and a backup.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -29,6 +29,7 @@ async fn only_the_owner_can_read_data_whatever_the_umask() {
     server.kv().await.put(put).await.unwrap();
     let endpoint = format!("--endpoints=http://127.0.0.1:{port}");
     let [backup_text, restored_flag] = [backup.display().to_string(), format!("--data-dir={}", restored.display())];
+    std::fs::write(backup.with_added_extension("part"), "left by another tool").unwrap();
     for arguments in
         [["snapshot", "save", &backup_text, &endpoint], ["snapshot", "restore", &backup_text, &restored_flag]]
     {
@@ -41,4 +42,40 @@ async fn only_the_owner_can_read_data_whatever_the_umask() {
     [&data, &backup, &restored].into_iter().for_each(|path| open_to_others(path, &mut found));
     assert!(found.is_empty(), "{found:?}");
     assert!(data.join("state/CURRENT").exists() && data.join("fixtures").exists());
+}
+
+#[test]
+fn a_unix_socket_follows_the_umask() {
+    let home = tempfile::tempdir().unwrap();
+    let (port, socket) = (free_port(), home.path().join("socket"));
+    let mut flags = serve_flags(port, &home.path().join("data"));
+    let listens = flags.iter_mut().find(|flag| flag.starts_with("--listen-client-urls=")).unwrap();
+    *listens += &format!(",unix://{}", socket.display());
+    let mut server = Server::spawn_limited("umask 007", port, home.path().join("log"), &flags);
+    server.wait_ready();
+    assert_eq!(std::fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o770);
+}
+
+/// Regression test: the copy used to write into the original's raft log, so the original lost or gained writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_data_directory_does_not_use_the_original_raft_log() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Server::start_in(home.path(), &[&format!("--wal-dir={}", home.path().join("wal").display())]);
+    let put = tailwater_api::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
+    server.kv().await.put(put).await.unwrap();
+    drop(server);
+    let start_copy = |how: &str| {
+        let (copy, port) = (home.path().join(format!("copy{how}")), free_port());
+        let mut cp = std::process::Command::new("cp");
+        assert!(cp.arg(how).arg(home.path().join("data")).arg(&copy).status().unwrap().success());
+        let flags = [serve_flags(port, &copy), vec!["--force-new-cluster".into()]].concat();
+        Server::spawn(port, copy.with_extension("log"), &flags)
+    };
+    let mut linked = start_copy("-a");
+    assert_eq!(linked.wait().code(), Some(1));
+    assert!(linked.log().contains("shares its raft log"), "{}", linked.log());
+    let mut whole = start_copy("-aL");
+    whole.wait_ready();
+    let get = tailwater_api::etcdserverpb::RangeRequest { key: "k".into(), ..Default::default() };
+    assert_eq!(whole.kv().await.range(get).await.unwrap().into_inner().count, 1);
 }

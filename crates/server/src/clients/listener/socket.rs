@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::io::{Error, ErrorKind};
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
 /// Binds a socket, replacing a stale one from an earlier process. Anyone with write permission on the file can connect.
+/// As in etcd, the operator's umask decides who has it.
 ///
 /// # Errors
 /// Fails if another process is listening on the socket, the path exists but is not a socket, or the socket can't be
@@ -22,6 +23,9 @@ pub(super) fn bind(path: &Path) -> std::io::Result<UnixListener> {
         fs::remove_file(path)?;
     }
     let listener = UnixListener::bind(path)?;
+    if let Some(umask) = crate::data_dir::original_umask() {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o777 & !umask.as_raw_mode()))?;
+    }
     listener.set_nonblocking(true)?;
     Ok(listener)
 }

@@ -1,0 +1,77 @@
+//! Keeps a copy of a data directory away from the original's raft log.
+//!
+//! With `--wal-dir`, `raft` is a symlink, and `cp -a` copies only the link. The copy would then write into the log of
+//! the original. So the log's directory has a file `.owner` with the path of the data directory that uses it. A data
+//! directory that was moved takes the log over, because its old path no longer leads there.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+
+use super::log_place::LOG;
+
+/// The name is hidden, so that a move of the log leaves the file behind.
+const OWNER: &str = ".owner";
+
+/// Records that a locked data directory uses the raft log that it links to.
+///
+/// # Errors
+/// Fails if another data directory uses that log.
+pub(crate) fn claim(data_dir: &Path) -> anyhow::Result<()> {
+    let data_dir = data_dir.canonicalize()?;
+    let log = data_dir.join(LOG);
+    if !log.is_symlink() || !log.is_dir() {
+        return Ok(());
+    }
+    let owner = fs::read(log.join(OWNER)).ok().map(|path| PathBuf::from(OsString::from_vec(path)));
+    match owner {
+        Some(owner) if is_same(&owner, &data_dir) => return Ok(()),
+        Some(owner) if is_same(&owner.join(LOG), &log) => {
+            let (link, owner, data_dir) = (owner.join(LOG), owner.display(), data_dir.display());
+            bail!(
+                "data directory {data_dir} shares its raft log with {owner}; to work on a copy, make it with `cp -aL`. \
+                 If {owner} is no longer used, remove the link {}",
+                link.display()
+            );
+        }
+        _ => {}
+    }
+    if let Err(error) = fs::write(log.join(OWNER), data_dir.as_os_str().as_encoded_bytes()) {
+        tracing::warn!(path = %log.display(), %error, "can't record which data directory uses the raft log");
+    }
+    Ok(())
+}
+
+/// Whether both paths lead to the same directory, even through different mounts.
+fn is_same(one: &Path, other: &Path) -> bool {
+    let id = |path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    id(one).is_some_and(|one| Some(one) == id(other))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moved_directory_takes_the_log_over_but_a_copy_does_not() {
+        let home = tempfile::tempdir().expect("a directory");
+        let [log, first, copy, moved] = ["log", "first", "copy", "moved"].map(|name| home.path().join(name));
+        fs::create_dir(&log).expect("made");
+        for data_dir in [&first, &copy] {
+            fs::create_dir(data_dir).expect("made");
+            std::os::unix::fs::symlink(&log, data_dir.join(LOG)).expect("linked");
+        }
+        claim(&first).expect("the log has no owner");
+        claim(&first).expect("it is the owner");
+        assert!(claim(&copy).expect_err("a copy").to_string().contains("cp -aL"));
+        fs::rename(&first, &moved).expect("moved");
+        claim(&moved).expect("the old path is gone");
+        claim(&copy).expect_err("still a copy");
+        fs::remove_file(moved.join(LOG)).expect("removed, as the error suggests");
+        claim(&copy).expect("the only directory that is left");
+    }
+}
