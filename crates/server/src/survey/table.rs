@@ -1,7 +1,5 @@
 //! Renders a survey as text.
 
-use std::fmt::Write as _;
-
 use tailwater_ctl::without_controls;
 use tailwater_model::SlowStream;
 use tailwater_model::Term;
@@ -40,18 +38,17 @@ pub(crate) fn render(survey: &Survey) -> String {
         level => format!(", format level {level}"),
     };
     let mut out = String::new();
-    put(
+    put_line(
         &mut out,
-        format_args!(
-            "cluster {}, leader {leader}{elected}, revision {}{level}\n\n",
-            survey.cluster_id, survey.revision
-        ),
+        &format!("cluster {}, leader {leader}{elected}, revision {}{level}", survey.cluster_id, survey.revision),
     );
+    out.push('\n');
     for away in &survey.turned_away {
         put_away(&mut out, away);
     }
     if !survey.turned_away.is_empty() {
-        put(&mut out, format_args!("What to do: {MANUAL}\n\n"));
+        put_line(&mut out, &format!("What to do: {MANUAL}"));
+        out.push('\n');
     }
     let mut rows = vec![
         [
@@ -83,15 +80,15 @@ pub(crate) fn render(survey: &Survey) -> String {
         put_columns(&mut out, &rows);
     }
     for error in &survey.errors {
-        put(&mut out, format_args!("\nno answer from {}: {}\n", error.endpoint, error.reason));
+        out.push('\n');
+        put_line(&mut out, &format!("no answer from {}: {}", error.endpoint, error.reason));
     }
-    // Names and reasons come from other machines, so escape control characters.
-    without_controls(&out, &['\n']).into_owned()
+    out
 }
 
 fn put_away(out: &mut String, away: &Away) {
     let (name, since) = (away.named(), instant(away.since));
-    put(out, format_args!("{name} ({}): {}. {} Since {since}.\n", away.id, away.reason, away.sides()));
+    put_line(out, &format!("{name} ({}): {}. {} Since {since}.", away.id, away.reason, away.sides()));
 }
 
 fn row(surveyed: &Surveyed) -> Vec<String> {
@@ -139,12 +136,14 @@ fn put_columns(out: &mut String, rows: &[Vec<String>]) {
     let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
     for row in rows {
         let line: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        put(out, format_args!("{}\n", line.join("  ").trim_end()));
+        put_line(out, line.join("  ").trim_end());
     }
 }
 
-fn put(out: &mut String, text: std::fmt::Arguments<'_>) {
-    out.write_fmt(text).expect("writing to a string cannot fail");
+/// Appends one line. Names and reasons come from other machines, so their control characters are escaped.
+fn put_line(out: &mut String, line: &str) {
+    out.push_str(&without_controls(line, &[]));
+    out.push('\n');
 }
 
 /// Formats a size with about three digits and a unit.
@@ -166,11 +165,18 @@ fn bytes(count: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::bytes;
+    use super::{bytes, put_columns};
 
     #[test]
     fn bytes_are_short() {
         let shown = [0, 1023, 1536, 150 << 10, (5 << 30) + (1 << 29)].map(bytes);
         assert_eq!(shown, ["0 B", "1023 B", "1.5 KiB", "150 KiB", "5.5 GiB"]);
+    }
+
+    #[test]
+    fn a_name_can_neither_start_a_line_nor_control_the_terminal() {
+        let mut out = String::new();
+        put_columns(&mut out, &[vec!["a\nb\x1b[2J".into(), "ready".into()]]);
+        assert_eq!(out, "a\\u000ab\\u001b[2J  ready\n");
     }
 }
