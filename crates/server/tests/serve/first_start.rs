@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use tailwater_api::etcdserverpb as pb;
+
 use crate::cluster::{Cluster, kill, run_commands};
 use crate::support::{Server, get};
 
@@ -66,6 +68,48 @@ fn two_empty_members_do_not_found_a_cluster_while_the_third_may_have_data() {
     for member in &mut empty {
         assert_eq!(member.wait().code(), Some(1));
         assert!(member.log().contains("start one that has it with --force-new-cluster"), "{}", member.log());
+    }
+}
+
+/// Returns the member's value of `k`, or its error.
+async fn value_at(member: &Server) -> Result<Vec<u8>, tonic::Status> {
+    let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let kvs = member.kv().await.range(get).await?.into_inner().kvs;
+    Ok(kvs.first().map(|kv| kv.value.to_vec()).unwrap_or_default())
+}
+
+/// Regression test: both clusters have the same IDs, so their members used to work together and serve different data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_of_a_cluster_that_was_founded_again_stands_aside_for_the_first_one() {
+    let mut cluster = Cluster::new();
+    let mut members = Vec::new();
+    for (value, stopped) in [("old", 3), ("new", 2)] {
+        members = (0..3).map(|at| cluster.start(at, &[])).collect();
+        members.iter_mut().for_each(Server::wait_ready);
+        let put = pb::PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
+        members[0].kv().await.put(put).await.unwrap();
+        for (at, member) in members.iter_mut().enumerate().take(stopped) {
+            kill(member);
+            std::fs::rename(cluster.data(at), cluster.data(at).with_extension(value)).unwrap();
+        }
+    }
+    for (at, member) in members.iter_mut().enumerate().take(2) {
+        std::fs::rename(cluster.data(at).with_extension("old"), cluster.data(at)).unwrap();
+        *member = cluster.start(at, &[]);
+    }
+    members[..2].iter_mut().for_each(Server::wait_ready);
+    let begun = Instant::now();
+    loop {
+        let (returned, forgotten) = (value_at(&members[0]).await, value_at(&members[2]).await);
+        assert!(returned.as_ref().ok().is_none_or(|value| value == b"old"), "{returned:?}");
+        assert!(forgotten.is_err(), "the forgotten member serves {forgotten:?}");
+        if returned.is_ok()
+            && forgotten.is_err_and(|error| error.message().contains("differs from that of its cluster"))
+        {
+            break;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "{}", members[2].log());
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

@@ -16,8 +16,9 @@ use tonic::transport::{Channel, Endpoint};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Builds a `tailwater` command that discards stdout, pipes stderr, and inherits no configuration from the environment.
+/// `SERVE_PROGRAM` selects another build, for example to see that a test fails on an older one.
 pub(crate) fn tailwater(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tailwater"));
+    let mut command = Command::new(std::env::var("SERVE_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_tailwater").into()));
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TAILWATER_") || name.starts_with("ETCD_")) {
         command.env_remove(name);
     }
