@@ -137,18 +137,26 @@ func (s *apiServer) initializations(t testing.TB, resource string) float64 {
 // gaps polls a health endpoint every 100 ms. The stop function returns the longest time without a successful response,
 // including time spent waiting for slow requests.
 func (s *apiServer) gaps(path string) (stop func() time.Duration) {
+	return gapsOf(func() error {
+		_, err := s.get(path, 10*time.Second)
+		return err
+	}, 100*time.Millisecond)
+}
+
+// gapsOf calls ask until stop is called, with a pause after each call. stop returns the longest time without a success.
+func gapsOf(ask func() error, pause time.Duration) (stop func() time.Duration) {
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan time.Duration)
 	go func() {
 		last, longest := time.Now(), time.Duration(0)
 		for ctx.Err() == nil {
-			_, err := s.get(path, 10*time.Second)
+			err := ask()
 			now := time.Now()
 			longest = max(longest, now.Sub(last))
 			if err == nil {
 				last = now
 			}
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(pause)
 		}
 		result <- longest
 	}()
