@@ -63,6 +63,8 @@ pub struct ConsensusConfig {
     pub raft_recent_bytes_max: usize,
     /// Bytes of frames kept in memory for tail readers. Default 64 MiB.
     pub tail_hot_bytes_max: usize,
+    /// A batch of writes that takes longer than this to apply is counted and logged. Default 100 ms, as in etcd.
+    pub slow_apply: Duration,
     /// Extra delay in each sync of the raft log. Only tests and experiments set it.
     pub sync_delay: Duration,
 }
@@ -95,6 +97,7 @@ impl ConsensusConfig {
             raft_log_bytes: defaults::RAFT_LOG_BYTES as u64,
             raft_recent_bytes_max: defaults::CACHE_BYTES / 5,
             tail_hot_bytes_max: defaults::CACHE_BYTES / 5,
+            slow_apply: Duration::from_millis(100),
             sync_delay: Duration::ZERO,
         }
     }

@@ -73,6 +73,8 @@ pub(crate) struct Config {
     pub(crate) initial_corrupt_check: bool,
     /// Zero disables the periodic check.
     pub(crate) corrupt_check_interval: Duration,
+    /// How often to look for a compaction that hasn't been checked. Zero disables the check.
+    pub(crate) compact_check_interval: Duration,
     pub(crate) force_new_cluster: bool,
     skip_unreadable_entries: bool,
     learners_max: u32,
@@ -100,6 +102,7 @@ pub(crate) struct Config {
     pub(crate) drain_grace: Duration,
     list_memory_bytes: usize,
     slow_request: Duration,
+    slow_apply: Duration,
     pub(crate) access: AccessControl,
     json_gateway: bool,
     extensive_metrics: bool,
@@ -126,6 +129,8 @@ pub(crate) fn peer_urls_of(roles: Roles, flags: &Flags) -> Result<Vec<String>, S
 pub(crate) fn check_renamed(flags: &Flags) -> Result<(), String> {
     time("corrupt-check-time", &flags.corrupt_check_time)?;
     time("warning-unary-request-duration", &flags.warning_unary_request_duration)?;
+    time("warning-apply-duration", &flags.warning_apply_duration)?;
+    time("compact-hash-check-time", &flags.compact_hash_check_time)?;
     progress_interval(flags)?;
     TraceConfig::from_flags(&flags.traces).map(drop)
 }
@@ -165,7 +170,8 @@ impl Config {
         let peer_listens = listens(PEER_FLAG, &listen_peers)?;
         let client_side = [client_listens.as_slice(), http_listens.as_slice()].concat();
         let listens = (client_side.as_slice(), peer_listens.as_slice(), metrics_listens.as_slice());
-        let tls = TlsSides::from_flags(&flags.tls, &data_dir, &upstream, listens)?;
+        let source = urls::first_routed_address(&peer_urls).filter(|_| flags.set_member_localaddr);
+        let tls = TlsSides::from_flags(&flags.tls, &data_dir, &upstream, listens, source)?;
         Ok(Self {
             name: flags.name.clone(),
             roles,
@@ -187,6 +193,10 @@ impl Config {
             initial_corrupt_check: flags.initial_corrupt_check,
             corrupt_check_interval: duration::parse(&flags.corrupt_check_time)
                 .map_err(|reason| format!("--corrupt-check-time: {reason}"))?,
+            compact_check_interval: match flags.compact_hash_check {
+                true => time("compact-hash-check-time", &flags.compact_hash_check_time)?,
+                false => Duration::ZERO,
+            },
             force_new_cluster: flags.force_new_cluster,
             skip_unreadable_entries: skip_unreadable_entries(flags)?,
             learners_max: flags.max_learners,
@@ -225,6 +235,7 @@ impl Config {
             drain_grace: time("drain-grace", &flags.drain_grace)?,
             slow_request: duration::parse(&flags.warning_unary_request_duration)
                 .map_err(|reason| format!("--warning-unary-request-duration: {reason}"))?,
+            slow_apply: time("warning-apply-duration", &flags.warning_apply_duration)?,
             access: AccessControl { origins: list(&flags.cors), hosts: list(&flags.host_whitelist) },
             json_gateway: flags.enable_grpc_gateway,
             extensive_metrics: flags.metrics == "extensive",
@@ -259,6 +270,7 @@ impl Config {
             request_timeout: self.request_timeout(),
             lease_ttl_min: i64::try_from(lease_ttl_min).unwrap_or(i64::MAX),
             quota_bytes: self.quota_bytes,
+            slow_apply: self.slow_apply,
             memtable_bytes: self.cache_bytes / 5,
             block_cache_bytes: self.cache_bytes / 5 * 2,
             raft_log_bytes: self.raft_log_bytes,

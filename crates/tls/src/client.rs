@@ -35,6 +35,8 @@ pub struct ClientTls {
     config: Arc<TlsConfig>,
     /// Loaded on first use, because a process without TLS URLs never needs it.
     state: Arc<parking_lot::Mutex<Option<Arc<Reloading<State>>>>>,
+    /// The local address of new connections. By default the system chooses one.
+    source: Option<IpAddr>,
 }
 
 /// One configuration per protocol.
@@ -53,7 +55,18 @@ impl ClientTls {
     /// Creates the connector without reading any files; see [`ClientTls::check`].
     #[must_use]
     pub fn new(config: TlsConfig) -> Self {
-        Self { config: Arc::new(config), state: Arc::default() }
+        Self { config: Arc::new(config), state: Arc::default(), source: None }
+    }
+
+    /// Makes connections start from `source`, so that firewalls and certificate checks see the expected address. This
+    /// also applies to a [`crate::Target`] without TLS.
+    #[must_use]
+    pub fn dialing_from(self, source: Option<IpAddr>) -> Self {
+        Self { source, ..self }
+    }
+
+    pub(crate) fn source(&self) -> Option<IpAddr> {
+        self.source
     }
 
     /// Loads the TLS files to check that they are usable.
@@ -109,8 +122,19 @@ impl ClientTls {
 /// # Errors
 /// Fails if the host is unreachable or the handshake doesn't succeed.
 pub async fn dial(host: &str, port: u16, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
+    dial_from(tls.and_then(ClientTls::source), host, port, tls, protocol).await
+}
+
+/// Like [`dial`], but from the local address `source`.
+pub(crate) async fn dial_from(
+    source: Option<IpAddr>,
+    host: &str,
+    port: u16,
+    tls: Option<&ClientTls>,
+    protocol: Protocol,
+) -> io::Result<Stream> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let stream = connect(bare, port).await?;
+    let stream = connect(source, bare, port).await?;
     stream.set_nodelay(true)?;
     match tls {
         Some(tls) => tls.connect(bare, protocol, stream).await,

@@ -1,10 +1,10 @@
 //! Connects to a host name that may resolve to several IPv6 and IPv4 addresses (RFC 8305).
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -14,15 +14,26 @@ use crate::loopback;
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// Connects to the first address of `host` that answers.
-pub(crate) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+pub(crate) async fn connect(source: Option<IpAddr>, host: &str, port: u16) -> io::Result<TcpStream> {
     let addresses = match (tokio::net::lookup_host((host, port)).await, loopback(host)) {
         (Err(_), Some(address)) => vec![SocketAddr::new(address, port)],
         (found, _) => found?.collect(),
     };
     match &addresses[..] {
-        [only] => TcpStream::connect(only).await,
-        _ => first_of(alternate(addresses), TcpStream::connect).await,
+        [only] => connect_from(source, *only).await,
+        _ => first_of(alternate(addresses), |address| connect_from(source, address)).await,
     }
+}
+
+/// Connects from the local address `source`, if it has the same family as `address`.
+async fn connect_from(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
+    let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) else {
+        return TcpStream::connect(address).await;
+    };
+    let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let unusable = |error: io::Error| io::Error::new(error.kind(), format!("can't connect from {source}: {error}"));
+    socket.bind(SocketAddr::new(source, 0)).map_err(unusable)?;
+    socket.connect(address).await
 }
 
 /// Interleaves IPv6 and IPv4 addresses, because a firewall may block one family. The first address stays first.

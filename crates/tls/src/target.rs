@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::client::{dial, dial_socket};
+use crate::client::{dial_from, dial_socket};
 use crate::{ClientTls, Protocol, Stream};
 
 /// A server's address, and whether the server uses TLS.
@@ -74,9 +74,9 @@ impl Target {
         if self.is_secure && tls.is_none() {
             return Err(io::Error::other("nothing is known about TLS here"));
         }
-        let tls = tls.filter(|_| self.is_secure);
+        let (source, tls) = (tls.and_then(ClientTls::source), tls.filter(|_| self.is_secure));
         match &self.place {
-            Place::Port { host, port } => dial(host, *port, tls, protocol).await,
+            Place::Port { host, port } => dial_from(source, host, *port, tls, protocol).await,
             Place::Socket(path) => dial_socket(path, tls, protocol).await,
         }
     }
@@ -121,6 +121,18 @@ mod tests {
         }
         for url in ["", "h:1", "ftp://h", "http://", "http://:1", "http://h:x", "http://h:70000", "unix://", "unix:"] {
             assert_eq!(Target::of(url), None, "{url}");
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_start_from_the_chosen_address() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let target = Target::of(&format!("http://{}", listener.local_addr().expect("bound"))).expect("a URL");
+        // An address of the other family can't be used, so the system chooses.
+        for (source, expected) in [("127.0.0.7", "127.0.0.7"), ("::1", "127.0.0.1")] {
+            let tls = ClientTls::new(crate::TlsConfig::default()).dialing_from(source.parse().ok());
+            let _stream = target.dial(Some(&tls), Protocol::Http2).await.expect("connected");
+            assert_eq!(listener.accept().await.expect("accepted").1.ip().to_string(), expected);
         }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crossbeam::channel::{self, TryRecvError};
 use raft::eraftpb::Entry;
@@ -28,8 +28,6 @@ use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeErr
 const WRITE_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of commands batched into one write.
 const ANSWERS_MAX: usize = 4096;
-/// A round that takes longer than this counts as slow. etcd uses the same threshold for one request.
-const SLOW_APPLY: Duration = Duration::from_millis(100);
 /// Number of index keys to process between two batches during a compaction.
 const INDEX_KEYS: usize = 1000;
 /// Number of commands whose keys are prefetched together. Their index nodes must fit in the processor's cache.
@@ -162,7 +160,7 @@ impl Applier {
 
     /// Applies a bounded number of queued jobs, and stores the result in one write.
     fn round(&mut self, first: ApplyJob, jobs: &Receiver<ApplyJob>) -> Result<(), MachineError> {
-        let began = Instant::now();
+        let (began, before) = (Instant::now(), self.machine.state().revision);
         self.job(first)?;
         while self.machine.output_bytes() < WRITE_BYTES_MAX && self.answers.len() < ANSWERS_MAX {
             let Ok(job) = jobs.try_recv() else { break };
@@ -174,7 +172,10 @@ impl Applier {
         self.machine.index_step(INDEX_KEYS);
         let took = began.elapsed();
         metrics::histogram!(crate::metrics::APPLY_SECONDS).record(took);
-        if took > SLOW_APPLY {
+        let expected = self.shared.config.slow_apply;
+        if took > expected {
+            let revision = self.machine.state().revision.0;
+            tracing::warn!(?took, ?expected, revision, revisions = revision - before.0, "apply request took too long");
             metrics::counter!(crate::metrics::SLOW_APPLIES).increment(1);
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! Builds the TLS configuration from the flags.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -41,6 +42,7 @@ impl TlsSides {
         data_dir: &Path,
         upstream: &[String],
         (clients, peers, metrics): (&[Listen], &[Listen], &[Listen]),
+        peer_source: Option<IpAddr>,
     ) -> Result<Self, String> {
         let (cipher_suites, unserved_suites) = CipherSuites::parse(&list(&flags.cipher_suites))?;
         let versions = TlsVersions::parse(&flags.tls_min_version, &flags.tls_max_version, &cipher_suites)?;
@@ -93,7 +95,8 @@ impl TlsSides {
         let is_checked = peer.wants_client_certificates();
         let open = peers.iter().filter(|listen| listen.is_plain || !is_checked);
         let open_peer_urls = open.map(|listen| listen.url(!listen.is_plain)).collect();
-        let (client_dialer, peer_dialer) = (ClientTls::new(client.clone()), ClientTls::new(peer.clone()));
+        let (client_dialer, peer_dialer) =
+            (ClientTls::new(client.clone()), ClientTls::new(peer.clone()).dialing_from(peer_source));
         let validity_years = flags.self_signed_cert_validity;
         let dials_peers = peers.iter().any(|listen| listen.is_secure)
             || upstream.iter().any(|url| Target::of(url).is_some_and(|target| target.is_secure()));

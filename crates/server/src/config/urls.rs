@@ -1,7 +1,7 @@
 //! Parses the URLs that this process listens on and advertises.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 use tailwater_tls::socket_path;
@@ -214,6 +214,13 @@ fn resolve(authority: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// Returns the first IP address in `urls` that other machines can reach. Host names are skipped, as in etcd.
+pub(super) fn first_routed_address(urls: &[String]) -> Option<IpAddr> {
+    let addresses =
+        urls.iter().filter_map(|url| tailwater_tls::Target::of(url)?.authority().parse::<SocketAddr>().ok());
+    addresses.map(|address| address.ip()).find(|address| !address.is_loopback() && !address.is_unspecified())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -275,5 +282,13 @@ mod tests {
         for bad in ["", "127.0.0.1:1", "ftp://h:1", "http://h", "http://:1", "https://h:1/x", "http://h:1,"] {
             assert!(parse("f", bad).is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn the_source_address_is_the_first_that_others_can_reach() {
+        let urls = ["http://127.0.0.1:1", "http://name:1", "unix://a", "https://[2001:db8::1]:1", "http://192.0.2.1:1"];
+        let urls = urls.map(str::to_owned);
+        assert_eq!(first_routed_address(&urls), "2001:db8::1".parse().ok());
+        assert_eq!(first_routed_address(&urls[..3]), None);
     }
 }

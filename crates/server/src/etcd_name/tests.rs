@@ -32,6 +32,13 @@ fn misspelt(arguments: &[&str]) -> String {
 }
 
 #[test]
+fn optional_checks_and_the_source_address_are_translated() {
+    let gates = "--feature-gates=CompactHashCheck=true,SetMemberLocalAddr=true";
+    let (line, _) = line(&["--data-dir=d", "--experimental-warning-apply-duration=1s", gates, "--proxy=false"], &[]);
+    assert_eq!(line[1..], ["--warning-apply-duration=1s", "--compact-hash-check=true", "--set-member-localaddr=true"]);
+}
+
+#[test]
 fn every_alias_points_to_an_existing_flag() {
     for row in table::ROWS {
         if let Meaning::As(to) = row.meaning {

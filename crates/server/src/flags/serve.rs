@@ -70,6 +70,15 @@ pub(crate) struct Flags {
     /// Interval at which the leader compares the members' data; 0: never
     #[arg(long, default_value = "0s")]
     pub(crate) corrupt_check_time: String,
+    /// Let the leader compare the members' data after each compaction; each member reads its whole store
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) compact_hash_check: bool,
+    /// Interval at which --compact-hash-check looks for a new compaction
+    #[arg(long, default_value = "1m")]
+    pub(crate) compact_hash_check_time: String,
+    /// Connect to other nodes from the first IP address in --initial-advertise-peer-urls that isn't loopback
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) set_member_localaddr: bool,
     /// Start a single-member cluster with a new history from the data in this directory
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) force_new_cluster: bool,
@@ -185,6 +194,9 @@ pub(crate) struct Flags {
     /// Log unary calls that take longer than this
     #[arg(long, default_value = "300ms")]
     pub(crate) warning_unary_request_duration: String,
+    /// Log batches of writes that take longer than this to apply
+    #[arg(long, default_value = "100ms")]
+    pub(crate) warning_apply_duration: String,
 
     /// "simple", or "jwt" with its options: jwt,pub-key=FILE,priv-key=FILE,sign-method=METHOD,ttl=DURATION
     #[arg(long, default_value = "simple")]

@@ -215,7 +215,10 @@ impl MemberNode {
                 let newest = || self.source.tail.end().revision;
                 let mode = self.config.auto_compaction;
                 let compaction = run_auto_compaction(mode, self.write_plane.clone(), own, newest);
-                tokio::join!(compaction, check.run(self.config.corrupt_check_interval));
+                tokio::join!(
+                    compaction,
+                    check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
+                );
                 Ok(Ending::Own)
             };
             tokio::select! {

@@ -1,6 +1,6 @@
 //! Checks that all members hold the same data by comparing their hashes at one revision. Each member checks at startup,
-//! and the leader repeats the check every `--corrupt-check-time`. The leader raises a CORRUPT alarm for each member
-//! that disagrees. The alarm blocks writes.
+//! and the leader repeats the check every `--corrupt-check-time`, or after compactions with `--compact-hash-check`. The
+//! leader raises a CORRUPT alarm for each member that disagrees. The alarm blocks writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,15 +53,25 @@ impl CorruptionCheck {
         Ok(())
     }
 
-    /// Runs the check at every interval while this member is the leader. Never returns.
-    pub(crate) async fn run(self, interval: Duration) {
+    /// Runs both periodic checks while this member is the leader. A zero interval disables a check. Never returns.
+    pub(crate) async fn run(self, interval: Duration, compaction_interval: Duration) {
+        let log = self.consensus.event_log();
+        let mut checked = log.state().compacted;
+        let is_newly_compacted = move || {
+            let compacted = log.state().compacted;
+            std::mem::replace(&mut checked, compacted) != compacted
+        };
+        tokio::join!(self.clone().repeat(interval, || true), self.repeat(compaction_interval, is_newly_compacted));
+    }
+
+    async fn repeat(self, interval: Duration, mut is_due: impl FnMut() -> bool) {
         if interval.is_zero() {
             return std::future::pending().await;
         }
         let check = Arc::new(self);
         loop {
             tokio::time::sleep(interval).await;
-            if check.consensus.status().leader != check.consensus.member_id() {
+            if check.consensus.status().leader != check.consensus.member_id() || !is_due() {
                 continue;
             }
             // Use a separate task: tokio panics if it can't start a thread, and a panic here would stop the member.

@@ -33,7 +33,7 @@ fn an_exhausted_quota_raises_no_space() {
 /// The steps of the runbook: delete, compact at the newest revision, defragment, disarm.
 #[test]
 fn deleting_compacting_and_defragmenting_give_the_space_back() {
-    let quota_bytes: u64 = if is_acceptance() { 2 << 30 } else { 4 << 20 };
+    let quota_bytes: u64 = if is_acceptance() { 2 << 30 } else { 24 << 20 };
     let dir = tempfile::tempdir().unwrap();
     let (consensus, source) = start(ConsensusConfig { quota_bytes, ..config(dir.path()) });
     let value: Bytes = (0..100_000).map(|_| rand::random::<u8>()).collect();
