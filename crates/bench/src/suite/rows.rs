@@ -73,6 +73,16 @@ const EXPERIMENTS: &[Experiment] = &[
         figures: PUTS,
     },
     Experiment {
+        id: "put-100k",
+        what: "exactly 100,000 of these puts, so that both servers hold the same data",
+        size: Size::Full,
+        members: 1,
+        before: None,
+        measured: Line("put --clients=1000 --conns=100 --val-size=256 --total=100000 --seconds=600"),
+        who: Both,
+        figures: &[(MemoryMax, Some(AtMost(1.0)))],
+    },
+    Experiment {
         id: "txn-put",
         what: "compare-and-put of 1 KiB, 1000 clients on 100 connections",
         size: Size::Quick,

@@ -45,6 +45,21 @@ pub(super) const EXPERIMENTS: &[Experiment] = &[
         ],
     },
     Experiment {
+        id: "pod-update",
+        what: "compare-and-put of 6 KiB, 1000 clients on 100 connections",
+        size: Size::Full,
+        members: 1,
+        before: None,
+        measured: Line("txn-put --clients=1000 --conns=100 --val-size=6144 --seconds=5"),
+        who: Both,
+        figures: &[
+            (CpuPerOperation, Some(AtMost(1.0))),
+            (PerSecond, None),
+            (P99, None),
+            (StageCpu(Stage::Apply), None),
+        ],
+    },
+    Experiment {
         id: "apiserver-stream",
         what: "three API servers restart in turn and stream 150,000 pods of 4 KiB, beside 1000 renewals/s",
         size: Size::Full,
