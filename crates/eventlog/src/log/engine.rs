@@ -343,19 +343,19 @@ mod tests {
 
     #[test]
     fn only_a_long_log_is_compressed_when_flushed() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().expect("a directory");
         let config = EventLogConfig { path: dir.path().into(), memtable_bytes: 8 << 20, block_cache_bytes: 1 << 20 };
-        let engine = Engine::open(&config).unwrap();
+        let engine = Engine::open(&config).expect("opened");
         let size_after = |key: &[u8]| {
             let mut batch = WriteBatch::default();
             batch.put_cf(engine.family(Family::Log), key, vec![7; 1 << 20]);
-            engine.write(batch).unwrap();
-            engine.compress_log_from(1 << 20).unwrap();
-            engine.flush().unwrap();
+            engine.write(batch).expect("written");
+            engine.compress_log_from(1 << 20).expect("configured");
+            engine.flush().expect("flushed");
             engine.property_sum("rocksdb.live-sst-files-size")
         };
         let (first, second) = (size_after(b"a"), size_after(b"b"));
         assert!(first > 1 << 20 && second - first < 64 << 10, "{first}, then {second}");
-        assert_eq!(engine.get(Family::Log, b"b").unwrap().unwrap().len(), 1 << 20);
+        assert_eq!(engine.get(Family::Log, b"b").expect("read").map(|row| row.len()), Some(1 << 20));
     }
 }
