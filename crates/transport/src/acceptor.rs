@@ -5,14 +5,17 @@
 //! of the limit. Excess connections are closed immediately, because a rejected client tries another node, while a
 //! client that waits to be accepted hangs.
 //!
-//! No counter is needed. The kernel gives a new socket the lowest free descriptor, so rejecting clients whose
-//! descriptor is N or higher reserves all of those descriptors for other uses.
+//! Clients need no counter. The kernel gives a new socket the lowest free descriptor, so rejecting clients whose
+//! descriptor is N or higher reserves all of those descriptors. Storage, probes and nodes share this reserve in any
+//! order, so a descriptor's number says nothing there. Probes and nodes take a permit from their own allowance instead.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use metrics::{Counter, counter};
 use rustix::process::{Resource, getrlimit};
 use tailwater_eventlog::storage_files_max;
@@ -21,16 +24,47 @@ use tokio::net::{TcpListener, UnixListener};
 use crate::listener::Listening;
 use crate::metrics::CONNECTIONS_REFUSED;
 
-/// File descriptors reserved for files and connections between nodes: 1/16 of the limit, clamped to these bounds.
+/// File descriptors reserved for connections between nodes: 1/16 of the limit, clamped to these bounds.
 const FOR_NODES_MIN: u64 = 24;
 const FOR_NODES_MAX: u64 = 1024;
-/// File descriptors that probes may use and clients may not.
+/// File descriptors reserved for probes.
 const FOR_PROBES: u64 = 16;
 /// Delay after a failed accept. The cause is a lack of file descriptors or memory, so an immediate retry would fail
 /// too.
 const PAUSE: Duration = Duration::from_millis(50);
 /// A listener logs the same problem at most once per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The number of reserved descriptors that probes and nodes use now. The limit applies to the whole process.
+static USED_BY_PROBES: AtomicU64 = AtomicU64::new(0);
+static USED_BY_NODES: AtomicU64 = AtomicU64::new(0);
+
+/// Allows a connection to stay open. Keep it until the connection is closed.
+#[derive(Debug)]
+#[must_use]
+pub struct Permit(Option<&'static AtomicU64>);
+
+impl Permit {
+    /// Takes one descriptor from an allowance, if any is left.
+    fn take(used: &'static AtomicU64, allowance: u64) -> Option<Self> {
+        used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| (used < allowance).then_some(used + 1)).ok()?;
+        Some(Self(Some(used)))
+    }
+
+    /// Runs `connection`, and keeps the permit until it ends or is cancelled.
+    pub fn hold_during<F: Future>(self, connection: F) -> impl Future<Output = F::Output> {
+        // An `async fn` would store the large future twice.
+        connection.inspect(move |_| drop(self))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        if let Some(used) = self.0 {
+            used.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
 
 /// The kind of client that connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,23 +78,23 @@ pub enum Caller {
 }
 
 impl Caller {
-    /// Whether a connection from this kind of caller may stay open.
+    /// Returns a permit if a connection from this kind of caller may stay open.
     #[must_use]
-    pub fn has_room(self, stream: &impl AsRawFd) -> bool {
+    pub fn admit(self, stream: &impl AsRawFd) -> Option<Permit> {
         // Read each time, because an operator can change the limit of a running process.
         let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        u64::try_from(stream.as_raw_fd()).is_ok_and(|number| number < self.files_end(limit))
+        self.admit_descriptor(u64::try_from(stream.as_raw_fd()).ok()?, limit)
     }
 
-    /// The first file descriptor that this caller may not use.
-    fn files_end(self, limit: u64) -> u64 {
+    fn admit_descriptor(self, number: u64, limit: u64) -> Option<Permit> {
         let for_nodes = (limit / 16).clamp(FOR_NODES_MIN, FOR_NODES_MAX);
-        let left_free = match self {
-            Self::Node => 0,
-            Self::Probe => for_nodes,
-            Self::Client => for_nodes + FOR_PROBES,
-        };
-        limit.saturating_sub(storage_files_max(limit) + left_free)
+        let first_reserved = limit.saturating_sub(storage_files_max(limit) + for_nodes + FOR_PROBES);
+        match self {
+            _ if number < first_reserved => Some(Permit(None)),
+            Self::Client => None,
+            Self::Probe => Permit::take(&USED_BY_PROBES, FOR_PROBES),
+            Self::Node => Permit::take(&USED_BY_NODES, for_nodes),
+        }
     }
 
     fn name(self) -> &'static str {
@@ -128,11 +162,11 @@ impl<L: Listening> Acceptor<L> {
         }
     }
 
-    /// Whether an accepted connection may stay open. If not, the refusal is counted and logged, and the caller of this
-    /// function closes the connection.
-    pub fn has_room(&mut self, stream: &L::Stream) -> bool {
-        let has_room = self.caller.has_room(stream);
-        if !has_room {
+    /// Returns a permit if an accepted connection may stay open. If not, the refusal is counted and logged, and the
+    /// caller of this function closes the connection.
+    pub fn admit(&mut self, stream: &L::Stream) -> Option<Permit> {
+        let permit = self.caller.admit(stream);
+        if permit.is_none() {
             self.refused.increment(1);
             if let Some(refused) = self.refusals.count(Instant::now()) {
                 let limit = getrlimit(Resource::Nofile).current;
@@ -140,7 +174,7 @@ impl<L: Listening> Acceptor<L> {
                 tracing::warn!(port, refused, limit, "refusing connections: too few file descriptors are left");
             }
         }
-        has_room
+        permit
     }
 }
 
@@ -168,12 +202,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_descriptors_are_reserved_for_more_important_callers() {
-        let ends = |limit| [Caller::Client, Caller::Probe, Caller::Node].map(|caller| caller.files_end(limit));
-        assert_eq!(ends(192), [56, 72, 96]);
-        assert_eq!(ends(1024), [784, 800, 864]);
-        assert_eq!(ends(1 << 20), [1_045_456, 1_045_472, 1_046_496]);
-        assert_eq!(ends(100), [0, 0, 4]);
+    fn clients_are_kept_out_of_the_reserve() {
+        for (limit, first_reserved) in [(192, 56), (1024, 784), (1 << 20, 1_045_456)] {
+            assert!(Caller::Client.admit_descriptor(first_reserved - 1, limit).is_some(), "{limit}");
+            assert!(Caller::Client.admit_descriptor(first_reserved, limit).is_none(), "{limit}");
+        }
+        assert!(Caller::Client.admit_descriptor(0, 100).is_none());
+    }
+
+    #[test]
+    fn probes_and_nodes_get_their_allowance_even_if_storage_has_the_lower_descriptors() {
+        let admit_all =
+            |caller: Caller| (944..1024).filter_map(|number| caller.admit_descriptor(number, 1024)).collect::<Vec<_>>();
+        let (mut probes, nodes) = (admit_all(Caller::Probe), admit_all(Caller::Node));
+        assert_eq!((probes.len(), nodes.len()), (16, 64));
+        assert!(Caller::Probe.admit_descriptor(783, 1024).is_some(), "descriptors outside the reserve are free");
+        probes.truncate(13);
+        assert_eq!((admit_all(Caller::Probe).len(), admit_all(Caller::Node).len()), (3, 0));
     }
 
     #[test]

@@ -24,7 +24,7 @@ mod standing;
 mod tail;
 mod write;
 
-pub use acceptor::{Acceptor, Caller};
+pub use acceptor::{Acceptor, Caller, Permit};
 pub use backoff::Backoff;
 pub use directory::Directory;
 pub use endpoint::{ConnectError, LinkConfig, connect};

@@ -132,9 +132,9 @@ impl PortServer {
                 accepted = acceptor.accept() => accepted,
                 () = stopped(&mut stopping) => return,
             };
-            if acceptor.has_room(&stream) {
+            if let Some(permit) = acceptor.admit(&stream) {
                 let (door, router, stopping) = (door.clone(), self.router.clone(), self.stopping.subscribe());
-                self.connections.spawn(connection(door, (stream, remote), router, stopping));
+                self.connections.spawn(permit.hold_during(connection(door, (stream, remote), router, stopping)));
             }
         }
     }

@@ -154,10 +154,12 @@ impl Connections {
                 accepted = acceptor.accept() => accepted,
                 _ = self.draining.wait_for(|draining| matches!(draining, Draining::Within(_))) => return,
             };
-            if acceptor.has_room(&stream) {
-                self.tracker.spawn(self.serve(self.surface, (door.clone(), stream, peer)));
-            } else if self.surface.is_for_both() && Caller::Probe.has_room(&stream) {
-                let serving = self.serve(Surface::Full, (door.clone(), stream, peer));
+            if let Some(permit) = acceptor.admit(&stream) {
+                self.tracker.spawn(permit.hold_during(self.serve(self.surface, (door.clone(), stream, peer))));
+            } else if self.surface.is_for_both()
+                && let Some(permit) = Caller::Probe.admit(&stream)
+            {
+                let serving = permit.hold_during(self.serve(Surface::Full, (door.clone(), stream, peer)));
                 brief.add(self.tracker.spawn(tokio::time::timeout(BRIEF_TIME_MAX, serving))).await;
             }
         }

@@ -80,10 +80,13 @@ async fn idle_clients_leave_file_descriptors_for_storage_and_probes() {
     assert!(server.metric("tailwater_connections_refused_total{port=\"client\"}") > 100.0);
     assert_eq!(server.log().matches("refusing connections").count(), 1, "{}", server.log());
 
-    // Write enough to force a flush and a new raft log segment (64 MiB each).
-    for index in 0..80_u8 {
+    // Write enough for many flushes and a new raft log segment. The new files take the lowest reserved descriptors.
+    for index in 0..160_u8 {
         let put = pb::PutRequest { key: "k".into(), value: Bytes::from(vec![index; 1 << 20]), ..Default::default() };
         kv.put(put).await.unwrap();
+    }
+    for port in [server.port, server.metrics_port] {
+        assert_eq!(get(port, "/livez").status, 200, "storage must not crowd out probes");
     }
     drop(idle);
     wait_until("clients get in again", || get(server.port, "/version").status == 200);
