@@ -59,7 +59,8 @@ impl KeyIndex {
     /// # Panics
     /// Panics if the index already has an event for this key at the same or a later (revision, sub).
     pub fn insert(&mut self, event: &Event) {
-        self.insert_envelope(event.key(), &event.envelope(), event.value().len());
+        let (envelope, value_bytes) = event.envelope_and_value_len();
+        self.insert_envelope(event.key(), &envelope, value_bytes);
     }
 
     /// Like [`KeyIndex::insert`], for a caller that already has the event's envelope.

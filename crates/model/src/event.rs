@@ -214,8 +214,15 @@ impl Event {
     /// Returns all of the event's metadata. This parses the bytes, so the individual getters are cheaper.
     #[must_use]
     pub fn envelope(&self) -> Envelope {
+        self.envelope_and_value_len().0
+    }
+
+    /// Returns [`Event::envelope`] and the length of [`Event::value`], and parses the bytes only once.
+    #[must_use]
+    #[inline]
+    pub fn envelope_and_value_len(&self) -> (Envelope, usize) {
         let fields = Layout::of(&self.bytes);
-        Envelope {
+        let envelope = Envelope {
             kind: self.kind(),
             revision: self.revision,
             sub: self.sub(),
@@ -223,7 +230,8 @@ impl Event {
             version: fields.version,
             lease: LeaseId(fields.lease),
             prev: self.prev(),
-        }
+        };
+        (envelope, fields.value.len())
     }
 
     /// Put or delete.
