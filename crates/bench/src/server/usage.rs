@@ -7,8 +7,8 @@ use tokio::process::Child;
 
 /// The servers count as idle if they use at most this much CPU time per second.
 const QUIET_CPU_SECONDS: f64 = 0.1;
-/// Maximum wait for the servers to become idle. The first compaction of 12 GiB takes minutes.
-const SETTLED_SECONDS_MAX: u32 = 900;
+/// Maximum wait for the servers to become idle. The first compaction of 25 GiB takes about half an hour.
+const SETTLED_SECONDS_MAX: u32 = 3600;
 
 /// Resources that a process has used since its start.
 #[derive(Clone, Copy, Debug)]
