@@ -180,11 +180,18 @@ impl World {
         }
     }
 
-    /// Starts members that are in the member list but have never run.
+    /// Starts members that are in the member list but have never run. If a member has the address of one that has left,
+    /// it takes over that machine with an empty disk.
     pub(super) fn start_listed(&mut self) {
         for member in self.admin.cell.clone() {
             let is_there = |known: &Member| known.id == member.id || known.listed.peer_urls == member.peer_urls;
-            if self.members.iter().any(is_there) {
+            if let Some(index) = self.members.iter().position(is_there) {
+                let known = &mut self.members[index];
+                if known.gone && known.id != member.id {
+                    (known.gone, known.id) = (false, member.id);
+                    self.empty_disk(index);
+                    self.schedule(1, Event::Start(index));
+                }
                 continue;
             }
             // The member must join regardless of its flags, so vary them.

@@ -27,7 +27,8 @@ impl World {
                 Some(Command::MemberRemove(write::MemberRemove { id: known.id.0 }))
             }
             Some(known) if known.is_learner => Some(Command::MemberPromote(write::MemberPromote { id: known.id.0 })),
-            Some(_) if has_begun => {
+            // A process that has begun under a removed ID must first stop and start again with an empty disk.
+            Some(known) if has_begun && known.id == this.id => {
                 self.members[member].is_replaced = false;
                 return Ok(());
             }
