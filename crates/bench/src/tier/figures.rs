@@ -14,7 +14,7 @@ impl Series {
 
     /// Returns the median, or 0 if the series is empty.
     pub(crate) fn median(&self) -> f64 {
-        sorted(&self.0).get(self.0.len() / 2).copied().unwrap_or_default()
+        median(&sorted(&self.0))
     }
 
     /// Divides each round's measurement by the measurement in `base` for the same round. Returns the median, minimum
@@ -23,11 +23,16 @@ impl Series {
         let ratios: Vec<f64> = self.0.iter().zip(&base.0).map(|(with, without)| with / without).collect();
         let ratios = sorted(&ratios);
         Ratio {
-            median: ratios.get(ratios.len() / 2).copied().unwrap_or_default(),
+            median: median(&ratios),
             least: ratios.first().copied().unwrap_or_default(),
             greatest: ratios.last().copied().unwrap_or_default(),
         }
     }
+}
+
+/// Returns the median of sorted figures, or 0 if there are none.
+fn median(sorted: &[f64]) -> f64 {
+    sorted.len().checked_sub(1).map_or(0.0, |last| sorted[last / 2].midpoint(sorted[sorted.len() / 2]))
 }
 
 fn sorted(figures: &[f64]) -> Vec<f64> {
@@ -132,5 +137,18 @@ impl Figures {
             let word = if kept { "kept" } else { "MISSED" };
             println!("{word}: {scenario}: put p99 {latency:.2} x ({more:+.2} ms), consensus CPU {cost:.2} x");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_even_number_of_rounds_favors_neither_middle_round() {
+        let medians = [vec![], vec![4.0], vec![4.0, 2.0], vec![9.0, 1.0, 4.0]].map(|rounds| Series(rounds).median());
+        assert_eq!(medians.to_vec(), [0.0, 4.0, 3.0, 4.0]);
+        let ratio = Series(vec![4.0, 2.0]).against(&Series(vec![1.0, 1.0]));
+        assert_eq!(vec![ratio.least, ratio.median, ratio.greatest], [2.0, 3.0, 4.0]);
     }
 }
