@@ -102,6 +102,6 @@ impl World {
     pub(super) fn serves_clients(&self, member: usize) -> bool {
         // A client's initial member may not exist yet.
         let is_up = |member: &Member| member.running.is_some() && !member.strayed;
-        self.members.get(member).is_some_and(is_up) && !self.stands_aside(member) && !self.is_sick(member)
+        self.members.get(member).is_some_and(is_up) && !self.stands_aside(member) && !self.is_avoided(member)
     }
 }

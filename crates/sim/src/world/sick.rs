@@ -77,9 +77,10 @@ impl World {
         }
     }
 
-    /// Whether clients avoid a member because of its disk.
-    pub(super) fn is_sick(&self, member: usize) -> bool {
-        matches!(self.sick, Sick::Now { only: Some(sick), .. } if sick == member)
+    /// Whether clients avoid a member during the scenario. They avoid the member with the bad disk, and removed members
+    /// that still run, because neither can show whether the cell accepts writes.
+    pub(super) fn is_avoided(&self, member: usize) -> bool {
+        matches!(self.sick, Sick::Now { only, .. } if only == Some(member) || self.has_left(member))
     }
 
     /// Records a successful write and checks the time since the previous one.
