@@ -23,6 +23,7 @@ use crate::connection::Connection;
 use crate::load::{connect, histogram, kv, micros, open_watch, value};
 use crate::messages::Messages;
 use crate::server::{Program, Running, pin_self};
+use crate::tier::figures::median;
 
 const KEYS: u64 = 1000;
 /// The size of the server's in-memory window of recent events, and the server's memory limit for watch streams.
@@ -146,9 +147,9 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         "\n{} {:?}: put p99 with ÷ without {:.2}, lag p99 with ÷ without {:.2}, A/A noise of put p99 {:.2} (medians of {})",
         program.name,
         arguments.mode,
-        median(put_ratios),
-        median(lag_ratios),
-        median(noise),
+        median(&put_ratios),
+        median(&lag_ratios),
+        median(&noise),
         arguments.pairs
     );
     Ok(())
@@ -162,11 +163,6 @@ pub(crate) fn millis(micros: u64) -> f64 {
 
 fn ratio(with: &Histogram<u64>, without: &Histogram<u64>) -> f64 {
     millis(with.value_at_quantile(0.99)) / millis(without.value_at_quantile(0.99))
-}
-
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
 }
 
 /// Samples the server's metric for the bytes held by watch streams until aborted, and stores the maximum in `most`.

@@ -14,7 +14,7 @@ impl Series {
 
     /// Returns the median, or 0 if the series is empty.
     pub(crate) fn median(&self) -> f64 {
-        median(&sorted(&self.0))
+        median(&self.0)
     }
 
     /// Divides each round's measurement by the measurement in `base` for the same round. Returns the median, minimum
@@ -30,8 +30,9 @@ impl Series {
     }
 }
 
-/// Returns the median of sorted figures, or 0 if there are none.
-fn median(sorted: &[f64]) -> f64 {
+/// Returns the median, or 0 if there are no figures.
+pub(crate) fn median(figures: &[f64]) -> f64 {
+    let sorted = sorted(figures);
     sorted.len().checked_sub(1).map_or(0.0, |last| sorted[last / 2].midpoint(sorted[sorted.len() / 2]))
 }
 
