@@ -149,11 +149,21 @@ impl ReplicaCore {
     }
 
     /// Adds a term to each heartbeat. A heartbeat carries the highest committed index that its receiver has
-    /// acknowledged, and the term distinguishes that entry from others at the same index. Members of the first release
-    /// send no term.
+    /// acknowledged, and the term distinguishes that entry from others at the same index.
     pub(super) fn name_terms(&self, messages: &mut [Message]) {
         for message in messages.iter_mut().filter(|message| message.msg_type() == MessageType::MsgHeartbeat) {
             message.log_term = self.node.store().view.term_at(message.commit).map_or(0, |term| term.0);
+        }
+    }
+
+    /// Keeps a heartbeat without a term from committing an entry that the leader may have replaced. A leader sends no
+    /// term if it has trimmed the entry, or runs the first release. This member's disk may have been rolled back since
+    /// it acknowledged that index, so only an entry of the leader's own term is sure to match. An append or a state
+    /// copy commits the others.
+    pub(super) fn limit_commit(&self, heartbeat: &mut Message) {
+        let is_leaders_own = || self.node.raft.raft_log.match_term(heartbeat.commit, heartbeat.term);
+        if heartbeat.log_term == 0 && !is_leaders_own() {
+            heartbeat.commit = heartbeat.commit.min(self.committed());
         }
     }
 

@@ -55,6 +55,7 @@ impl ReplicaCore {
             if self.failure.is_some() {
                 return;
             }
+            self.limit_commit(&mut message);
         }
         self.recount(&message);
         self.note_applied(&message);

@@ -61,6 +61,24 @@ fn a_member_never_commits_an_entry_that_its_leader_replaced() {
     assert_eq!(cell.nodes[2].applied, [data(b"a")]);
 }
 
+/// A leader names no term for an entry that it has trimmed.
+#[test]
+fn a_heartbeat_without_a_term_commits_only_entries_of_the_leaders_term() {
+    for (terms_later, committed) in [(0, 2), (1, 1)] {
+        let mut cell = Cell::new();
+        let term = cell.nodes[0].core.standing().term.0 + terms_later;
+        cell.node(1).propose(b"a");
+        let appends = cell.node(1).work();
+        let node = cell.node(2);
+        appends.into_iter().filter(|append| append.to == 2).for_each(|append| node.core.step(append));
+        node.work();
+        let mut heartbeat = Message { from: 1, to: 2, term, commit: 2, ..Default::default() };
+        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+        node.core.step(heartbeat);
+        assert_eq!(node.core.committed(), committed, "a later leader may have replaced the entry");
+    }
+}
+
 #[test]
 fn a_member_that_restarts_in_doubt_still_knows_what_is_committed() {
     let mut cell = Cell::new();
