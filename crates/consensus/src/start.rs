@@ -186,6 +186,7 @@ pub fn assemble_at(
         doubtful: recovered.doubtful,
         lost_commit,
         strict_reconfig_check: config.strict_reconfig_check,
+        initial_voters: conf_state_of(&config.initial_members).voters,
     };
     let committed = recovered.hard_state.commit.min(recovered.last_index);
     let view = raft_log.view();

@@ -73,6 +73,8 @@ pub(crate) struct CoreConfig {
     pub(crate) lost_commit: u64,
     /// Whether to reject membership changes that could cost the quorum.
     pub(crate) strict_reconfig_check: bool,
+    /// The voters that this member was started with. A joining member knows no others until it receives the state.
+    pub(crate) initial_voters: Vec<u64>,
 }
 
 /// Raft's externally visible state: leader, term and role.

@@ -167,8 +167,9 @@ impl ReplicaCore {
             return;
         }
         let (own, term) = (self.config.member_id.0, raft.term);
-        let voters = self.node.store().conf_state.voters.clone();
-        for to in voters.into_iter().filter(|to| *to != own) {
+        let known = &self.node.store().conf_state.voters;
+        let voters = if known.is_empty() { &self.config.initial_voters } else { known };
+        for to in voters.iter().copied().filter(|to| *to != own) {
             let message = Message { to, from: own, term, ..Default::default() };
             self.own_messages.push(with_type(message, MessageType::MsgReadIndex));
         }

@@ -107,6 +107,7 @@ fn node_at(id: u64, dir: tempfile::TempDir, doubtful: bool) -> Node {
         run_id: id,
         doubtful: doubtful || recovered.doubtful,
         lost_commit,
+        initial_voters: Vec::new(),
     };
     let members: Vec<_> = (1..=3).map(|id| Member { id: MemberId(id), ..Default::default() }).collect();
     let cell = crate::machine::Cell { conf_state: conf_state_of(&members), members, removed: Vec::new() };

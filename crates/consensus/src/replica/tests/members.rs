@@ -396,6 +396,20 @@ fn a_learner_removed_while_offline_finds_out() {
 }
 
 #[test]
+fn a_member_removed_before_it_received_any_state_finds_out() {
+    for is_learner in [true, false] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.leader();
+        cluster.ticks(60);
+        assert_eq!(ids(cluster.ask(leader, add(4, is_learner))).len(), 4);
+        assert_eq!(ids(cluster.ask(leader, remove(4))).len(), 3);
+        cluster.start(4, &all(4), joining);
+        cluster.ticks(25);
+        assert_eq!(cluster.node(4).reason.as_deref(), Some(REMOVED));
+    }
+}
+
+#[test]
 fn a_leader_can_remove_itself() {
     let mut cluster = Cluster::new(3);
     let old = cluster.leader();
