@@ -268,6 +268,8 @@ async fn lose_leader(
         Loss::Paused(pause) => {
             tokio::time::sleep(pause).await;
             cluster.resume(leader)?;
+            // Until the member learns of the new leader, it fails the next round's grants with "leader changed".
+            wait_for_write(cluster, leader).await?;
         }
     }
     let late = elected + nanoseconds(TTL + EXPIRY_GRACE + spread(cluster));
