@@ -138,6 +138,7 @@ impl Consensus {
         match difference.or(is_refused.then_some(Difference::Entries)) {
             Some(difference) => {
                 self.note_stranger(Stranger { member: from, past: other.clone(), difference }, &own, is_refused);
+                self.withdraw_report(from);
                 return false;
             }
             // The other member recently found a difference, and will report it again when this member asks.
@@ -164,6 +165,15 @@ impl Consensus {
             "another member has {why}: nothing passes between the two. See \"A disk came back or was lost\" in \
              docs/operating/runbook.md"
         );
+    }
+
+    /// Undoes [`Self::agree`]. A member that asks first may seem to agree, until it answers that the logs differ.
+    fn withdraw_report(&self, from: MemberId) {
+        let mut inbox = self.shared.inbox.lock();
+        inbox.known.remove(&from);
+        inbox.diverged.insert(from);
+        drop(inbox);
+        self.shared.wake();
     }
 
     fn agree(&self, from: MemberId, other: &Past) {

@@ -141,8 +141,8 @@ pub(crate) struct ReplicaCore {
     refused_leader: Option<(u64, u64)>,
     /// Whether `refused_leader` has sent a message since the last `take_refused`.
     refused_heard: bool,
-    /// The newest entry that another member has reported as committed.
-    known: Option<Known>,
+    /// The newest entry that each other member has reported as committed.
+    known: BTreeMap<u64, Known>,
     /// See [`ReplicaCore::stand_aside`].
     stands_aside: bool,
     /// Set while this member's log may be missing acknowledged entries.
@@ -234,7 +234,7 @@ impl ReplicaCore {
             strays: BTreeMap::new(),
             refused_leader: None,
             refused_heard: false,
-            known: None,
+            known: BTreeMap::new(),
             stands_aside: false,
             doubt: None,
             doubt_note: None,

@@ -239,6 +239,7 @@ impl Driver {
         if inbox.roll {
             let _ = self.log.send(LogJob::Roll);
         }
+        inbox.diverged.into_iter().for_each(|member| self.core.forget_committed(member.0));
         inbox.known.into_values().for_each(|known| self.core.learn_committed(known));
         inbox.messages.into_iter().for_each(|message| self.core.step(message));
         inbox.unreachable.into_iter().for_each(|member| self.core.report_unreachable(member));

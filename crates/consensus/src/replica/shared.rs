@@ -1,6 +1,6 @@
 //! State shared by the threads and the handle: the inbox, waiting callers, progress, and shutdown status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -46,6 +46,8 @@ pub(crate) struct Inbox {
     pub(crate) unreachable: Vec<MemberId>,
     /// The latest committed entry reported by each other member.
     pub(crate) known: BTreeMap<MemberId, Known>,
+    /// Members whose logs were found to have diverged. What they reported before that doesn't count.
+    pub(crate) diverged: BTreeSet<MemberId>,
     /// The target of a requested leadership transfer.
     pub(crate) move_leader: Option<MemberId>,
 }

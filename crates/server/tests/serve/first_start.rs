@@ -83,11 +83,14 @@ async fn value_at(member: &Server) -> Result<Vec<u8>, tonic::Status> {
 async fn a_member_of_a_cluster_that_was_founded_again_stands_aside_for_the_first_one() {
     let mut cluster = Cluster::new();
     let mut members = Vec::new();
-    for (value, stopped) in [("old", 3), ("new", 2)] {
+    // With more writes, the new cluster looks to the old members as if it were merely ahead.
+    for (value, writes, stopped) in [("old", 1, 3), ("new", 5, 2)] {
         members = (0..3).map(|at| cluster.start(at, &[])).collect();
         members.iter_mut().for_each(Server::wait_ready);
         let put = pb::PutRequest { key: "k".into(), value: value.into(), ..Default::default() };
-        members[0].kv().await.put(put).await.unwrap();
+        for _ in 0..writes {
+            members[0].kv().await.put(put.clone()).await.unwrap();
+        }
         for (at, member) in members.iter_mut().enumerate().take(stopped) {
             kill(member);
             std::fs::rename(cluster.data(at), cluster.data(at).with_extension(value)).unwrap();

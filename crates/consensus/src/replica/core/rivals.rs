@@ -21,16 +21,23 @@ pub(crate) struct Known {
     pub(crate) term: u64,
 }
 
+impl Known {
+    /// Orders entries as raft orders the ends of logs.
+    fn end(&self) -> (u64, u64) {
+        (self.term, self.index)
+    }
+}
+
 impl ReplicaCore {
     /// Records a committed entry reported by a member whose log agrees with the local log. Reports from learners are
     /// ignored: a learner can't lead, so the cell would wait for it forever.
     pub(crate) fn learn_committed(&mut self, known: Known) {
         let is_voter = self.node.store().conf_state.voters.contains(&known.from);
-        let is_newer = self.known.is_none_or(|before| (before.term, before.index) < (known.term, known.index));
+        let is_newer = self.known.get(&known.from).is_none_or(|before| before.end() < known.end());
         if !is_voter || !is_newer || known.index <= self.committed() {
             return;
         }
-        self.known = Some(known);
+        self.known.insert(known.from, known);
         if self.lacks_known() && self.node.raft.state != StateRole::Follower {
             tracing::warn!(
                 member = format!("{:x}", known.from),
@@ -41,15 +48,26 @@ impl ReplicaCore {
         }
     }
 
+    /// Drops what `member` has reported, because its log turned out to have diverged. Such a log can look as if it were
+    /// merely ahead. This member could never get its entries, so it would wait for them forever.
+    pub(crate) fn forget_committed(&mut self, member: u64) {
+        self.known.remove(&member);
+    }
+
+    /// Returns the newest entry that another member knows to be committed.
+    fn newest_known(&self) -> Option<&Known> {
+        self.known.values().max_by_key(|known| known.end())
+    }
+
     /// Whether this member's log lacks an entry that another member knows to be committed.
     pub(super) fn lacks_known(&self) -> bool {
-        let Some(known) = self.known.filter(|known| known.index > self.committed()) else { return false };
+        let Some(known) = self.newest_known().filter(|known| known.index > self.committed()) else { return false };
         self.node.raft.raft_log.term(known.index).ok() != Some(known.term)
     }
 
     /// Whether a candidate lacks an entry that is known to be committed.
     pub(super) fn is_outdated(&self, request: &Message) -> bool {
-        self.known.is_some_and(|known| request.index < known.index || request.log_term < known.term)
+        self.newest_known().is_some_and(|known| request.index < known.index || request.log_term < known.term)
     }
 
     /// Sets whether this member must stop leading and voting because a cell with a diverged log outranks its own cell.

@@ -1,6 +1,6 @@
 //! Tests tail readers and members whose data has diverged from the cell's committed log.
 
-use tailwater_model::TailError;
+use tailwater_model::{Position, TailError};
 
 use super::cluster::{Cluster, member};
 use super::*;
@@ -139,4 +139,32 @@ fn a_member_stands_aside_for_others_that_have_gone_further() {
     // The others are gone, and no report arrives for more than five seconds.
     cluster.ticks(510);
     assert!(cluster.node(3).consensus.rival().is_none());
+}
+
+/// Regression test: a diverged member asked first and seemed to be merely ahead. The others then waited for its entries
+/// forever, although its next answer said that the logs differ.
+#[test]
+fn a_member_that_only_seemed_to_be_ahead_does_not_block_elections() {
+    for steps_between in [false, true] {
+        let all: Vec<_> = (1..=3).map(member).collect();
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.leader();
+        cluster.put(leader, "old");
+        cluster.ticks(2);
+        let own = cluster.node(leader).consensus.past();
+        let other = Past { committed: Position(own.committed.0 + 1), term: Term(own.term.0 + 1), ..Past::default() };
+        cluster.stop(3);
+        for id in 1..=2 {
+            cluster.start(id, &all, |_| {});
+        }
+        cluster.settle();
+        assert!((1..=2).all(|id| cluster.node(id).consensus.compare(MemberId(3), &other, false)));
+        if steps_between {
+            cluster.ticks(60);
+            assert_eq!(cluster.leading(), None, "they lack an entry that is reported as committed");
+        }
+        assert!((1..=2).all(|id| !cluster.node(id).consensus.compare(MemberId(3), &other, true)));
+        let leader = cluster.leader();
+        cluster.put(leader, "new");
+    }
 }

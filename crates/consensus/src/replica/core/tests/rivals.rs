@@ -73,3 +73,16 @@ fn a_member_that_stands_aside_neither_leads_nor_votes() {
     cell.ticks(60);
     assert!(cell.leader().is_some());
 }
+
+#[test]
+fn forgetting_one_report_keeps_the_others() {
+    let mut cell = Cell::new();
+    let Known { index, term, .. } = cell.known(1);
+    let core = &mut cell.node(1).core;
+    core.learn_committed(Known { from: 2, index: index + 9, term: term + 1 });
+    core.learn_committed(Known { from: 3, index: index + 5, term });
+    core.forget_committed(2);
+    assert!(core.lacks_known());
+    core.forget_committed(3);
+    assert!(!core.lacks_known());
+}
