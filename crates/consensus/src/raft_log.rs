@@ -514,7 +514,8 @@ impl RaftLog {
             self.sync_and_mark()?;
             self.disk.remove(&name).map_err(RaftLogError::io(&name, "remove"))?;
             self.disk.sync_dir().map_err(RaftLogError::io("", "sync directory"))?;
-            self.view.shared.lock().segments.pop_first();
+            let (_, removed) = self.view.shared.lock().segments.pop_first().expect("only this thread removes segments");
+            removed.file.close_removed();
         }
     }
 }

@@ -3,12 +3,17 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+
+/// A removed file is freed in steps of this size, with a pause after each.
+const FREE_STEP_BYTES: u64 = 2 << 20;
+const FREE_PAUSE: Duration = Duration::from_millis(5);
 
 /// One flat directory.
 ///
@@ -82,6 +87,8 @@ pub trait DiskFile: Send + Sync {
     /// # Errors
     /// Fails if the device reports an error.
     fn truncate(&self, len: u64) -> io::Result<()>;
+    /// Closes the file without waiting until its space is free. Its removal must already be durable.
+    fn close_removed(self: Arc<Self>) {}
 }
 
 /// A directory of the file system.
@@ -171,5 +178,62 @@ impl DiskFile for File {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.set_len(len)
+    }
+
+    /// The last close of a removed file frees its pages and blocks. For a whole segment that takes tens of
+    /// milliseconds, and delays the syncs of other files too. So another thread shrinks the file step by step.
+    fn close_removed(self: Arc<Self>) {
+        // If a reader still has the file, or no thread can start, an ordinary close frees it.
+        let Some(file) = Arc::into_inner(self) else { return };
+        drop(std::thread::Builder::new().name("log-free".to_owned()).spawn(move || free_in_steps(&file)));
+    }
+}
+
+/// Shrinks a removed file to nothing. Leaves it alone if it has another name, as in a copy made with hard links.
+fn free_in_steps(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    let mut len = metadata.len();
+    while metadata.nlink() == 0 && len > 0 {
+        len = len.saturating_sub(FREE_STEP_BYTES);
+        file.set_len(len)?;
+        std::thread::sleep(FREE_PAUSE);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests {
+    use super::*;
+
+    const BYTES: u64 = 2 * FREE_STEP_BYTES + 1;
+
+    #[test]
+    fn a_removed_file_is_freed_unless_it_has_another_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, link) = (dir.path().join("segment"), dir.path().join("link"));
+        let file = File::create(&path).unwrap();
+        file.set_len(BYTES).unwrap();
+        std::fs::hard_link(&path, &link).unwrap();
+        for (name, left) in [(path, BYTES), (link, 0)] {
+            std::fs::remove_file(name).unwrap();
+            free_in_steps(&file).unwrap();
+            assert_eq!(file.size().unwrap(), left);
+        }
+    }
+
+    #[test]
+    fn a_reader_keeps_a_removed_file_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RealDisk::new(dir.path()).unwrap();
+        let file = disk.create("segment").unwrap();
+        file.write_at(BYTES, b"end").unwrap();
+        let reader = Arc::clone(&file);
+        disk.remove("segment").unwrap();
+        file.close_removed();
+        std::thread::sleep(10 * FREE_PAUSE);
+        let mut end = [0; 3];
+        reader.read_at(BYTES, &mut end).unwrap();
+        assert_eq!(&end, b"end");
     }
 }
