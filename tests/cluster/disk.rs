@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use rand::SeedableRng;
@@ -18,6 +18,9 @@ use crate::workload::Amount;
 const DISK_MIB: (usize, usize) = (256, 2048);
 /// Bytes that stay free when the disk is filled up.
 const LEFT_BYTES: u64 = 256 << 10;
+/// A member must notice its full disk within this many writes. Until then it may use space that it has preallocated,
+/// which takes a busy machine more than a minute.
+const WRITES_UNNOTICED_MAX: usize = 4096;
 /// Maximum time for writes to resume after a fault.
 const RESUME_MAX: Duration = Duration::from_secs(10);
 
@@ -60,19 +63,18 @@ impl Drop for SmallDisk {
 }
 
 /// Waits until the member logs that its disk is full. Fails if it exits without doing so.
-async fn notices(cluster: &mut Cluster, slot: usize) -> anyhow::Result<()> {
-    let begin = Instant::now();
-    loop {
+async fn notices(run: &mut Run, slot: usize) -> anyhow::Result<()> {
+    for _ in 0..WRITES_UNNOTICED_MAX {
         // Check the process first, because it may log the reason and exit right after the log is read.
-        let is_running = cluster.is_running(slot);
-        let named = cluster.log(slot).to_lowercase().contains("no space left");
+        let is_running = run.cluster.is_running(slot);
+        let named = run.cluster.log(slot).to_lowercase().contains("no space left");
         if named {
             return Ok(());
         }
         anyhow::ensure!(is_running, "member {slot} ended on a full disk without saying why");
-        anyhow::ensure!(begin.elapsed() < Duration::from_secs(30), "member {slot} goes on without space for 30 s");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        run.load.next_write(RESUME_MAX).await.context("the others go on")?;
     }
+    anyhow::bail!("member {slot} goes on without space for {WRITES_UNNOTICED_MAX} writes")
 }
 
 async fn full(setup: Setup, amount: &Amount) -> anyhow::Result<()> {
@@ -90,7 +92,7 @@ async fn full(setup: Setup, amount: &Amount) -> anyhow::Result<()> {
     for () in Rounds::new(1) {
         tokio::time::sleep(Duration::from_millis(300)).await;
         disk.fill()?;
-        notices(&mut run.cluster, slot).await?;
+        notices(&mut run, slot).await?;
         run.load.next_write(RESUME_MAX).await.context("the others go on")?;
         tokio::time::sleep(Duration::from_millis(500)).await;
         run.load.next_write(RESUME_MAX).await.context("the others go on")?;
