@@ -19,7 +19,7 @@ const DISK_MIB: (usize, usize) = (256, 2048);
 /// Bytes that stay free when the disk is filled up.
 const LEFT_BYTES: u64 = 256 << 10;
 /// A member must notice its full disk within this many writes. Until then it may use space that it has preallocated,
-/// which takes a busy machine more than a minute.
+/// and how long that lasts depends on the write rate.
 const WRITES_UNNOTICED_MAX: usize = 4096;
 /// Maximum time for writes to resume after a fault.
 const RESUME_MAX: Duration = Duration::from_secs(10);
