@@ -18,6 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("fanout", &["api", "model"]),
     ("transport", &["api", "tls", "model", "eventlog", "consensus"]),
     ("gateway", &["api", "tls", "snapshot", "model", "eventlog", "consensus", "fanout"]),
+    ("mirror", &["api", "tls", "snapshot", "model", "eventlog", "consensus"]),
     ("bench", &["api", "tls"]),
     // A library for others: it reaches servers by their public API only.
     ("client", &["api", "tls"]),
@@ -37,6 +38,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "fanout",
             "transport",
             "gateway",
+            "mirror",
             "bench",
             "client",
             "ctl",
@@ -61,7 +63,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // The program beside the library is of the same name.
     ("micro", &["consensus", "model", "eventlog", "fanout"]),
-    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "sim"]),
+    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "snapshot", "mirror", "sim"]),
 ];
 
 /// A file with more lines than this should be split.

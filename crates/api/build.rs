@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "grpc/health.proto",
         "tailwater/tail.proto",
         "tailwater/peer.proto",
+        "tailwater/mirror.proto",
         "tailwater/write.proto",
     ];
     for file in files {
@@ -28,6 +29,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".etcdserverpb")
         .bytes(".mvccpb")
         .bytes(".tailwater")
+        // Rare and large messages would make every command and response bigger.
+        .boxed(".tailwater.write.v1.Command.command.mirror")
+        .boxed(".tailwater.write.v1.WriteResponse.response.move")
         .compile_fds(descriptors)?;
     Ok(())
 }

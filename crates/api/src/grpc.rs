@@ -4,6 +4,10 @@
 //! split across HTTP/2 data frames at any point. A call ends with trailers. [`FrameDecoder`] finds the message
 //! boundaries, [`RequestStream`] and [`collect_unary`] apply it to a body, and [`trailers`] builds the trailers.
 
+mod encoded;
+
+pub use encoded::Encoded;
+
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 

@@ -3,6 +3,7 @@
 //! * [`etcdserverpb`], [`mvccpb`], [`authpb`], [`v3electionpb`], [`v3lockpb`], [`health`]: the etcd v3 client API.
 //!   [`leasepb`] describes a lease in etcd's database. All use etcd's package names, field numbers and types.
 //! * [`tail`], [`peer`], [`write`](mod@write): the three protocols between nodes, served on the peer URLs.
+//! * [`mirror`]: the state of a cell that mirrors an etcd, and the call that moves it.
 //! * [`wire`]: protobuf primitives for code that writes message bytes by hand, because an event is encoded once and
 //!   then only copied or referenced.
 //! * [`compare`]: evaluates the comparisons of a txn.
@@ -13,6 +14,7 @@
 
 pub mod compare;
 pub mod errors;
+mod extensions;
 pub mod grpc;
 pub mod wire;
 
@@ -76,6 +78,14 @@ pub mod tailwater {
             "tailwater.tail.v1"
         );
     }
+    /// See [`crate::mirror`].
+    pub mod mirror {
+        generated!(
+            /// Version 1.
+            v1,
+            "tailwater.mirror.v1"
+        );
+    }
     /// See [`crate::peer`].
     pub mod peer {
         generated!(
@@ -94,4 +104,4 @@ pub mod tailwater {
     }
 }
 
-pub use tailwater::{peer::v1 as peer, tail::v1 as tail, write::v1 as write};
+pub use tailwater::{mirror::v1 as mirror, peer::v1 as peer, tail::v1 as tail, write::v1 as write};

@@ -127,6 +127,7 @@ fn replay(
                     Err(error) => return Err(start_error(error)),
                 }
             }
+            machine.adopt_copy(events)?;
         }
         // Raft starts with the final membership, so it doesn't need the individual changes.
         machine.take_cell_changed();

@@ -75,6 +75,9 @@ pub enum ApplyError {
     /// The cell already has the maximum number of learners.
     #[error("too many learners")]
     TooManyLearners,
+    /// The cell mirrors an etcd, and the command doesn't fit the current phase.
+    #[error("not in this phase of the mirror")]
+    WrongPhase,
     /// The auth rules reject the command.
     #[error(transparent)]
     Auth(#[from] AuthError),
@@ -113,6 +116,14 @@ pub enum ProposeError {
     /// No answer in time; the outcome is unknown.
     #[error("timed out")]
     Timeout,
+    /// The cell mirrors an etcd. Either that etcd returned this error, or the mirror can't pass the request on.
+    #[error("{text}")]
+    Mirror {
+        /// The gRPC code for the client.
+        code: i32,
+        /// The message for the client.
+        text: String,
+    },
     /// This member is stopping.
     #[error("stopped")]
     Stopped,

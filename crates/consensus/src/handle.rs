@@ -14,7 +14,7 @@ use tailwater_eventlog::{EventLog, Staged};
 use tailwater_model::{LeaseId, MemberId, Position, StorageError, Term};
 use tokio::sync::{oneshot, watch};
 
-use crate::limits::{AUTH_BYTES_MAX, check_limits, grows_auth};
+use crate::limits::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
 use crate::machine::quota;
 use crate::parts::Threads;
 use crate::raft_log::RaftLogView;
@@ -27,6 +27,9 @@ use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared, W
 use crate::{Applied, ApplyError, ConsensusConfig, PeerTransport, ProposeError, SourceReady, reach};
 
 mod leases;
+mod mirror;
+
+pub use mirror::MirrorView;
 
 /// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, tags, lengths and a generated
 /// lease ID.
@@ -416,10 +419,12 @@ fn enqueue(shared: &Arc<Shared>, caller: Option<Caller>, command: Command) -> Re
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
     let change = Change::of(&command);
     check_size(shared, &command)?;
+    // The source has accepted what a mirror's step holds, so our own limit for requests doesn't apply.
+    let bytes_max = if matches!(command, Command::Mirror(_)) { REQUEST_BYTES_MAX } else { config.request_bytes_max };
     let envelope_bytes = ENVELOPE_BYTES_MAX + caller.as_ref().map_or(0, prost::Message::encoded_len);
     let command = write::Command { proposal_id, proposer_id: shared.proposer_id, caller, command: Some(command) };
     let bytes = command.encoded_len();
-    if bytes > config.request_bytes_max.saturating_add(envelope_bytes) || !is_readable(&command) {
+    if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(&command) {
         return Err(ProposeError::TooLarge);
     }
     let lag = shared.committed.load(Ordering::Relaxed).saturating_sub(shared.applied.get());

@@ -45,7 +45,7 @@ mod write_plane;
 pub use answer::{Answer, Applied, ApplyError, ProposeError};
 pub use auth::{Auth, AuthError, LeaseKeys, LoginMark, ROOT, Right, Shown, Vouched};
 pub use config::ConsensusConfig;
-pub use handle::{Consensus, ConsensusStatus, InstallError, LeaseInfo, StartError};
+pub use handle::{Consensus, ConsensusStatus, InstallError, LeaseInfo, MirrorView, StartError};
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
 };

@@ -5,7 +5,7 @@
 //! takes ([`Machine::take_output`]), writes and publishes. Until then, the machine reads its unwritten events from that
 //! batch.
 //!
-//! Invariants: a command creates at most one revision (`LeaseExpire`: one per lease), and none if it changes nothing or
+//! Invariants: a command creates at most one revision (`LeaseExpire`: one per lease; a mirror's step: one per record), and none if it changes nothing or
 //! is rejected; `compacted <= revision`; a key attached to a lease is in that lease's set.
 
 mod alarm;
@@ -18,6 +18,7 @@ mod lease;
 mod level;
 pub mod measuring;
 mod members;
+mod mirror;
 pub(crate) mod quota;
 mod range;
 pub(crate) mod rows_of;
@@ -44,6 +45,7 @@ use crate::{Answer, ApplyError, Auth};
 use encode::PREFIXES;
 pub(crate) use lease::{LeaseChange, LeaseRecord};
 pub use level::FORMAT_LEVEL;
+pub(crate) use level::USUAL_LEVEL;
 pub(crate) use members::{Cell, conf_state_of, member_message};
 
 /// The machine's read access to storage: one event at a time, located through the key index.
@@ -124,6 +126,9 @@ pub(crate) struct Machine {
     compacted_at_zero: bool,
     /// Digest of the backup that the store was restored from; empty if none.
     restored: Vec<u8>,
+    mirror: tailwater_api::mirror::State,
+    /// The end of a copy of the source, from its step until [`Machine::adopt_copy`].
+    whole_copy: Option<Box<tailwater_api::mirror::EndCopy>>,
     /// Whether [`Machine::index_step`] has work left.
     index_behind: bool,
     /// Output that the driver hasn't taken yet. Events are in (revision, sub) order.
@@ -166,6 +171,8 @@ impl Machine {
             conf_state: ConfState::default(),
             compacted_at_zero: false,
             restored: Vec::new(),
+            mirror: tailwater_api::mirror::State::default(),
+            whole_copy: None,
             output: Output::default(),
             output_bytes: 0,
         };
@@ -293,6 +300,9 @@ impl Machine {
         waiting: bool,
     ) -> Result<Answer, MachineError> {
         let command = command.ok_or(MachineError::Unknown)?;
+        if !self.takes_writes() && changes_data(&command) {
+            return Err(ApplyError::WrongPhase.into());
+        }
         self.refuse_for_alarms(&command)?;
         if let Some(caller) = caller {
             self.check_caller(caller, &command)?;
@@ -310,6 +320,7 @@ impl Machine {
             Command::SetClusterVersion(request) => Ok(self.set_cluster_version(request)),
             Command::SetDowngrade(request) => Ok(self.set_downgrade(request.target_version)),
             Command::RaiseLevel(request) => self.raise_level(&request),
+            Command::Mirror(step) => self.mirror_step(values, *step),
             Command::Bootstrap(request) => Ok(self.bootstrap(request)?),
             Command::PublishMember(request) => Ok(self.publish_member(request)),
             Command::MemberAdd(request) => Ok(self.member_add(request)?),
@@ -328,7 +339,10 @@ impl Machine {
             | Command::AuthRoleDelete(_)
             | Command::AuthRoleGrantPermission(_)
             | Command::AuthRoleRevokePermission(_)
-            | Command::AuthTokenSecret(_) => Ok(self.auth(command)?),
+            | Command::AuthTokenSecret(_) => match self.takes_writes() {
+                true => Ok(self.auth(command)?),
+                false => Err(ApplyError::WrongPhase.into()),
+            },
         }
     }
 
@@ -385,6 +399,20 @@ impl Machine {
             }),
         }
     }
+}
+
+/// Whether a command may change keys, history or the set of leases.
+fn changes_data(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseExpire(_)
+    )
 }
 
 /// Returns a response header with only the revision set.

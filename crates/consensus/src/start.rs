@@ -30,7 +30,7 @@ use crate::replica::shared::{Inbox, Shared};
 use crate::replica::upkeep::Upkeep;
 use crate::replica::wall_clock;
 use crate::stored::restored_digest;
-use crate::{Consensus, ConsensusConfig, ConsensusStatus, PeerTransport, StartError};
+use crate::{Consensus, ConsensusConfig, ConsensusStatus, MirrorView, PeerTransport, StartError};
 
 /// Capacity of the job queues between threads. The bytes in these queues are limited separately, by the cap on pending
 /// proposals and by the driver.
@@ -337,6 +337,7 @@ fn shared(
     let tick_ms = u64::try_from(config.heartbeat_interval.as_millis()).unwrap_or(u64::MAX);
     let mut lessor = Lessor::new(tick_ms);
     lessor.replace(machine.lease_times());
+    lessor.set_resting(!machine.takes_writes(), 0);
     let state = machine.state();
     let members = if machine.bootstrapped() { &cell.members } else { &config.initial_members };
     let member = members.iter().find(|member| member.id == config.member_id);
@@ -375,6 +376,7 @@ fn shared(
         strangers: Mutex::default(),
         misfits: Mutex::default(),
         catch_up: watch::Sender::new(None),
+        mirror: watch::Sender::new(MirrorView { state: Arc::new(machine.mirror().clone()), log: state }),
         told_removed: AtomicBool::new(false),
         stopping: AtomicBool::new(false),
         end: watch::Sender::new(None),
@@ -389,6 +391,7 @@ fn bootstrap_command(config: &ConsensusConfig, history_id: u64, restored: bytes:
         cluster_id: config.cluster_id,
         members: config.initial_members.iter().map(member_message).collect(),
         restored,
+        source_urls: config.source_urls.clone(),
     };
     let command = write::Command { command: Some(Command::Bootstrap(bootstrap)), ..Default::default() };
     command.encode_to_vec().into()

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::{LeaseId, MemberId, Position};
 
@@ -56,11 +57,17 @@ pub trait WritePlane: Send + Sync {
     /// (`None`). A denial is returned as `Refused`.
     fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()>;
 
-    /// Returns the leases in order of expiry. Uses the local replica if there is one.
+    /// Returns the leases in order of expiry. Uses the local replica if there is one, unless it fails with `NoLeader`.
     fn leases(&self) -> Reply<'_, Vec<LeaseId>>;
 
     /// Transfers leadership to a voter. Resolves once that voter is the leader.
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()>;
+
+    /// Asks the leader of a mirror about the move, or starts a job there. Safe to repeat. The default is the answer of
+    /// a cell that is no mirror.
+    fn steer_move(&self, _request: MoveRequest) -> Reply<'_, MoveResponse> {
+        Box::pin(std::future::ready(Ok(MoveResponse::default())))
+    }
 
     /// Returns this process's current view of the write plane. Cheap to call.
     fn status(&self) -> ConsensusStatus;

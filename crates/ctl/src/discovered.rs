@@ -14,20 +14,29 @@ const SERVICES: [(&str, &str); 2] = [("etcd-client-ssl", "https"), ("etcd-client
 /// # Errors
 /// Fails if the domain has no SRV records for either service.
 pub(crate) fn endpoints(flags: &Flags) -> Result<Vec<String>, Failure> {
-    let domain = flags.text("discovery-srv");
+    let found =
+        discover(&flags.text("discovery-srv"), &flags.text("discovery-srv-name"), flags.bool("insecure-discovery"));
+    found.map_err(|reason| Failure::new(failure::ERROR, reason))
+}
+
+/// Looks up the client URLs of a domain as etcd's tools do. Returns an empty list if `domain` is empty. URLs without TLS
+/// are skipped with a warning unless `is_insecure` is set.
+///
+/// # Errors
+/// Fails if the domain has no SRV records for either service.
+pub fn discover(domain: &str, suffix: &str, is_insecure: bool) -> Result<Vec<String>, String> {
     if domain.is_empty() {
         return Ok(Vec::new());
     }
-    let suffix = flags.text("discovery-srv-name");
-    let [secure, plain] = lookup(&domain, &suffix).map_err(|error| Failure::new(failure::ERROR, error.to_string()))?;
+    let [secure, plain] = lookup(domain, suffix).map_err(|error| error.to_string())?;
     if let (Err(secure), Err(plain)) = (&secure, &plain) {
-        return Err(Failure::new(failure::ERROR, format!("dns lookup errors: {secure} and {plain}")));
+        return Err(format!("dns lookup errors: {secure} and {plain}"));
     }
     let mut found = Vec::new();
     for ((_, scheme), servers) in SERVICES.iter().zip([secure, plain]) {
         for Server { host, port } in servers.unwrap_or_default() {
             let endpoint = format!("{scheme}://{host}:{port}");
-            if *scheme == "http" && !flags.bool("insecure-discovery") {
+            if *scheme == "http" && !is_insecure {
                 complain(&format!("ignoring discovered insecure endpoint {endpoint:?}"));
             } else {
                 found.push(endpoint);

@@ -51,6 +51,7 @@ mod hold;
 mod live;
 mod open;
 mod open_files;
+mod rebuild;
 mod scan;
 mod sparse;
 mod staging;

@@ -86,7 +86,8 @@ pub(crate) fn other_seeds() -> Vec<Vec<u8>> {
     let refusal = tailwater_api::peer::Refusal { reason: 3, cluster_id: 8, ..Default::default() };
     let answer = |response| write::WriteResponse { request_id: 3, response: Some(response) }.encode_to_vec();
     let failure = |code: FailureCode| {
-        let failure = write::Failure { code: code as i32, leader: 1, text: "t".into(), formats: vec![1, 2] };
+        let failure =
+            write::Failure { code: code as i32, leader: 1, text: "t".into(), formats: vec![1, 2], grpc_code: 0 };
         answer(Response::Failure(failure))
     };
     let put = write::applied::Answer::Put(pb::PutResponse::default());

@@ -55,5 +55,5 @@ pub use gateway::{Gateway, HashForwarder, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
 pub use route::headers::HEADERS_BYTES_MAX;
 pub use route::{Forwarder, ReplicaInfo};
-pub use snapshot::{RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, restore};
+pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, restore};
 pub use status::{Code, Fault};

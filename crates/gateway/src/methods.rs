@@ -1,4 +1,4 @@
-//! Every method of the services that etcd registers.
+//! Every method of the services that etcd registers, and our own for `tailwater move`.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -95,7 +95,13 @@ pub(crate) const METHODS: &[(&str, Kind)] = &[
     ("/v3lockpb.Lock/Unlock", Kind::Unary),
     ("/grpc.health.v1.Health/Check", Kind::Unary),
     ("/grpc.health.v1.Health/Watch", Kind::ServerStream),
+    ("/tailwater.mirror.v1.Mirror/Move", Kind::Unary),
 ];
+
+/// Returns the paths of the methods that etcd has too. Only their messages can be JSON.
+pub(crate) fn of_etcd() -> impl Iterator<Item = &'static str> {
+    METHODS.iter().map(|&(path, _)| path).filter(|path| !path.starts_with("/tailwater."))
+}
 
 static BY_PATH: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
     let entries = METHODS.iter().enumerate();
@@ -127,7 +133,13 @@ mod tests {
     fn the_table_matches_the_proto_files() {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
         let mut declared = Vec::new();
-        for file in ["etcd/rpc.proto", "etcd/v3election.proto", "etcd/v3lock.proto", "grpc/health.proto"] {
+        for file in [
+            "etcd/rpc.proto",
+            "etcd/v3election.proto",
+            "etcd/v3lock.proto",
+            "grpc/health.proto",
+            "tailwater/mirror.proto",
+        ] {
             let text = std::fs::read_to_string(root.join(file)).expect("the proto file is there");
             let (mut package, mut service) = ("", "");
             for line in text.lines().map(str::trim) {

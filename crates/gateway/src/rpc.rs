@@ -237,6 +237,9 @@ impl Gateway {
                 Answer::Stream(Box::new(SnapshotCall::new(self.snapshot().await?)))
             }
             "/etcdserverpb.Maintenance/Alarm" => Answer::message(&self.alarm(by, decode(message)?).await?)?,
+            "/tailwater.mirror.v1.Mirror/Move" => {
+                Answer::message(&self.write_plane().steer_move(decode(message)?).await?)?
+            }
             "/grpc.health.v1.Health/Check" => Answer::message(&self.health_check(&decode(message)?)?)?,
             "/grpc.health.v1.Health/Watch" => Answer::Stream(Box::new(HealthWatch::open(self, &decode(message)?))),
             _ => return Err(Fault::unserved(method.service(), method.name())),

@@ -26,7 +26,7 @@ mod facts;
 mod restore;
 
 use facts::{check_names, facts};
-pub use restore::{RestoreError, Restored, Restoring, restore};
+pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
 
 /// Snapshot bytes per message, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;

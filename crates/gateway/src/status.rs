@@ -111,7 +111,6 @@ macro_rules! faults {
             }
 
             /// Every entry of the table.
-            #[cfg(test)]
             fn all() -> Vec<Self> {
                 vec![$(Self::$name),*]
             }
@@ -250,6 +249,12 @@ impl Fault {
         Self::Other(Code::Unknown, "etcdserver: unknown method".to_owned())
     }
 
+    /// Converts an error that arrived as a gRPC code and message.
+    fn relayed(code: i32, text: String) -> Self {
+        let code = Code::from_number(code);
+        Self::all().into_iter().find(|known| known.status() == (code, &text)).unwrap_or(Self::Other(code, text))
+    }
+
     /// The error for a method that this version does not serve.
     #[must_use]
     pub fn unserved(service: &str, method: &str) -> Self {
@@ -296,6 +301,7 @@ impl From<ApplyError> for Fault {
             ApplyError::PeerUrlExists => Self::PeerUrlExists,
             ApplyError::NotLearner => Self::MemberNotLearner,
             ApplyError::TooManyLearners => Self::TooManyLearners,
+            ApplyError::WrongPhase => Self::NoLeader,
             ApplyError::Auth(error) => error.into(),
         }
     }
@@ -344,6 +350,7 @@ impl From<ProposeError> for Fault {
             ProposeError::LeaderChanged => Self::LeaderChanged,
             ProposeError::Timeout => Self::Timeout,
             ProposeError::Stopped => Self::Stopped,
+            ProposeError::Mirror { code, text } => Self::relayed(code, text),
             ProposeError::Storage(error) => Self::Other(Code::Unknown, error.to_string()),
         }
     }

@@ -273,14 +273,15 @@ impl Tail {
     /// first position, in order. If it is empty, the known terms are kept.
     ///
     /// # Panics
-    /// Panics if `start` is before the current end.
+    /// Panics if `start` is before the current end. Only another history may have a lower revision.
     pub fn restart_knowing(&self, start: Cursor, facts: &[Fact], begun: &[(Position, Term)]) {
         let mut hot = self.shared.hot.lock();
         if hot.closed {
             return;
         }
+        let is_other = start.history != hot.end.history;
         assert!(
-            start.position >= hot.end.position && start.revision >= hot.end.revision,
+            start.position >= hot.end.position && (is_other || start.revision >= hot.end.revision),
             "a tail never goes back: {start:?} after {:?}",
             hot.end
         );

@@ -4,4 +4,6 @@ pub(crate) mod bench;
 pub(crate) mod cells;
 pub(crate) mod completion;
 pub(crate) mod dev;
+pub(crate) mod moving;
+pub(crate) mod proxy;
 pub(crate) mod snapshot;

@@ -2,6 +2,7 @@
 
 pub(crate) mod auth_flags;
 pub(crate) mod duration;
+mod follow;
 pub(crate) mod roles;
 mod tls;
 mod urls;
@@ -15,10 +16,13 @@ use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig
 use tailwater_model::{KeyRange, MemberId, defaults};
 use tailwater_transport::{LinkConfig, NodeDescription};
 
+use self::follow::Follow;
 use self::roles::Roles;
 pub(crate) use self::tls::{TlsSides, explain};
 use self::urls::Urls;
-pub(crate) use self::urls::{Listen, PEER_FLAG, Place, authority, lead_to_same, with_small_scheme};
+pub(crate) use self::urls::{
+    Listen, PEER_FLAG, Place, authority, lead_to_same, parse as check_urls, with_small_scheme,
+};
 use crate::clients::connection::{ConnectionLimits, Keepalive};
 use crate::data_dir::{DataDir, Founding, Identity};
 use crate::flags::Flags;
@@ -64,6 +68,7 @@ pub(crate) struct Config {
     pub(crate) peer_urls: Vec<String>,
     pub(crate) peer_listens: Vec<Listen>,
     pub(crate) tls: TlsSides,
+    pub(crate) follow: Follow,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
@@ -185,6 +190,7 @@ impl Config {
             client_urls,
             peer_listens,
             tls,
+            follow: Follow::from_flags(roles, &flags.follow)?,
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,
@@ -260,6 +266,7 @@ impl Config {
         let (member_id, members) = (MemberId(identity.member_id), data_dir.members.clone());
         ConsensusConfig {
             founding: data_dir.founds,
+            source_urls: self.follow.urls.clone(),
             force_new_cluster: self.force_new_cluster,
             skip_unreadable_entries: self.skip_unreadable_entries,
             learners_max: self.learners_max,

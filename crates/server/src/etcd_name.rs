@@ -130,12 +130,6 @@ pub(crate) fn read(
     environment: &[(String, String)],
     load: impl Fn(&str) -> std::io::Result<Vec<u8>>,
 ) -> Asked {
-    if let Some(command @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
-        return Asked::Misspelt(format!(
-            "etcd {command} is not needed here: run `tailwater serve --roles=gateway --upstream=<peer URLs>` for one \
-             stable address, or --roles=fanout,gateway for one that also holds what it serves\n"
-        ));
-    }
     let given = match parse(arguments) {
         Ok(given) => given,
         Err(asked) => return asked,
@@ -348,7 +342,8 @@ fn usage() -> String {
     let mut text =
         "Usage:\n\n  etcd [flags]\n    Start tailwater as an etcd server.\n\n  etcd --version\n    Show the \
                     version.\n\n  etcd -h | --help\n    Show this.\n\n  etcd --config-file\n    Path to the server \
-                    configuration file. If it is given, other flags and variables are ignored.\n\nFlags:\n"
+                    configuration file. If it is given, other flags and variables are ignored.\n\n  etcd gateway \
+                    start\n    Forward TCP connections.\n\n  etcd grpc-proxy start\n    Serve as a mirror of an etcd.\n\nFlags:\n"
             .to_owned();
     for (name, help) in flags::described() {
         write!(text, "  --{name}\n    {help}\n").expect("writing to a string cannot fail");

@@ -1,8 +1,10 @@
 //! The command line. Flags use etcd's names where possible. A flag overrides `TAILWATER_*`, which overrides `ETCD_*`.
 //! When the program runs as `etcd`, etcd's rules apply first (see `etcd_name`).
 
+mod connect;
 mod discovery;
 mod environment;
+mod follow;
 mod help;
 mod mistake;
 mod serve;
@@ -17,8 +19,10 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+pub(crate) use self::connect::ConnectFlags;
 pub(crate) use self::discovery::DiscoveryFlags;
 use self::environment::Environment;
+pub(crate) use self::follow::FollowFlags;
 pub(crate) use self::mistake::nearest;
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
 pub(crate) use self::snapshot::{RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags};
@@ -26,6 +30,8 @@ pub(crate) use self::tls::TlsFlags;
 pub(crate) use self::traces::TraceFlags;
 use crate::commands::bench::BenchFlags;
 use crate::commands::dev::DevFlags;
+use crate::commands::moving::MoveFlags;
+use crate::commands::proxy::{self, Started};
 use crate::etcd_name::{self, Asked, Note};
 use crate::telemetry::{self, LogConfig};
 use crate::{config, version};
@@ -59,6 +65,9 @@ enum Command {
     /// Save, inspect and restore snapshots in etcd's format.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Move the writes of a mirrored etcd to this cluster without a stop, or back.
+    #[command(args_override_self = true)]
+    Move(MoveFlags),
     /// Run three members and two fanouts on this machine, for trying things out.
     #[command(args_override_self = true)]
     Dev(DevFlags),
@@ -109,6 +118,8 @@ pub(crate) enum Parsed {
     Dev(DevFlags),
     /// `tailwater cells`.
     Cells(CellsFlags),
+    /// `tailwater move`.
+    Move(MoveFlags),
     /// `tailwater snapshot`.
     Snapshot(SnapshotCommand),
     /// `tailwater bench`.
@@ -145,6 +156,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
         Ok(Command::Status(flags)) => Parsed::Status(flags),
         Ok(Command::Cells(flags)) => Parsed::Cells(flags),
         Ok(Command::Dev(flags)) => Parsed::Dev(flags),
+        Ok(Command::Move(flags)) => Parsed::Move(flags),
         Ok(Command::Snapshot(command)) => Parsed::Snapshot(command),
         Ok(Command::Bench(arguments)) => Parsed::Bench(arguments),
         Err(error) => Parsed::Exit(report(&error)),
@@ -156,7 +168,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
 /// # Errors
 /// Fails if the arguments are invalid.
 pub(crate) fn serve_flags(arguments: &[String]) -> Result<Flags, String> {
-    let command = Flags::augment_args(clap::Command::new("serve"));
+    let command = Flags::augment_args(clap::Command::new("serve").args_override_self(true));
     let line = std::iter::once("serve".to_owned()).chain(arguments.iter().cloned());
     let matches = command.try_get_matches_from(line).map_err(|error| error.to_string())?;
     Flags::from_arg_matches(&matches).map_err(|error| error.to_string())
@@ -167,7 +179,12 @@ fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Parsed {
     if let Some(variable) = environment.unreadable.iter().find(|variable| etcd_name::sets_flag(variable)) {
         return Parsed::Exit(etcd_name::refuse(&format!("the value of {variable} is not UTF-8")));
     }
-    match etcd_name::read(arguments, &environment.variables, |path| std::fs::read(path)) {
+    let asked = match proxy::start(arguments) {
+        Some(Started::Serve(line)) => Asked::Serve(line, Vec::new()),
+        Some(Started::Exit(code)) => return Parsed::Exit(code),
+        None => etcd_name::read(arguments, &environment.variables, |path| std::fs::read(path)),
+    };
+    match asked {
         Asked::Print(text) => {
             print!("{text}");
             Parsed::Exit(ExitCode::SUCCESS)
@@ -192,11 +209,7 @@ fn parse_as_etcd(arguments: &[String], environment: &Environment) -> Parsed {
                     flags.log_format.get_or_insert_with(|| "json".to_owned());
                     Parsed::Serve { flags, notes, as_etcd: true }
                 }
-                Ok(
-                    Command::Status(_) | Command::Cells(_) | Command::Dev(_) | Command::Snapshot(_) | Command::Bench(_),
-                ) => {
-                    unreachable!("the line begins with serve")
-                }
+                Ok(_) => unreachable!("the line begins with serve"),
                 Err(error) => Parsed::Exit(report(&error)),
             }
         }

@@ -24,7 +24,7 @@ mod version;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::commands::{bench, cells, completion, dev, snapshot};
+use crate::commands::{bench, cells, completion, dev, moving, snapshot};
 use crate::config::Config;
 use crate::config::roles::Roles;
 use crate::data_dir::DataDir;
@@ -48,6 +48,7 @@ pub fn run() -> ExitCode {
         Parsed::Status(flags) => return survey::run(&flags),
         Parsed::Cells(flags) => return cells::run(&flags),
         Parsed::Dev(flags) => return dev::run(&flags),
+        Parsed::Move(flags) => return moving::run(&flags),
         Parsed::Snapshot(command) => return snapshot::run(&command),
         Parsed::Bench(flags) => return bench::run(*flags),
         Parsed::Exit(code) => return code,

@@ -8,4 +8,5 @@ pub(crate) mod host;
 pub(crate) mod member;
 pub(crate) mod member_front;
 mod memory;
+mod mirroring;
 mod trim;

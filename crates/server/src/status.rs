@@ -69,6 +69,9 @@ pub(crate) struct Node {
     /// The cluster's format level, or 0 if not reported.
     #[serde(default)]
     pub(crate) format_level: u32,
+    /// What this member knows about the etcd that its cell mirrors or has moved from.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) mirror: String,
 }
 
 /// A half-open key range. An empty `end` means one key, and a zero byte means all keys from `start` on.
@@ -176,6 +179,7 @@ impl From<NodeDescription> for Node {
             cluster_id: hex(node.cluster_id),
             load: node.load,
             format_level: node.format_level,
+            mirror: node.mirror,
         }
     }
 }

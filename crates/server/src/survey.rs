@@ -39,6 +39,9 @@ pub(crate) struct Survey {
     pub(crate) revision: i64,
     /// The highest format level that any member has applied, or 0 if none reports one.
     pub(crate) format_level: u32,
+    /// The state of the mirror in words, if the cell is one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) mirror: String,
     /// All nodes in tree order, with parents before their children.
     pub(crate) nodes: Vec<Surveyed>,
     /// Endpoints that did not answer, and why.
@@ -339,7 +342,21 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
     let cluster_id = answers.values().next().map(|status| status.node.cluster_id.clone()).unwrap_or_default();
     let turned_away = apart::gather(answers);
     let format_level = nodes.values().map(|surveyed| surveyed.node.format_level).max().unwrap_or(0);
-    Survey { cluster_id, leader, term, revision, format_level, nodes: in_tree_order(nodes), errors, turned_away }
+    // The leader knows most about it.
+    let mirrors = nodes.values().filter(|surveyed| !surveyed.node.mirror.is_empty());
+    let mirror =
+        mirrors.max_by_key(|surveyed| surveyed.is_leader).map(|best| best.node.mirror.clone()).unwrap_or_default();
+    Survey {
+        cluster_id,
+        leader,
+        term,
+        revision,
+        format_level,
+        mirror,
+        nodes: in_tree_order(nodes),
+        errors,
+        turned_away,
+    }
 }
 
 /// Returns the ID of the node that `node` follows. This is the second-to-last entry of the path that leads from a

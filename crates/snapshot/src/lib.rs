@@ -45,6 +45,7 @@
 pub mod bolt;
 mod reader;
 pub mod schema;
+mod shape;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -54,6 +55,7 @@ mod writer;
 pub use bolt::{Limits, ReadAt, ReadError, WriteError};
 pub use reader::{Change, History, Leases, SnapshotError, SnapshotReader};
 pub use schema::{Auth, ConfState, Downgrade, Facts, Member, RowError, RowKey, RowRevision};
+pub use shape::Shape;
 pub use status::SnapshotStatus;
 pub use tailwater_api::leasepb::Lease;
 pub use writer::{SnapshotPlan, SnapshotPlanner, SnapshotWriter, TRAILER_BYTES};

@@ -63,6 +63,7 @@ impl Auth {
             | Command::SetClusterVersion(_)
             | Command::SetDowngrade(_)
             | Command::RaiseLevel(_)
+            | Command::Mirror(_)
             | Command::Bootstrap(_)
             | Command::PublishMember(_)
             | Command::ForceNewCluster(_)

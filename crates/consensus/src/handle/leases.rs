@@ -95,7 +95,10 @@ impl Consensus {
     }
 
     /// Queries the apply thread. All pending questions share one job, so they can't crowd entries out of the queue.
-    async fn ask_apply<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, ProposeError> {
+    pub(super) async fn ask_apply<T>(
+        &self,
+        question: impl FnOnce(oneshot::Sender<T>) -> Question,
+    ) -> Result<T, ProposeError> {
         let (reply, answer) = oneshot::channel();
         let is_first = {
             let mut questions = self.shared.questions.lock();

@@ -5,7 +5,7 @@ use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::write::command::Command;
 use tailwater_model::{Alarm, AlarmKind, Fact, MemberId};
 
-use super::{Machine, encode, header, quota};
+use super::{Machine, changes_data, encode, header, quota};
 use crate::{Answer, ApplyError};
 
 impl Machine {
@@ -15,17 +15,7 @@ impl Machine {
         if self.alarms.is_empty() {
             return Ok(());
         }
-        let changes_data = matches!(
-            command,
-            Command::Put(_)
-                | Command::DeleteRange(_)
-                | Command::Txn(_)
-                | Command::Compact(_)
-                | Command::LeaseGrant(_)
-                | Command::LeaseRevoke(_)
-                | Command::LeaseExpire(_)
-        );
-        if changes_data && self.raised(AlarmKind::Corrupt) {
+        if changes_data(command) && self.raised(AlarmKind::Corrupt) {
             return Err(ApplyError::Corrupt);
         }
         if quota::cost(command) > 0 && self.raised(AlarmKind::NoSpace) {

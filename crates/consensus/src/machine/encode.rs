@@ -18,6 +18,8 @@
 //! | `restored` | digest of the backup that the store was restored from |
 //! | `cluster_version/a newer release wrote this: start that one` | the format level (4 bytes), from 2 on |
 //! | `term/` + position (8 bytes) | the term of the entries from there on (8 bytes); from format level 2 on |
+//! | `mirror` | encoded `tailwater.mirror.v1.State`; from format level 3 on |
+//! | `piece/` + number (8 bytes) | encoded `tailwater.mirror.v1.Piece`, while a mirror copies its source; never loaded |
 //! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and that many ids (8 bytes) |
 //!
 //! Releases that predate format levels must not open a state that has a level. They read every row whose key starts
@@ -27,7 +29,7 @@
 use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
-use tailwater_api::{authpb, tail};
+use tailwater_api::{authpb, mirror, tail};
 use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
 
 use super::members::{member as decode_member, member_message};
@@ -43,6 +45,8 @@ pub(super) const CONF_STATE: &[u8] = b"conf_state";
 pub(super) const COMPACTED_AT_ZERO: &[u8] = b"compacted_at_zero";
 pub(super) const RESTORED: &[u8] = b"restored";
 pub(super) const LEVEL: &[u8] = b"cluster_version/a newer release wrote this: start that one";
+pub(super) const MIRROR: &[u8] = b"mirror";
+const PIECE: &[u8] = b"piece/";
 const TERM: &[u8] = b"term/";
 const LEASE: &[u8] = b"lease/";
 const MEMBER: &[u8] = b"member/";
@@ -53,8 +57,8 @@ pub(super) const AUTH: &[u8] = b"auth";
 const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
-/// The prefixes that cover all of the machine's rows.
-pub(crate) const PREFIXES: [&[u8]; 12] = [
+/// The prefixes that cover all rows that the machine loads.
+pub(crate) const PREFIXES: [&[u8]; 13] = [
     LEASE,
     MEMBER,
     REMOVED,
@@ -67,7 +71,15 @@ pub(crate) const PREFIXES: [&[u8]; 12] = [
     COMPACTED_AT_ZERO,
     RESTORED,
     TERM,
+    MIRROR,
 ];
+
+/// The prefixes of the rows that a copy of a mirror's source replaces.
+pub(super) const DATA_PREFIXES: [&[u8]; 3] = [LEASE, AUTH, COMPACTED_AT_ZERO];
+
+pub(super) fn piece_key(number: u64) -> Vec<u8> {
+    [PIECE, &number.to_be_bytes()].concat()
+}
 
 pub(super) fn lease_key(id: LeaseId) -> Vec<u8> {
     [LEASE, &id.0.to_be_bytes()].concat()
@@ -189,7 +201,9 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         machine.restored = value.to_vec();
     } else if key == CONF_STATE {
         machine.conf_state = load_conf_state(value)?;
-    } else {
+    } else if key == MIRROR {
+        machine.mirror = mirror::State::decode(value).ok()?;
+    } else if !key.starts_with(PIECE) {
         return None;
     }
     Some(())

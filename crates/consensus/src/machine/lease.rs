@@ -85,7 +85,7 @@ impl Machine {
 
     /// Removes the lease and deletes its keys in one revision, in key order. Returns `false` if the lease doesn't
     /// exist.
-    fn revoke(&mut self, id: LeaseId) -> bool {
+    pub(super) fn revoke(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
         let mut step = self.begin();
         for key in lease.keys {

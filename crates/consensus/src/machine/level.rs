@@ -5,9 +5,11 @@
 //! |---|---|
 //! | 1 | the formats of the first release |
 //! | 2 | the command that raises the level, the table of terms, the revision at which a password was set, the refusal of reads below revision -1 in txns that write, and more than one learner |
+//! | 3 | the state and the steps of a mirror |
 //!
-//! The leader raises the level once every member supports the next one (`replica/level.rs`). The level never decreases,
-//! and a program refuses to open a state whose level it doesn't support.
+//! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
+//! mirror is founded at level 3. The level never decreases, and a program refuses to open a state whose level it
+//! doesn't support.
 //!
 //! The table of terms starts at the position where the level became 2. At any given position, it is the same on all
 //! members.
@@ -21,7 +23,13 @@ use crate::Answer;
 use crate::term_table::TermTable;
 
 /// The highest format level that this program supports.
-pub const FORMAT_LEVEL: u32 = 2;
+pub const FORMAT_LEVEL: u32 = 3;
+
+/// The highest level that a cell needs unless it is a mirror. Staying there keeps a rollback possible.
+pub(crate) const USUAL_LEVEL: u32 = 2;
+
+/// The level that introduced mirrors.
+pub(super) const MIRROR_LEVEL: u32 = 3;
 
 /// The level that introduced the table of terms.
 const TERMS_LEVEL: u32 = 2;

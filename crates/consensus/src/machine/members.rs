@@ -8,7 +8,7 @@ use raft::eraftpb::ConfState;
 use tailwater_api::{tail, write};
 use tailwater_model::{Fact, HistoryId, Member, MemberId, Revision, StorageError};
 
-use super::level::LEARNERS_LEVEL;
+use super::level::{LEARNERS_LEVEL, MIRROR_LEVEL};
 use super::{Machine, MachineError, encode};
 use crate::{Answer, ApplyError};
 
@@ -44,6 +44,12 @@ impl Machine {
             self.put_member(member);
         }
         self.members_changed();
+        if !request.source_urls.is_empty() {
+            for level in self.level() + 1..=MIRROR_LEVEL {
+                self.raise_level(&write::RaiseLevel { level })?;
+            }
+            self.begin_mirror(request.source_urls);
+        }
         Ok(Answer::Done)
     }
 

@@ -13,6 +13,7 @@ use super::*;
 
 mod auth;
 mod level;
+mod mirror;
 
 const TTL_ABOVE_MAX: i64 = 9_000_000_001;
 

@@ -230,6 +230,10 @@ impl Applier {
         if self.machine.take_cell_changed() {
             self.cells.push((entry.index, self.machine.cell()));
         }
+        if self.machine.adopt_copy(&self.events)? {
+            self.start_over();
+            tracing::info!(revision = self.machine.state().revision.0, "took over a copy of etcd");
+        }
         Ok(())
     }
 
@@ -279,6 +283,11 @@ impl Applier {
             let mut facts = output.facts;
             self.shared.note_auth(&facts);
             facts.append(&mut self.facts);
+            {
+                let mut lessor = self.shared.lessor.lock();
+                output.leases.into_iter().for_each(|change| lessor.apply(change));
+            }
+            self.shared.note_mirror(&self.machine);
             self.shared.shown.store(state.applied.0, Ordering::Release);
             match &self.tail {
                 Some(tail) => tail.publish(vec![Arc::new(Frame {
@@ -293,10 +302,6 @@ impl Applier {
                     self.facts = facts.into_iter().filter(|fact| matches!(fact, Fact::Leader(..))).collect();
                     self.make_tail();
                 }
-            }
-            {
-                let mut lessor = self.shared.lessor.lock();
-                output.leases.into_iter().for_each(|change| lessor.apply(change));
             }
             if output.compacted {
                 self.shared.fold_wanted.store(true, Ordering::Release);
@@ -333,10 +338,10 @@ impl Applier {
         // Changes applied so far belong to the old state.
         self.finish()?;
         let (own, copied) = (self.machine.state(), staged.state());
-        if copied.applied <= own.applied {
+        if copied.applied <= own.applied || self.events.has_overtaken(&staged) {
             return Ok(Err(InstallError::Behind { own: own.applied, copied: copied.applied }));
         }
-        if self.machine.bootstrapped() && copied.history != own.history {
+        if self.machine.bootstrapped() && copied.history != own.history && !self.machine.leads_to(copied.history) {
             return Ok(Err(InstallError::OtherHistory));
         }
         let index = self.events.replace(staged)?;
@@ -344,21 +349,9 @@ impl Applier {
         self.log.learn_terms(self.machine.terms());
         self.shared.note_level(self.machine.level());
         self.installed = copied.applied;
-        self.shared.shown.store(copied.applied.0, Ordering::Release);
         let cell = self.machine.cell();
         self.peers.set_members(&cell.members);
-        self.shared.lessor.lock().replace(self.machine.lease_times());
-        match &self.tail {
-            Some(tail) => {
-                let mut facts = self.machine.facts();
-                self.shared.note_auth(&facts);
-                facts.extend(self.leader.clone());
-                let terms: Vec<_> = self.machine.terms().iter().collect();
-                tail.restart_knowing(cursor(copied), &facts, &terms);
-            }
-            None => self.make_tail(),
-        }
-        self.shared.fold_wanted.store(true, Ordering::Release);
+        self.start_over();
         self.shared.bootstrapped.store(self.machine.bootstrapped(), Ordering::Release);
         let install = Install { index: copied.applied.0, term: copied.applied_term.0, cell };
         self.shared.inbox.lock().install = Some(install);
@@ -367,6 +360,25 @@ impl Applier {
         self.shared.wake();
         tracing::info!(position = copied.applied.0, revision = copied.revision.0, "took over a copied state");
         Ok(Ok(()))
+    }
+
+    /// Restarts the lease timers and the tail from a machine that was just opened on a new store.
+    fn start_over(&mut self) {
+        let state = self.machine.state();
+        self.shared.lessor.lock().replace(self.machine.lease_times());
+        self.shared.note_mirror(&self.machine);
+        self.shared.shown.store(state.applied.0, Ordering::Release);
+        match &self.tail {
+            Some(tail) => {
+                let mut facts = self.machine.facts();
+                self.shared.note_auth(&facts);
+                facts.extend(self.leader.clone());
+                let terms: Vec<_> = self.machine.terms().iter().collect();
+                tail.restart_knowing(cursor(state), &facts, &terms);
+            }
+            None => self.make_tail(),
+        }
+        self.shared.fold_wanted.store(true, Ordering::Release);
     }
 
     /// Responds to the physical compactions whose background cleanup (folding) is done. Later compactions may still be

@@ -79,6 +79,8 @@ pub(crate) struct Lessor {
     tick_ms: u64,
     /// Whether this member is the leader, and so decides when leases expire.
     primary: bool,
+    /// Whether an etcd decides when leases expire, because the cell mirrors it.
+    is_resting: bool,
 }
 
 impl Lessor {
@@ -93,6 +95,7 @@ impl Lessor {
             now: 0,
             tick_ms: tick_ms.max(1),
             primary: false,
+            is_resting: false,
         }
     }
 
@@ -123,7 +126,10 @@ impl Lessor {
     /// Replaces all leases after a state is loaded or installed. Each item is an ID, a TTL and the seconds left at the
     /// last checkpoint. Pending keepalives are kept.
     pub(crate) fn replace(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
-        self.demote();
+        // A mirror's leader stays in office when it takes over a copy of its source.
+        if !self.is_resting {
+            self.demote();
+        }
         self.leases.clear();
         self.by_expiry.clear();
         self.by_checkpoint.clear();
@@ -158,6 +164,14 @@ impl Lessor {
         }
     }
 
+    /// Stops or resumes expiries and checkpoints. Resuming restarts the timers as an election does, because renewals
+    /// went elsewhere meanwhile.
+    pub(crate) fn set_resting(&mut self, is_resting: bool, election_ticks: u64) {
+        if std::mem::replace(&mut self.is_resting, is_resting) && !is_resting && self.primary {
+            self.promote(election_ticks);
+        }
+    }
+
     /// Advances the timers by one tick.
     pub(crate) fn tick(&mut self) {
         self.now += 1;
@@ -167,7 +181,7 @@ impl Lessor {
     /// returned again if it still exists after `retry_ticks`.
     pub(crate) fn take_expired(&mut self, retry_ticks: u64) -> Vec<i64> {
         let mut expired = Vec::new();
-        if !self.primary {
+        if !self.primary || self.is_resting {
             return expired;
         }
         for (expiry, _, id) in &self.by_expiry {
@@ -190,7 +204,7 @@ impl Lessor {
     /// checkpoint.
     pub(crate) fn take_checkpoints(&mut self) -> Vec<(LeaseId, i64)> {
         let mut due = Vec::new();
-        while due.len() < CHECKPOINT_MAX {
+        while due.len() < CHECKPOINT_MAX && !self.is_resting {
             let Some((_, id)) = self.by_checkpoint.first().copied().filter(|(at, _)| *at <= self.now) else { break };
             let left = self.left(self.leases[&id].expiry, u64::div_ceil);
             let lease = self.leases.get_mut(&id).expect("each scheduled lease is known");

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tailwater_api::write::{RaiseLevel, command::Command};
 
 use super::driver::Driver;
-use crate::FORMAT_LEVEL;
+use crate::machine::USUAL_LEVEL;
 
 /// How many election timeouts the leader waits before it raises the level.
 const STEADY_TIMEOUTS: u64 = 5;
@@ -18,7 +18,7 @@ impl Driver {
     /// Proposes the next level if it is due. Called once per tick, and when this member starts serving as leader.
     pub(super) fn raise_level(&mut self) {
         let next = self.shared.level.load(Ordering::Relaxed) + 1;
-        if next > FORMAT_LEVEL {
+        if next > USUAL_LEVEL {
             return;
         }
         if !self.core.is_whole(|member| self.peers.format_level(member) >= next) {

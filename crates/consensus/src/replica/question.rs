@@ -1,8 +1,9 @@
 //! Questions about the applied state that only the apply thread can answer.
 
 use bytes::Bytes;
+use tailwater_api::mirror::Lease;
 use tailwater_api::write::Caller;
-use tailwater_model::LeaseId;
+use tailwater_model::{LeaseId, Revision};
 use tokio::sync::oneshot;
 
 use crate::machine::Machine;
@@ -12,6 +13,8 @@ use crate::{ApplyError, Right};
 pub(crate) enum Question {
     /// Which keys are attached to a lease.
     LeaseKeys(LeaseId, oneshot::Sender<Option<Vec<Bytes>>>),
+    /// The revision, and all leases at that revision.
+    LeaseTable(oneshot::Sender<(Revision, Vec<Lease>)>),
     /// Whether a client may access the keys of one lease, or of all leases (`None`).
     CheckLease(Caller, Right, Option<LeaseId>, oneshot::Sender<Result<(), ApplyError>>),
 }
@@ -21,6 +24,10 @@ impl Question {
     pub(super) fn answer(self, machine: &Machine) {
         match self {
             Self::LeaseKeys(id, reply) => drop(reply.send(machine.lease_keys(id))),
+            Self::LeaseTable(reply) => {
+                let leases = machine.lease_times().map(|(id, ttl, _)| Lease { id: id.0, ttl }).collect();
+                drop(reply.send((machine.state().revision, leases)));
+            }
             Self::CheckLease(caller, right, lease, reply) => {
                 drop(reply.send(machine.check_lease_caller(&caller, right, lease)));
             }

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use crossbeam::sync::Unparker;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
+use tailwater_api::mirror::Phase;
 use tailwater_model::{Fact, MemberId};
 use tokio::sync::{oneshot, watch};
 
@@ -16,10 +17,10 @@ use super::driver::REMOVED;
 use super::lessor::Lessor;
 use super::progress::Progress;
 use super::question::Question;
-use crate::machine::Cell;
+use crate::machine::{Cell, Machine};
 use crate::past::Heard;
 use crate::turned_away::Misfits;
-use crate::{Applied, ConsensusConfig, ConsensusStatus, ProposeError};
+use crate::{Applied, ConsensusConfig, ConsensusStatus, MirrorView, ProposeError};
 
 /// Maximum number of barriers, and of peer messages, in the inbox.
 pub(crate) const INBOX_ITEMS_MAX: usize = 1 << 17;
@@ -110,6 +111,7 @@ pub(crate) struct Shared {
     pub(crate) misfits: Mutex<Misfits>,
     /// The state copy that this member needs before it can continue.
     pub(crate) catch_up: watch::Sender<Option<CatchUp>>,
+    pub(crate) mirror: watch::Sender<MirrorView>,
     /// Whether a peer has reported that this member was removed.
     pub(crate) told_removed: AtomicBool,
     pub(crate) stopping: AtomicBool,
@@ -141,6 +143,23 @@ impl Shared {
         if before > 0 {
             tracing::info!(level, "the format level was raised");
         }
+    }
+
+    /// Publishes a mirror's state, and lets leases expire only while the cell takes writes.
+    pub(crate) fn note_mirror(&self, machine: &Machine) {
+        let state = machine.mirror();
+        if state.phase() == Phase::None {
+            return;
+        }
+        self.lessor.lock().set_resting(!state.takes_writes(), self.config.election_ticks as u64);
+        self.mirror.send_if_modified(|view| {
+            let has_changed = *view.state != *state;
+            if has_changed {
+                view.state = Arc::new(state.clone());
+            }
+            view.log = machine.state();
+            has_changed || state.involves_etcd()
+        });
     }
 
     /// Removes and returns a proposal's waiter.

@@ -10,11 +10,12 @@
 use std::path::Path;
 
 use rocksdb::WriteBatch;
+use tailwater_api::mvccpb;
 
 use super::engine::{Engine, Family};
 use super::generations::{self, Marker};
 use super::open::open_generation;
-use super::{EventLogConfig, Installed, LogState, StorageError, base, files, format};
+use super::{EventLogConfig, Generation, Installed, LogState, StorageError, base, files, format};
 use crate::{Envelope, Event, EventKind, KeyIndex, LeaseId, Position, Revision, Term};
 
 /// Approximate size of a write batch.
@@ -38,6 +39,13 @@ pub struct RestoredPut<'a> {
     pub version: i64,
     /// The attached lease, or 0 for none.
     pub lease: LeaseId,
+}
+
+impl<'a> From<&'a mvccpb::KeyValue> for RestoredPut<'a> {
+    fn from(kv: &'a mvccpb::KeyValue) -> Self {
+        let (create_revision, lease) = (Revision(kv.create_revision), LeaseId(kv.lease));
+        Self { key: &kv.key, value: &kv.value, create_revision, version: kv.version, lease }
+    }
 }
 
 /// Builds a store from restored events.
@@ -65,7 +73,12 @@ impl Founder {
             memtable_bytes: MEMTABLE_BYTES,
             block_cache_bytes: BLOCK_CACHE_BYTES,
         };
-        files::check_format(path)?;
+        Self::in_directory(config, fold_point)
+    }
+
+    /// Like [`Founder::new`], in a directory that may exist but holds no store.
+    pub(super) fn in_directory(config: EventLogConfig, fold_point: Revision) -> Result<Self, StorageError> {
+        files::check_format(&config.path)?;
         let engine = Engine::open(&config)?;
         let last = (Revision(0), 0);
         Ok(Self { engine, config, fold_point, last, index: KeyIndex::default(), batch: WriteBatch::default() })
@@ -97,13 +110,26 @@ impl Founder {
         self.add(&Event::delete(revision, sub, key, self.prev(key, revision)))
     }
 
+    /// Adds an event in the form that etcd's watch delivers.
+    ///
+    /// # Errors
+    /// Same as for [`Founder::put`]. Also fails if the event has no key.
+    pub fn add_etcds(&mut self, sub: u32, event: &mvccpb::Event) -> Result<(), StorageError> {
+        let kv = event.kv.as_ref().ok_or_else(|| StorageError::Inconsistent("an event has no key".into()))?;
+        let revision = Revision(kv.mod_revision);
+        if event.r#type() == mvccpb::event::EventType::Delete {
+            return self.delete(revision, sub, &kv.key);
+        }
+        self.put(revision, sub, &RestoredPut::from(kv))
+    }
+
     /// Adds the apply machine's own key-value pairs and finishes the store. On return, the store is durable and has
     /// passed the startup checks.
     ///
     /// # Errors
     /// Fails if a storage error occurs, or if the revisions don't match the events.
     pub fn finish(
-        mut self,
+        self,
         revision: Revision,
         compacted: Revision,
         state: &[(Vec<u8>, Vec<u8>)],
@@ -116,6 +142,19 @@ impl Founder {
             applied_term: Term(POSITION),
             ..LogState::default()
         };
+        let path = self.config.path.clone();
+        self.complete(numbers, state)?;
+        let installed = Some(Installed { applied: numbers.applied, term: numbers.applied_term });
+        generations::write(&path, &Marker { number: 0, installed })?;
+        Ok(numbers)
+    }
+
+    /// Writes the counters and the apply machine's rows, makes the store durable, and opens it with the startup checks.
+    pub(super) fn complete(
+        mut self,
+        numbers: LogState,
+        state: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<(Generation, KeyIndex), StorageError> {
         for (key, value) in state {
             let key = format::state_key(key);
             let value = format::sealed(&key, value.clone());
@@ -128,16 +167,15 @@ impl Founder {
             self.batch.put_cf(self.engine.family(Family::State), key, format::sealed(key, value));
         }
         self.write()?;
-        let Self { engine, config, .. } = self;
+        let Self { engine, config, index, .. } = self;
+        drop(index);
         engine.flush()?;
         files::write_flushed(&config.path, &numbers)?;
         drop(engine);
-        let (generation, _) = open_generation(&config)?;
+        let (generation, index) = open_generation(&config)?;
         base::check(&generation.engine)?;
         assert_eq!(generation.state(), numbers, "what was written is found");
-        let installed = Some(Installed { applied: numbers.applied, term: numbers.applied_term });
-        generations::write(&config.path, &Marker { number: 0, installed })?;
-        Ok(numbers)
+        Ok((generation, index))
     }
 
     /// Returns the (revision, sub) of the key's newest version below `revision`, if the key was live then.

@@ -145,6 +145,14 @@ pub(super) fn next_number(path: &Path, current: u64) -> Result<u64, StorageError
     Ok(unfinished.or(free).expect("numbers don't run out"))
 }
 
+/// Returns a generation above `current` that no copy uses, not even one that has yet to create its directory.
+pub(super) fn number_above_copies(path: &Path, current: u64) -> Result<u64, StorageError> {
+    let taken = numbers_beside(path)?;
+    let is_ours = |number: &u64| is_disposable(&directory_of(path, *number));
+    let highest = taken.iter().copied().filter(is_ours).fold(current, u64::max);
+    Ok((highest + 1..u64::MAX).filter(|number| !taken.contains(number)).nth(1).expect("numbers don't run out"))
+}
+
 /// Removes the replaced generations that an earlier run left behind. Keeps an unfinished copy.
 pub(super) fn remove_others(path: &Path, current: u64) {
     // A crash during a switch leaves both directories marked.

@@ -137,34 +137,32 @@ impl EventLog {
     /// next startup will find.
     ///
     /// # Panics
-    /// Panics if the copy belongs to another history or would decrease a counter.
+    /// Panics if the copy would decrease a counter. Only a copy of another history may have lower revisions.
     pub fn replace(&self, staged: Staged) -> Result<KeyIndex, StorageError> {
         let Staged { generation, index, number, claim } = staged;
         let (before, after) = (self.state(), generation.state());
+        let is_later = after.revision >= before.revision && after.compacted >= before.compacted;
         assert!(
-            before.history == after.history || before.history.0 == 0,
-            "a copy of history {:x} replaces {:x}",
-            after.history.0,
-            before.history.0
-        );
-        assert!(
-            after.revision >= before.revision && after.compacted >= before.compacted && after.applied >= before.applied,
+            after.applied >= before.applied && (is_later || after.history != before.history),
             "a number goes back: {before:?} then {after:?}"
         );
-        let mut marker = self.home.marker.lock();
-        assert!(number > marker.number, "a copy is newer than the generation that it replaces");
+        let installed = Some(Installed { applied: after.applied, term: after.applied_term });
+        self.switch(&mut self.home.marker.lock(), Marker { number, installed }, generation)?;
+        drop(claim);
+        Ok(index)
+    }
+
+    /// Durably makes `generation`, which `next` names, the current one.
+    pub(super) fn switch(&self, marker: &mut Marker, next: Marker, generation: Generation) -> Result<(), StorageError> {
+        assert!(next.number > marker.number, "a generation is newer than the one that it replaces");
         let replaced = self.current().path().to_owned();
         generations::mark_disposable(&replaced).map_err(|error| files::failed(&replaced, &error))?;
-        let installed = Installed { applied: after.applied, term: after.applied_term };
-        let next = Marker { number, installed: Some(installed) };
         generations::write(&self.home.config.path, &next)?;
         *marker = next;
         generations::unmark(generation.path());
         let old = self.current.swap(Arc::new(generation));
         old.directory.is_replaced.store(true, Ordering::Release);
-        drop(marker);
-        drop(claim);
-        Ok(index)
+        Ok(())
     }
 
     /// Returns the position at which a copy was installed, until [`EventLog::installed_settled`] is called. The raft
@@ -398,6 +396,10 @@ impl Staged {
     #[must_use]
     pub fn state(&self) -> LogState {
         self.generation.state()
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.number
     }
 }
 

@@ -71,7 +71,7 @@ mod tests {
         let names: Vec<_> = root.iter().map(|path| path.rsplit('/').next().expect("it has a name")).collect();
         let expected = "Compact MemberRemove MemberPromote Defragment Hash HashKV Snapshot MoveLeader Downgrade AuthEnable \
                         AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
-                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission";
+                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move";
         assert_eq!(names.join(" "), expected);
     }
 }

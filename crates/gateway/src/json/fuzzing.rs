@@ -5,14 +5,13 @@ use futures_util::FutureExt as _;
 
 use super::messages::Codec;
 use super::split::Splitter;
-use crate::methods::METHODS;
 
 /// Maximum size of a value in a fuzzed stream.
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
-/// The paths of all methods, in table order.
+/// The paths of etcd's methods, in table order.
 pub fn methods() -> impl Iterator<Item = &'static str> {
-    METHODS.iter().map(|&(path, _)| path)
+    crate::methods::of_etcd()
 }
 
 /// Converts a JSON request for the method at `path` to protobuf. Returns `None` if it is invalid.

@@ -11,21 +11,21 @@ use tailwater_consensus::LimitError;
 use super::shapes::Shapes;
 use super::strict;
 use super::writer::{Malformed, Room, Turn, Writer};
-use crate::methods::METHODS;
+use crate::methods;
 use crate::status::Fault;
 
 /// The message types of all methods.
 static TYPES: LazyLock<Types> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it");
     let mut answers = Shapes::default();
-    let mut codec = |path: &'static str| {
+    let codec = |path: &'static str| {
         let (service, name) = path[1..].split_once('/').expect("a path names service and method");
         let service = pool.get_service_by_name(service).expect("every service is in the descriptors");
         let method = service.methods().find(|method| method.name() == name);
         let method = method.expect("every method is in the descriptors");
         (path, Codec { request: method.input(), answer: answers.add(&method.output()) })
     };
-    let codecs = METHODS.iter().map(|&(path, _)| codec(path)).collect();
+    let codecs = methods::of_etcd().map(codec).collect();
     Types { codecs, answers }
 });
 
@@ -44,7 +44,7 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    /// Returns the codec for one of [`METHODS`].
+    /// Returns the codec for one of [`methods::of_etcd`].
     pub(super) fn of(path: &str) -> Self {
         TYPES.codecs[path].clone()
     }

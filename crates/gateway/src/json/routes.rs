@@ -74,13 +74,12 @@ pub(super) fn find(path: &str) -> Option<(&'static str, Kind)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::methods::METHODS;
 
     #[test]
     fn every_method_has_a_path_unless_etcd_omits_it() {
-        for (method, _) in METHODS {
-            let has_path = ROUTES.iter().any(|(_, routed)| routed == method);
-            let left_out = method.starts_with("/grpc.health") || *method == "/etcdserverpb.KV/RangeStream";
+        for method in methods::of_etcd() {
+            let has_path = ROUTES.iter().any(|(_, routed)| *routed == method);
+            let left_out = method.starts_with("/grpc.health") || method == "/etcdserverpb.KV/RangeStream";
             assert_ne!(has_path, left_out, "{method}");
         }
         assert_eq!(find("/v3beta/kv/put"), find("/v3/kv/put"));

@@ -1,17 +1,17 @@
 //! Builds the initial store of a new cluster from a snapshot, or from the database in an etcd data directory.
 //!
-//! The file is read twice. The first pass finds the last gap in its history. etcd leaves gaps at and below the
-//! compacted revision, and where a restore has bumped the revision. The history after the last gap is complete and
+//! The file is read twice. The first pass finds the last gap in its history. The history after that gap is complete and
 //! becomes the store's log. The keys that were live where that log starts go into the `base` column family.
 
 use std::path::Path;
 
 use prost::Message as _;
 use sha2::{Digest, Sha256};
+use tailwater_api::mvccpb;
 use tailwater_consensus::{RestoredState, StoredLease};
 use tailwater_eventlog::{Founder, LogState, RestoredPut};
 use tailwater_model::{Alarm, AlarmKind, AuthFacts, LeaseId, MemberId, Revision, StorageError};
-use tailwater_snapshot::{Auth, Change, Facts, ReadAt, RowRevision, SnapshotError, SnapshotReader};
+use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Shape, SnapshotError, SnapshotReader};
 
 /// Options for a restore.
 #[derive(Clone, Copy, Debug)]
@@ -66,60 +66,82 @@ pub enum RestoreError {
 /// # Errors
 /// See [`RestoreError`]. After an error, the partly written store is unusable.
 pub fn restore<R: ReadAt>(reader: &SnapshotReader<R>, restoring: &Restoring<'_>) -> Result<Restored, RestoreError> {
-    let facts = reader.facts()?;
-    let shape = Shape::of(reader, &facts)?;
-    let revision = match i64::try_from(restoring.bump_revision).ok().and_then(|by| shape.revision.checked_add(by)) {
-        // Leave room for the revisions of future writes.
-        Some(revision) if revision < i64::MAX >> 1 => revision,
-        _ => return Err(RestoreError::Bump { revision: shape.revision, by: restoring.bump_revision }),
-    };
-    let is_raised = restoring.bump_revision > 0;
-    let (compacted, fold_point) = if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
-    let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
-    let mut digest = Sha256::new();
-    digest.update(restoring.bump_revision.to_be_bytes());
-    let rows = copy_history(reader, &mut founder, &mut digest)?;
-    let state = state(reader, &facts, digest)?;
-    let numbers = founder.finish(Revision(revision), Revision(compacted), &state.to_rows()?)?;
-    let cut = (!is_raised && shape.compacted > facts.compacted().unwrap_or(0)).then_some(numbers.compacted);
-    Ok(Restored { numbers, rows, leases: state.leases.len() as u64, cut })
+    Restoration::begin(reader, restoring)?.finish()
 }
 
-/// The result of the first pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Shape {
-    /// The newest revision.
-    revision: i64,
-    compacted: i64,
-    /// The history above this revision is complete: no revision or event is missing.
-    fold_point: i64,
+/// A restore that has read its file, and can still take the changes that came after the snapshot.
+pub struct Restoration {
+    founder: Founder,
+    state: RestoredState,
+    revision: Revision,
+    compacted: Revision,
+    rows: u64,
+    is_cut: bool,
 }
 
-impl Shape {
-    fn of<R: ReadAt>(reader: &SnapshotReader<R>, facts: &Facts) -> Result<Self, RestoreError> {
-        let compacted = facts.compacted().unwrap_or(0).max(0);
-        // Revision 1 never has a record, so its absence is not a gap.
-        let mut last = RowRevision { main: 1, sub: 0 };
-        let mut whole_above = 0;
-        let mut history = reader.history()?;
-        while let Some((at, change)) = history.next()? {
-            let is_next = at == RowRevision { main: last.main, sub: last.sub + 1 }
-                || at == RowRevision { main: last.main + 1, sub: 0 };
-            if change == Change::Bump {
-                whole_above = at.main;
-            } else if !is_next {
-                whole_above = if at.sub == 0 { at.main - 1 } else { at.main };
+impl Restoration {
+    /// Copies the file's contents into a new store. Doesn't verify the file's trailer.
+    ///
+    /// # Errors
+    /// See [`restore`].
+    pub fn begin<R: ReadAt>(reader: &SnapshotReader<R>, restoring: &Restoring<'_>) -> Result<Self, RestoreError> {
+        let facts = reader.facts()?;
+        let shape = Shape::of(reader, &facts)?;
+        let revision = match i64::try_from(restoring.bump_revision).ok().and_then(|by| shape.revision.checked_add(by)) {
+            // Leave room for the revisions of future writes.
+            Some(revision) if revision < i64::MAX >> 1 => revision,
+            _ => return Err(RestoreError::Bump { revision: shape.revision, by: restoring.bump_revision }),
+        };
+        let is_raised = restoring.bump_revision > 0;
+        let (compacted, fold_point) =
+            if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
+        let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
+        let mut digest = Sha256::new();
+        digest.update(restoring.bump_revision.to_be_bytes());
+        let rows = copy_history(reader, &mut founder, &mut digest)?;
+        let state = state(reader, &facts, digest)?;
+        let is_cut = !is_raised && shape.compacted > facts.compacted().unwrap_or(0);
+        Ok(Self { founder, state, revision: Revision(revision), compacted: Revision(compacted), rows, is_cut })
+    }
+
+    /// The newest revision so far.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The leases and the auth state that the store will get. A caller that adds records brings the leases up to date.
+    pub fn state(&mut self) -> &mut RestoredState {
+        &mut self.state
+    }
+
+    /// Adds the events of whole revisions, as etcd's watch delivers them. Skips the revisions that are there already.
+    ///
+    /// # Errors
+    /// Fails if a revision is missing, or the store can't be written.
+    pub fn add_records(&mut self, events: &[mvccpb::Event]) -> Result<(), RestoreError> {
+        for record in events.chunk_by(|one, other| one.revision() == other.revision()) {
+            let revision = Revision(record[0].revision());
+            if revision > self.revision {
+                (0..).zip(record).try_for_each(|(sub, event)| self.founder.add_etcds(sub, event))?;
+                self.rows += record.len() as u64;
+                self.revision = revision;
+                // Members with different revisions must not found a cell together.
+                self.state.digest =
+                    Sha256::digest([&self.state.digest[..], &revision.0.to_be_bytes()].concat()).to_vec();
             }
-            last = at;
         }
-        let revision = last.main.max(compacted);
-        if compacted > last.main {
-            // There is no record at or above the compacted revision.
-            whole_above = compacted;
-        }
-        // A watch may start at the compacted revision, so keep its record in the log if it exists.
-        let fold_point = whole_above.max(compacted - 1).max(0);
-        Ok(Self { revision, compacted: compacted.max(whole_above.min(fold_point)), fold_point })
+        Ok(())
+    }
+
+    /// Makes the store durable.
+    ///
+    /// # Errors
+    /// See [`restore`].
+    pub fn finish(self) -> Result<Restored, RestoreError> {
+        let numbers = self.founder.finish(self.revision, self.compacted, &self.state.to_rows()?)?;
+        let cut = self.is_cut.then_some(numbers.compacted);
+        Ok(Restored { numbers, rows: self.rows, leases: self.state.leases.len() as u64, cut })
     }
 }
 
@@ -145,14 +167,7 @@ fn copy_history<R: ReadAt>(
             Change::Put { key_value, encoded } => {
                 digest.update([1]);
                 digest.update(encoded);
-                let put = RestoredPut {
-                    key: &key_value.key,
-                    value: &key_value.value,
-                    create_revision: Revision(key_value.create_revision),
-                    version: key_value.version,
-                    lease: LeaseId(key_value.lease),
-                };
-                founder.put(revision, sub, &put)?;
+                founder.put(revision, sub, &RestoredPut::from(key_value))?;
             }
         }
         rows += 1;

@@ -134,7 +134,6 @@ fn versions_and_help_are_printed() {
     assert_eq!(text.lines().count(), 4);
     let Asked::Print(text) = ask(&["--help"], &[]) else { panic!("not printed") };
     assert!(text.contains("--listen-client-urls"), "{text}");
-    assert!(misspelt(&["grpc-proxy", "start"]).contains("--roles=gateway"));
 }
 
 #[test]

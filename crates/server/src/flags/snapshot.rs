@@ -1,8 +1,12 @@
 //! Flags of `tailwater snapshot`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+
+use super::ConnectFlags;
+use crate::config::duration;
 
 /// `tailwater snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -13,7 +17,7 @@ pub(crate) enum SnapshotCommand {
     /// Summarize a snapshot and check its integrity.
     #[command(args_override_self = true)]
     Status(SnapshotStatusFlags),
-    /// Create a member's data directory from a snapshot or from an etcd data directory.
+    /// Create a member's data directory from a snapshot, an etcd data directory, or a running etcd.
     #[command(args_override_self = true)]
     Restore(Box<RestoreFlags>),
 }
@@ -26,21 +30,8 @@ pub(crate) struct SaveFlags {
     /// Client URLs, separated by commas; the first one that responds is used
     #[arg(long, default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: String,
-    /// CA certificates for verifying the server
-    #[arg(long)]
-    pub(crate) cacert: Option<PathBuf>,
-    /// Client certificate for TLS
-    #[arg(long, requires = "key")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Key of --cert
-    #[arg(long, requires = "cert")]
-    pub(crate) key: Option<PathBuf>,
-    /// User, as NAME:PASSWORD, or as NAME with --password
-    #[arg(long)]
-    pub(crate) user: Option<String>,
-    /// The user's password
-    #[arg(long, requires = "user")]
-    pub(crate) password: Option<String>,
+    #[command(flatten)]
+    pub(crate) connect: ConnectFlags,
 }
 
 /// Flags of `tailwater snapshot status`.
@@ -57,7 +48,14 @@ pub(crate) struct SnapshotStatusFlags {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreFlags {
     /// A snapshot file, an etcd data directory, or the file member/snap/db from such a directory
-    pub(crate) file: PathBuf,
+    #[arg(required_unless_present = "from", conflicts_with_all = ["from", "until_quiet", "ConnectFlags"])]
+    pub(crate) file: Option<PathBuf>,
+    /// Client URLs of a running etcd to copy instead, separated by commas; writes that arrive meanwhile are included
+    #[arg(long, value_name = "URLS", conflicts_with_all = ["bump_revision", "mark_compacted", "skip_hash_check"])]
+    pub(crate) from: Option<String>,
+    /// With --from: keep copying until etcd has had no write for this long, such as 10s
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) until_quiet: Option<Duration>,
     /// Data directory to create [default: NAME.tailwater]
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
@@ -82,4 +80,6 @@ pub(crate) struct RestoreFlags {
     /// Compact all history below the raised revision, so that watchers notice; needed with --bump-revision
     #[arg(long)]
     pub(crate) mark_compacted: bool,
+    #[command(flatten, next_help_heading = "With --from")]
+    pub(crate) connect: ConnectFlags,
 }

@@ -11,16 +11,18 @@ use tailwater_consensus::{Consensus, ProposeError, StartError, WritePlane};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_gateway::{Gateway, Voucher, run_auto_compaction};
-use tailwater_model::{Fact, Member, MemberId, Source as _};
+use tailwater_mirror::Mirror;
+use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::clients::front::Front;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked};
-use crate::node::aside;
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
+use crate::node::{aside, mirroring};
 use crate::peers::address;
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
@@ -89,6 +91,9 @@ pub(crate) struct MemberNode {
     others: String,
     consensus: Consensus,
     source: LocalSource,
+    mirror: Mirror,
+    /// Runs the leader's work if the cell mirrors an etcd, or has moved from one.
+    mirroring: Option<Runtime>,
     /// Routes this member's proposals to the current leader.
     write_plane: Arc<dyn WritePlane>,
     /// The read plane and gateway. `None` if this process serves no clients.
@@ -136,7 +141,8 @@ impl MemberNode {
         if let Some(port) = waiting_port {
             port.close();
         }
-        peer.serve(&consensus, peer_listeners)?;
+        let mirror = mirroring::write_plane(config, identity, &consensus);
+        peer.serve(&consensus, &mirror, peer_listeners)?;
         let watching_others = AbortOnDropHandle::new(host.control.spawn(peer.watch_turned_away(&consensus)));
         let others = others(&data_dir);
         let telling = tell_waiting(&host, &consensus, &peer, &others);
@@ -148,11 +154,12 @@ impl MemberNode {
             source => source.map_err(|error| unstartable(&error))?,
         };
         drop(telling);
+        let mirroring = mirroring::start(config, &consensus, &mirror, &source)?;
         peer.serve_tail(source.clone());
-        let write_plane: Arc<dyn WritePlane> = Arc::new(peer.router(&consensus, config));
+        let write_plane: Arc<dyn WritePlane> = Arc::new(peer.router(&mirror, config));
         let plain = Arc::new(MemberFront::new(config, &consensus, &source));
         let front = Front::new(plain, metrics, config, host.control.handle());
-        front.describe_with(peer.description(&consensus));
+        front.describe_with(peer.description(&consensus, &mirror));
         let read = config.roles.serves_clients().then(|| {
             let _inside = host.clients.enter();
             // Values that no client reads are kept only in the local event log. See docs/design/0010.
@@ -185,6 +192,8 @@ impl MemberNode {
             others,
             consensus,
             source,
+            mirror,
+            mirroring,
             write_plane,
             read,
             front,
@@ -212,7 +221,10 @@ impl MemberNode {
                 }
                 self.host.tell_ready(None);
                 let own = MemberId(self.identity.member_id);
-                let newest = || self.source.tail.end().revision;
+                // A mirror's source compacts by its own settings. Revision 0 is never compacted.
+                let views = self.consensus.mirror();
+                let newest =
+                    || if views.borrow().state.takes_writes() { self.source.tail.end().revision } else { Revision(0) };
                 let mode = self.config.auto_compaction;
                 let compaction = run_auto_compaction(mode, self.write_plane.clone(), own, newest);
                 tokio::join!(
@@ -259,6 +271,7 @@ impl MemberNode {
 
     /// Waits until the state is loaded and there is a leader, then publishes this member's name and client URLs.
     async fn join(&self) -> anyhow::Result<()> {
+        mirroring::await_first_copy(&self.consensus, &self.mirror).await;
         if let Some((fanout, _)) = &self.read {
             fanout.ready().await;
         }
@@ -334,12 +347,14 @@ impl MemberNode {
             gateway.drain();
         }
         self.host.control.block_on(self.hand_over());
-        let Self { consensus, read, peer, host, .. } = self;
+        let Self { consensus, read, peer, host, mirroring, .. } = self;
         host.drain(|| {
             if let Some((fanout, _)) = &read {
                 fanout.stop();
             }
         });
+        // Don't wait for a comparison that reads the whole store.
+        mirroring.into_iter().for_each(Runtime::shutdown_background);
         peer.stop();
         consensus.stop();
         tracing::info!("server stopped");

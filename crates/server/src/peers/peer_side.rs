@@ -7,6 +7,7 @@ use tailwater_consensus::{CatchUp, Consensus, ConsensusStatus, PeerTransport};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, MemberSource};
 use tailwater_gateway::Snapshots;
+use tailwater_mirror::Mirror;
 use tailwater_model::{MemberId, Source};
 use tailwater_transport::{
     CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, PeerPort, Peers, PeersConfig, PortInfo,
@@ -101,15 +102,15 @@ impl PeerSide {
         Arc::new(self.peers.clone())
     }
 
-    /// Starts accepting connections and passing raft messages to `consensus`.
+    /// Starts accepting connections and passing raft messages to `consensus`, and other nodes' requests to `mirror`.
     ///
     /// # Errors
     /// Fails if a listener can't be used.
-    pub(crate) fn serve(&self, consensus: &Consensus, listeners: Vec<Bound>) -> anyhow::Result<()> {
+    pub(crate) fn serve(&self, consensus: &Consensus, mirror: &Mirror, listeners: Vec<Bound>) -> anyhow::Result<()> {
         self.peers.attach(Arc::new(consensus.clone()));
         let write =
-            WriteService::new(Arc::new(consensus.clone()), self.peers.greeter().clone(), WriteServiceConfig::default());
-        let tail = self.tail_service(consensus);
+            WriteService::new(Arc::new(mirror.clone()), self.peers.greeter().clone(), WriteServiceConfig::default());
+        let tail = self.tail_service(consensus, mirror);
         let version = format!("{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}", self.version);
         let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
         let port = PeerPort::new(info)
@@ -137,10 +138,10 @@ impl PeerSide {
         self.served.lock().as_ref().map(|server| server.tail.clone())
     }
 
-    fn tail_service(&self, consensus: &Consensus) -> TailService {
-        let (source, fanout) = (self.source.clone(), self.fanout.clone());
+    fn tail_service(&self, consensus: &Consensus, mirror: &Mirror) -> TailService {
+        let (source, fanout, views) = (self.source.clone(), self.fanout.clone(), consensus.mirror());
         let sources = move || -> Arc<dyn Source> {
-            match source.get() {
+            match source.get().filter(|_| !views.borrow().state.awaits_first_copy()) {
                 Some(source) => Arc::new(MemberSource::new(source.clone(), fanout.get().cloned())),
                 None => Arc::new(NoSource),
             }
@@ -149,7 +150,7 @@ impl PeerSide {
         let log = Some(consensus.event_log());
         let config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
         let service = TailService::new(config, Box::new(sources), log, Box::new(teller));
-        let describer = self.describer(consensus);
+        let describer = self.describer(consensus, mirror);
         service.describe_with(Box::new(move || describer.describe()));
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
         service
@@ -172,11 +173,12 @@ impl PeerSide {
         service.on_question(move |asker| askers.hear(asker))
     }
 
-    fn describer(&self, consensus: &Consensus) -> Describer {
+    fn describer(&self, consensus: &Consensus, mirror: &Mirror) -> Describer {
         Describer {
             announced: self.announced.clone(),
             first_peer_urls: self.first_peer_urls.clone(),
             consensus: consensus.clone(),
+            mirror: mirror.clone(),
             directory: self.peers.directory().clone(),
             source: self.source.clone(),
             fanout: self.fanout.clone(),
@@ -185,16 +187,20 @@ impl PeerSide {
     }
 
     /// Returns a function that describes this member and the nodes that read its tail.
-    pub(crate) fn description(&self, consensus: &Consensus) -> impl Fn() -> Description + Send + Sync + 'static {
-        let describer = self.describer(consensus);
+    pub(crate) fn description(
+        &self,
+        consensus: &Consensus,
+        mirror: &Mirror,
+    ) -> impl Fn() -> Description + Send + Sync + 'static {
+        let describer = self.describer(consensus, mirror);
         let readers = self.served.lock().as_ref().map(|server| server.tail.topology().clone()).unwrap_or_default();
         move || Description { readers: readers.readers(), ..describer.describe() }
     }
 
     /// Creates the router that sends this process's proposals and barriers to the leader.
-    pub(crate) fn router(&self, consensus: &Consensus, config: &Config) -> Router {
+    pub(crate) fn router(&self, mirror: &Mirror, config: &Config) -> Router {
         Router::new(
-            Some(Arc::new(consensus.clone())),
+            Some(Arc::new(mirror.clone())),
             self.peers.greeter().clone(),
             RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) },
             self.runtime.handle().clone(),
@@ -234,6 +240,7 @@ struct Describer {
     announced: NodeDescription,
     first_peer_urls: Vec<String>,
     consensus: Consensus,
+    mirror: Mirror,
     directory: Arc<Directory>,
     source: Arc<OnceLock<LocalSource>>,
     fanout: Arc<OnceLock<Fanout>>,
@@ -249,6 +256,7 @@ impl Describer {
             path: vec![self.announced.id.0],
             ready: source.is_some(),
             format_level: status.format_level,
+            mirror: self.mirror.describe(),
             load: node_load(self.fanout.get()),
             ..self.announced.clone()
         };

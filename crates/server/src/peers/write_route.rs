@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, Reply, Right, WritePlane};
 use tailwater_fanout::Fanout;
@@ -54,6 +55,10 @@ impl WritePlane for TierPlane {
 
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
         self.router.move_leader(to)
+    }
+
+    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
+        self.router.steer_move(request)
     }
 
     /// Returns the state visible on this node. The store size comes from a member, because API servers and their alerts

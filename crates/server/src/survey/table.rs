@@ -42,6 +42,9 @@ pub(crate) fn render(survey: &Survey) -> String {
         &mut out,
         &format!("cluster {}, leader {leader}{elected}, revision {}{level}", survey.cluster_id, survey.revision),
     );
+    if !survey.mirror.is_empty() {
+        put_line(&mut out, &survey.mirror);
+    }
     out.push('\n');
     for away in &survey.turned_away {
         put_away(&mut out, away);

@@ -29,6 +29,7 @@ pub(super) struct Frame<'a> {
     leader: &'a str,
     term: u64,
     revision: i64,
+    mirror: &'a str,
     nodes: Vec<NodeView<'a>>,
     slowest: Vec<StreamView<'a>>,
     /// `None` unless the viewer may see keys.
@@ -101,6 +102,7 @@ impl<'a> Frame<'a> {
             leader: &survey.leader,
             term: survey.term,
             revision: survey.revision,
+            mirror: &survey.mirror,
             nodes: survey.nodes.iter().map(NodeView::new).collect(),
             slowest: slowest.collect(),
             prefixes: with_keys.then(|| survey.prefixes(PREFIXES_SHOWN_MAX)),

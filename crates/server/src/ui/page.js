@@ -101,6 +101,8 @@ function showFacts(frame) {
   text($('revision'), whole.format(frame.revision));
   text($('cluster'), frame.cluster_id || 'not known yet');
   text($('server'), frame.served_by);
+  text($('mirror'), frame.mirror ?? '');
+  $('mirror').hidden = !frame.mirror;
   let alarm = '';
   if (!frame.nodes.length) alarm = 'No node answers. Asking again every second.';
   else if (!frame.leader) alarm = 'No leader: writes and linearizable reads wait for an election.';

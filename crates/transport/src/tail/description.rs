@@ -40,6 +40,8 @@ pub struct NodeDescription {
     pub load: NodeLoad,
     /// The format level that this member has applied, or 0 if not reported.
     pub format_level: u32,
+    /// What this member knows about the etcd that its cell mirrors or has moved from. Empty if there is none.
+    pub mirror: String,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -134,6 +136,7 @@ impl NodeDescription {
             ready: self.ready,
             load: Some(convert_load!(self.load.clone(), wire)),
             format_level: self.format_level,
+            mirror: self.mirror.clone(),
         }
     }
 
@@ -153,6 +156,7 @@ impl NodeDescription {
             ready: node.ready,
             load: convert_load!(node.load.unwrap_or_default(), tailwater_model),
             format_level: node.format_level,
+            mirror: node.mirror,
         }
     }
 }
@@ -259,6 +263,7 @@ mod tests {
                 ..Default::default()
             },
             format_level: 2,
+            mirror: "Following.".into(),
         }
     }
 

@@ -48,6 +48,10 @@ pub(super) fn encode_error(error: &ProposeError) -> pb::Failure {
         ProposeError::LeaderChanged => FailureCode::LeaderChanged,
         ProposeError::Timeout => FailureCode::Timeout,
         ProposeError::Stopped => FailureCode::Stopped,
+        ProposeError::Mirror { code, text } => {
+            (failure.grpc_code, failure.text) = (*code, text.clone());
+            FailureCode::Mirror
+        }
         ProposeError::Storage(error) => storage_failure(error, &mut failure),
     };
     failure.code = code as i32;
@@ -69,6 +73,8 @@ fn refusal_code(refused: &ApplyError) -> FailureCode {
         ApplyError::PeerUrlExists => FailureCode::PeerUrlExists,
         ApplyError::NotLearner => FailureCode::NotLearner,
         ApplyError::TooManyLearners => FailureCode::TooManyLearners,
+        // The command had no effect, so the sender may route it again.
+        ApplyError::WrongPhase => FailureCode::NoLeader,
         ApplyError::Auth(error) => auth_code(*error),
     }
 }
@@ -132,6 +138,7 @@ pub(super) fn decode_failure(failure: pb::Failure) -> Failed {
         FailureCode::BadTransferee => ProposeError::BadTransferee,
         FailureCode::Timeout => ProposeError::Timeout,
         FailureCode::Stopped => ProposeError::Stopped,
+        FailureCode::Mirror => ProposeError::Mirror { code: failure.grpc_code, text: failure.text },
         FailureCode::StorageEngine | FailureCode::StorageRow => StorageError::Engine(failure.text).into(),
         FailureCode::StorageInconsistent => StorageError::Inconsistent(failure.text).into(),
         FailureCode::StorageFormat => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::write_request::Request;
 use tailwater_api::write::write_response::Response;
 use tailwater_api::write::{self as pb};
@@ -226,7 +227,11 @@ impl WritePlane for Router {
     fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
         Box::pin(async move {
             if let Some(replica) = &self.inner.replica {
-                return replica.leases().await;
+                match replica.leases().await {
+                    // Only the leader of a mirror can ask the source.
+                    Err(ProposeError::NoLeader) => {}
+                    answered => return answered,
+                }
             }
             let question = Question {
                 remote: &|| Request::Leases(pb::ListLeases {}),
@@ -248,6 +253,21 @@ impl WritePlane for Router {
                 repeat: Repeat::Never,
                 local: &|replica| replica.move_leader(to),
                 decode: |response| matches!(response, Response::Moved(_)).then_some(()),
+            };
+            self.inner.ask(question).await
+        })
+    }
+
+    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
+        Box::pin(async move {
+            let question = Question {
+                remote: &|| Request::Move(request.clone()),
+                repeat: Repeat::Harmless,
+                local: &|replica| replica.steer_move(request.clone()),
+                decode: |response| match response {
+                    Response::Move(told) => Some(*told),
+                    _ => None,
+                },
             };
             self.inner.ask(question).await
         })

@@ -235,6 +235,7 @@ async fn ask(replica: &dyn WritePlane, request: Option<write_request::Request>) 
         Some(Request::MoveLeader(pb::MoveLeader { to })) => {
             replica.move_leader(MemberId(to)).await.map(|()| Response::Moved(pb::LeaderMoved {}))
         }
+        Some(Request::Move(request)) => replica.steer_move(request).await.map(|told| Response::Move(Box::new(told))),
         None | Some(Request::Propose(pb::Command { command: None, .. })) => return codec::unknown_request(),
     };
     answered.unwrap_or_else(|error| codec::failure(&error))

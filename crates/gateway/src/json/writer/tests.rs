@@ -6,7 +6,7 @@ use tailwater_api::etcdserverpb as pb;
 
 use super::*;
 use crate::json::messages::Codec;
-use crate::methods::METHODS;
+use crate::methods;
 
 /// Builds a message with a random subset of its fields, nested up to `depth` levels.
 fn random(message: &MessageDescriptor, depth: usize, random: &mut StdRng) -> DynamicMessage {
@@ -58,7 +58,7 @@ fn output_matches_the_reference_serializer_for_any_input_split() {
     let pool = DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("descriptors");
     let options = SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(true);
     let mut rng = StdRng::seed_from_u64(7);
-    for (path, _) in METHODS {
+    for path in methods::of_etcd() {
         let (service, name) = path[1..].split_once('/').expect("a path");
         let service = pool.get_service_by_name(service).expect("a service");
         let answer = service.methods().find(|method| method.name() == name).expect("a method").output();

@@ -2,7 +2,7 @@ use tailwater_api::etcdserverpb::AlarmMember;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_consensus::StoredState;
 use tailwater_eventlog::{BackupConfig, EventLog, EventLogConfig};
-use tailwater_snapshot::{Lease, Limits, SnapshotPlanner, SnapshotWriter};
+use tailwater_snapshot::{Lease, Limits, RowRevision, SnapshotPlanner, SnapshotWriter};
 
 use super::*;
 

@@ -1,4 +1,6 @@
-//! `tailwater snapshot restore`: creates a member's data directory from a snapshot.
+//! `tailwater snapshot restore`: creates a member's data directory from a snapshot, or from a running etcd.
+
+mod online;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -7,6 +9,7 @@ use anyhow::{Context as _, bail};
 use tailwater_gateway::{Restored, Restoring, restore};
 use tailwater_snapshot::{Limits, SnapshotReader};
 
+use self::online::Download;
 use crate::config::Config;
 use crate::data_dir::{self, DataDir, ETCD_DATABASE};
 use crate::flags::{RestoreFlags, serve_flags};
@@ -24,25 +27,23 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     }
     let config = config(flags)?;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
-    let (path, is_snapshot) = database(&flags.file);
-    let named = || path.display().to_string();
-    let file = File::open(&path).with_context(named)?;
-    // A running etcd locks its database and keeps writing to it. If the file system has no locks, etcd can't be running
-    // on it.
-    if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
-        bail!("{} is used by another process: stop that etcd first, or take a snapshot of it", path.display());
-    }
-    let reader = SnapshotReader::open(file, Limits::default()).with_context(named)?;
-    if is_snapshot && !flags.skip_hash_check {
-        reader.verify_trailer().with_context(|| {
-            format!("{}; use --skip-hash-check for a database that was copied from a data directory", path.display())
-        })?;
-    }
-    reader.bolt().check().with_context(named)?;
-    tracing::info!(path = %path.display(), data_dir = %config.data_dir.display(), "restoring snapshot");
     let restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: flags.bump_revision };
-    let fill = || restore(&reader, &restoring).with_context(named);
-    let Restored { numbers, rows, leases, cut } = DataDir::found(&config.data_dir, founding, fill)?;
+    let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
+        (Some(file), _) => {
+            let (reader, name) = open(file, flags.skip_hash_check)?;
+            tracing::info!(path = name, data_dir = %config.data_dir.display(), "restoring snapshot");
+            DataDir::found(&config.data_dir, founding, || restore(&reader, &restoring).context(name))?
+        }
+        (None, _) if founding.members.len() > 1 => bail!(
+            "--from makes a cluster of one member, because each copy ends at another revision; add the others with \
+             `member add` afterwards, or found all of them with `tailwater serve --follow-etcd`"
+        ),
+        (None, endpoints) => {
+            let download = Download::begin(endpoints.as_deref().unwrap_or_default(), &flags.connect, &config.data_dir)?;
+            tracing::info!(data_dir = %config.data_dir.display(), "restoring snapshot");
+            DataDir::found(&config.data_dir, founding, || download.restore(&restoring, flags.until_quiet))?
+        }
+    };
     if let Some(cut) = cut {
         tracing::warn!(revision = cut.0, "the history has a hole below this revision, and is compacted there");
     }
@@ -55,6 +56,26 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         "restored snapshot"
     );
     Ok(())
+}
+
+/// Opens and checks the file to restore. Also returns its name, for messages.
+fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<File>, String)> {
+    let (path, is_snapshot) = database(path);
+    let named = || path.display().to_string();
+    let file = File::open(&path).with_context(named)?;
+    // A running etcd locks its database and keeps writing to it. If the file system has no locks, etcd can't be running
+    // on it.
+    if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        bail!("{} is used by another process: stop that etcd first, or take a snapshot of it", path.display());
+    }
+    let reader = SnapshotReader::open(file, Limits::default()).with_context(named)?;
+    if is_snapshot && !skips_hash_check {
+        reader.verify_trailer().with_context(|| {
+            format!("{}; use --skip-hash-check for a database that was copied from a data directory", path.display())
+        })?;
+    }
+    reader.bolt().check().with_context(named)?;
+    Ok((reader, named()))
 }
 
 /// Validates the flags in the same way as `tailwater serve`.

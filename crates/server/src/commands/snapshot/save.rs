@@ -1,11 +1,9 @@
 //! `tailwater snapshot save`: streams `Maintenance.Snapshot` into a file.
 
-use anyhow::bail;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::auth_client::AuthClient;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tailwater_ctl::without_controls;
-use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
 use tailwater_transport::{LinkConfig, connect};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -32,22 +30,14 @@ pub(super) fn run(flags: &SaveFlags) -> anyhow::Result<()> {
 
 /// Opens a snapshot stream on the first endpoint that accepts the request.
 async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::SnapshotResponse>> {
-    let is_secure = flags.cacert.is_some() || flags.cert.is_some();
-    let tls = TlsConfig {
-        trusted_ca_file: flags.cacert.clone(),
-        client_cert_file: flags.cert.clone(),
-        client_key_file: flags.key.clone(),
-        ..TlsConfig::default()
-    };
-    let link = LinkConfig::for_client_urls(ClientTls::new(tls));
+    let (link, login) = (LinkConfig::for_client_urls(flags.connect.tls()), flags.connect.login()?);
     let mut failed = anyhow::anyhow!("--endpoints is empty");
-    for endpoint in flags.endpoints.split(',').map(str::trim) {
-        let url = with_scheme(endpoint, is_secure);
+    for url in flags.connect.urls(&flags.endpoints) {
         let opened = async {
             let channel = connect(&url, &link).await?;
             let mut request = tonic::Request::new(pb::SnapshotRequest::default());
-            if let Some(user) = &flags.user {
-                request.metadata_mut().insert("token", log_in(channel.clone(), user, flags.password.as_deref()).await?);
+            if let Some(login) = &login {
+                request.metadata_mut().insert("token", log_in(channel.clone(), login.clone()).await?);
             }
             let answer = MaintenanceClient::new(channel).snapshot(request).await;
             answer.map(tonic::Response::into_inner).map_err(|status| refused(&status))
@@ -60,14 +50,8 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::Snapshot
     Err(failed)
 }
 
-/// Logs in and returns the token. `user` may have the form `NAME:PASSWORD`.
-async fn log_in(channel: Channel, user: &str, password: Option<&str>) -> anyhow::Result<MetadataValue<Ascii>> {
-    let (name, password) = match (user.split_once(':'), password) {
-        (_, Some(password)) => (user, password),
-        (Some((name, password)), None) => (name, password),
-        (None, None) => bail!("--user {user:?} needs a password: --user={user}:PASSWORD, or --password"),
-    };
-    let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+/// Logs in and returns the token.
+async fn log_in(channel: Channel, request: pb::AuthenticateRequest) -> anyhow::Result<MetadataValue<Ascii>> {
     let answer = AuthClient::new(channel).authenticate(request).await.map_err(|status| refused(&status))?;
     Ok(answer.into_inner().token.parse()?)
 }

@@ -96,6 +96,7 @@ fn errors() -> Vec<ProposeError> {
         ProposeError::NoLeader,
         ProposeError::NotEnoughStarted,
         ProposeError::UnhealthyCluster,
+        ProposeError::Mirror { code: 3, text: "as etcd said".into() },
         ProposeError::LearnerNotReady,
         ProposeError::BadTransferee,
         ProposeError::LeaderChanged,

@@ -1,0 +1,38 @@
+//! Small questions about generated messages that several crates ask.
+
+use crate::mirror::{Phase, State};
+use crate::mvccpb::Event;
+
+impl Event {
+    /// The revision of the change; 0 if the event is malformed.
+    #[must_use]
+    pub fn revision(&self) -> i64 {
+        self.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+    }
+}
+
+impl State {
+    /// Whether the cell applies its clients' writes itself.
+    #[must_use]
+    pub fn takes_writes(&self) -> bool {
+        matches!(self.phase(), Phase::None | Phase::Moved | Phase::Finished)
+    }
+
+    /// Whether the cell repeats its source's revisions.
+    #[must_use]
+    pub fn follows(&self) -> bool {
+        matches!(self.phase(), Phase::Following | Phase::Closing)
+    }
+
+    /// Whether an etcd may still take over from the cell, or the cell from an etcd.
+    #[must_use]
+    pub fn involves_etcd(&self) -> bool {
+        !matches!(self.phase(), Phase::None | Phase::Finished)
+    }
+
+    /// Whether the cell is a mirror that has no data yet. Nobody may take its empty store for the source's.
+    #[must_use]
+    pub fn awaits_first_copy(&self) -> bool {
+        self.phase() == Phase::Copying && self.source_cluster_id == 0
+    }
+}

@@ -1,0 +1,46 @@
+//! What the leader of a mirror needs from its replica.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tailwater_api::mirror::{Lease, State};
+use tailwater_eventlog::LogState;
+use tailwater_model::Revision;
+use tokio::sync::watch;
+
+use super::Consensus;
+use crate::ProposeError;
+use crate::replica::question::Question;
+
+/// The mirror's state on this member.
+#[derive(Clone, Debug, Default)]
+pub struct MirrorView {
+    /// The replicated state. Its phase is NONE in an ordinary cell, and before the cell is founded.
+    pub state: Arc<State>,
+    /// The store's counters at the same position. They aren't updated in the phases NONE and FINISHED.
+    pub log: LogState,
+}
+
+impl Consensus {
+    /// Returns a channel with the mirror's state. It changes before a command's answer leaves, and before a barrier
+    /// that covers the command passes.
+    #[must_use]
+    pub fn mirror(&self) -> watch::Receiver<MirrorView> {
+        self.shared.mirror.subscribe()
+    }
+
+    /// Whether this member has applied the entry that founded its cell. Until then it can't tell if the cell is a
+    /// mirror.
+    #[must_use]
+    pub fn is_founded(&self) -> bool {
+        self.shared.bootstrapped.load(Ordering::Acquire)
+    }
+
+    /// Returns this member's revision, and the leases that exist at that revision.
+    ///
+    /// # Errors
+    /// Fails with `TooManyRequests` if the queue is full, or `Stopped` if this member is stopping.
+    pub async fn lease_table(&self) -> Result<(Revision, Vec<Lease>), ProposeError> {
+        self.ask_apply(Question::LeaseTable).await
+    }
+}

@@ -1,0 +1,106 @@
+//! Compares an etcd's data with this member's.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::{etcdserverpb as pb, mvccpb};
+use tailwater_model::{Event, History as _, HistoryError, HistoryPoint, KeyRange, Revision, StateQuery};
+
+use crate::etcd::LONG_TIMEOUT;
+use crate::etcd::watch::{BATCH_BYTES_MAX, Watch};
+use crate::mirror::Shared;
+use crate::trouble::blocking;
+use crate::{Etcd, Trouble};
+
+/// Maximum number of keys in one page of a comparison.
+const PAGE_KEYS_MAX: usize = 2000;
+
+impl Shared {
+    /// Reads whole records from revision `from` on. Stops at `to`, or after about [`BATCH_BYTES_MAX`].
+    pub(crate) fn records(&self, from: i64, to: i64) -> Result<Vec<Arc<Event>>, HistoryError> {
+        let (mut next, mut to) = (Some(HistoryPoint { revision: Revision(from), sub: 0 }), Revision(to));
+        let mut events = Vec::new();
+        while let Some(point) = next {
+            let chunk = self.history().read(&[], point, to, false, BATCH_BYTES_MAX)?;
+            events.extend(chunk.events.into_iter().map(|read| read.event));
+            // Only continue to complete the last record.
+            next = chunk.next.filter(|next| next.sub > 0);
+            to = next.map_or(to, |next| next.revision);
+        }
+        Ok(events)
+    }
+
+    /// Checks that `etcd` has the same record as we do at `revision`, which both have reached. Returns a watch that
+    /// starts with that record, or `None` if we don't have the record. Revision 1 never has one, and a restored store
+    /// may lack the record at its compacted revision.
+    pub(crate) async fn compare_record(&self, etcd: &Etcd, revision: i64) -> Result<Option<Watch>, Trouble> {
+        let ours = self.records(revision, revision)?;
+        if ours.is_empty() {
+            return Ok(None);
+        }
+        let decoded = ours.iter().filter_map(|event| mvccpb::Event::decode(event.bytes().clone()).ok());
+        let ours: BTreeSet<Vec<u8>> = decoded.map(|event| event.encode_to_vec()).collect();
+        let mut watch = etcd.watch(revision).await?;
+        let theirs = tokio::time::timeout(self.config.request_timeout, watch.first()).await;
+        // A compaction at this revision removes the events that the same record supersedes, so theirs may be fewer.
+        if theirs.map_err(|_| Trouble::Hanging)??.all(|event| ours.contains(&event.encode_to_vec())) {
+            return Ok(Some(watch));
+        }
+        Err(Trouble::OtherHistory(format!("its revision {revision} differs from ours")))
+    }
+
+    /// Proves that `etcd` has the same data as we do at `revision`, and says how. Both sides read everything.
+    pub(crate) async fn compare_all(&self, etcd: &Etcd, revision: i64) -> Result<String, Trouble> {
+        let log = self.consensus.event_log();
+        let request = pb::HashKvRequest { revision };
+        let theirs = etcd.call_within::<pb::HashKvResponse>(LONG_TIMEOUT, "/etcdserverpb.Maintenance/HashKV", &request);
+        let ours = blocking(move || log.hash_kv(Some(Revision(revision)))).await?;
+        match (ours, theirs.await) {
+            (Ok(ours), Ok(theirs))
+                if (ours.hash, ours.compacted.0) == (theirs.hash, theirs.compact_revision.max(0)) =>
+            {
+                Ok(format!("keys and history have the hash {} at revision {revision}", ours.hash))
+            }
+            // Hashes also differ if the sides are compacted at different revisions, or while etcd is compacting.
+            _ => Ok(format!("all {} keys are equal at revision {revision}", self.compare_keys(etcd, revision).await?)),
+        }
+    }
+
+    /// Compares the live keys page by page, and returns their number.
+    async fn compare_keys(&self, etcd: &Etcd, revision: i64) -> Result<usize, Trouble> {
+        let (mut after, mut keys) = (None::<Bytes>, 0);
+        loop {
+            let query = StateQuery {
+                range: KeyRange::all(),
+                after: after.clone(),
+                at: Revision(revision),
+                keys_max: PAGE_KEYS_MAX,
+                bytes_max: BATCH_BYTES_MAX,
+                count: false,
+            };
+            let history = self.history().clone();
+            let ours = blocking(move || history.state_at(&query)).await??;
+            // Our page bounds the range, because etcd counts every key of a range whatever the limit.
+            let (key, range_end) = (successor(after.as_ref()), successor(ours.resume_after.as_ref()));
+            let limit = PAGE_KEYS_MAX as i64 + 1;
+            let theirs =
+                etcd.range(&pb::RangeRequest { key, range_end, revision, limit, ..Default::default() }).await?;
+            let decoded = ours.events.iter().map(|event| mvccpb::KeyValue::decode(event.key_value()).ok());
+            if !decoded.eq(theirs.kvs.into_iter().map(Some)) {
+                return Err(Trouble::OtherHistory(format!("its keys differ from ours at revision {revision}")));
+            }
+            keys += ours.events.len();
+            after = ours.resume_after;
+            if after.is_none() {
+                return Ok(keys);
+            }
+        }
+    }
+}
+
+/// Returns the first key after `key`. Without a key it returns a zero byte, which leaves that end of a range open.
+fn successor(key: Option<&Bytes>) -> Bytes {
+    [key.map_or(&[][..], |key| key), b"\0"].concat().into()
+}

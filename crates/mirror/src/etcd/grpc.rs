@@ -1,0 +1,137 @@
+//! Connections to a real etcd.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http::uri::{PathAndQuery, Uri};
+use hyper_util::rt::TokioIo;
+use prost::Message as _;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::grpc::Encoded;
+use tailwater_tls::{ClientTls, Protocol, Target};
+use tonic::client::Grpc;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status};
+
+use super::{CallError, Connection, Dialer, Responses, decode};
+
+/// etcd disconnects clients that ping more often than every 5 s.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// Bytes that etcd may send on a stream before we read them. A watch that runs out of room costs etcd extra work.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+/// Connects over TCP or a Unix socket, with TLS if the URL asks for it.
+#[derive(Clone)]
+pub struct GrpcDialer {
+    tls: ClientTls,
+    login: Option<pb::AuthenticateRequest>,
+}
+
+#[derive(Clone)]
+struct GrpcConnection {
+    channel: Channel,
+    token: Option<MetadataValue<Ascii>>,
+}
+
+/// The error of every attempt to reopen a connection.
+#[derive(Debug, thiserror::Error)]
+#[error("the connection has ended")]
+struct Ended;
+
+impl GrpcDialer {
+    /// Creates a dialer that doesn't log in.
+    #[must_use]
+    pub fn new(tls: ClientTls) -> Self {
+        Self { tls, login: None }
+    }
+
+    /// Logs in on each connection.
+    #[must_use]
+    pub fn with_login(self, login: Option<pb::AuthenticateRequest>) -> Self {
+        Self { login, ..self }
+    }
+
+    async fn open(self, url: String) -> Result<Arc<dyn Connection>, CallError> {
+        let unsent = |error: &dyn Error| CallError::Unsent(root_cause(error));
+        let target = Target::of(&url).ok_or_else(|| CallError::Unsent("this is not a URL".into()))?;
+        let socket = target.dial(Some(&self.tls), Protocol::Http2).await.map_err(|error| unsent(&error))?;
+        // tonic reconnects by itself, so the connector has only this one socket to give.
+        let mut socket = Some(TokioIo::new(socket));
+        let connector = tower::service_fn(move |_: Uri| std::future::ready(socket.take().ok_or(Ended)));
+        let endpoint = Endpoint::from_shared(target.origin())
+            .map_err(|error| unsent(&error))?
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(4 * WINDOW_BYTES);
+        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| unsent(&error))?;
+        let mut connection = GrpcConnection { channel, token: None };
+        if let Some(login) = self.login {
+            let answer = connection.unary("/etcdserverpb.Auth/Authenticate", login.encode_to_vec().into()).await?;
+            let token = decode::<pb::AuthenticateResponse>(answer)?.token;
+            connection.token = Some(token.parse().map_err(|error| unsent(&error))?);
+        }
+        Ok(Arc::new(connection))
+    }
+}
+
+impl Dialer for GrpcDialer {
+    fn dial(&self, url: &str) -> BoxFuture<'static, Result<Arc<dyn Connection>, CallError>> {
+        Box::pin(self.clone().open(url.to_owned()))
+    }
+}
+
+impl GrpcConnection {
+    async fn prepare<T>(self, message: T) -> Result<(Grpc<Channel>, Request<T>), CallError> {
+        let mut grpc = Grpc::new(self.channel).max_decoding_message_size(usize::MAX);
+        grpc.ready().await.map_err(|error| CallError::Unsent(root_cause(&error)))?;
+        let mut request = Request::new(message);
+        if let Some(token) = self.token {
+            request.metadata_mut().insert("token", token);
+        }
+        Ok((grpc, request))
+    }
+}
+
+impl Connection for GrpcConnection {
+    fn unary(&self, path: &'static str, request: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
+        let prepared = self.clone().prepare(request);
+        Box::pin(async move {
+            let (mut grpc, request) = prepared.await?;
+            let answer = grpc.unary(request, PathAndQuery::from_static(path), Encoded).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| call_error(&status))
+        })
+    }
+
+    fn stream(&self, path: &'static str, requests: Vec<Bytes>) -> BoxFuture<'static, Result<Responses, CallError>> {
+        let prepared = self.clone().prepare(stream::iter(requests));
+        Box::pin(async move {
+            let (mut grpc, request) = prepared.await?;
+            let answer = grpc.streaming(request, PathAndQuery::from_static(path), Encoded).await;
+            let responses = answer.map_err(|status| call_error(&status))?.into_inner();
+            Ok(responses.map_err(|status| call_error(&status)).boxed())
+        })
+    }
+}
+
+fn call_error(status: &Status) -> CallError {
+    // Only an error that arose on our side has a cause.
+    match causes(status).skip(1).last() {
+        None => CallError::Status { code: status.code() as i32, text: status.message().to_owned() },
+        Some(cause) if cause.is::<Ended>() => CallError::Unsent(cause.to_string()),
+        Some(cause) => CallError::Unanswered(cause.to_string()),
+    }
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
+/// The outer errors only say that something failed.
+fn root_cause(error: &dyn Error) -> String {
+    error.source().and_then(|source| causes(source).last()).map_or_else(|| error.to_string(), ToString::to_string)
+}

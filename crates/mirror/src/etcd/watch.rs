@@ -1,0 +1,153 @@
+//! One watch of every key, read as whole revisions.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _};
+use prost::Message as _;
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::mvccpb::Event;
+
+use super::{CallError, Etcd, Responses, decode};
+use crate::Trouble;
+
+/// A batch of records ends with the record that reaches this size.
+pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The records of an etcd, from some revision on.
+pub(crate) struct Watch {
+    responses: Responses,
+    /// Received events that weren't taken yet.
+    events: VecDeque<Event>,
+    /// The encoded size of `events`.
+    bytes: usize,
+    /// Whether more events of the newest revision may follow.
+    is_mid_record: bool,
+    /// The error that comes after `events`.
+    end: Option<Trouble>,
+    /// Number of responses so far.
+    pub(crate) received: u64,
+}
+
+impl Etcd {
+    /// Watches every key from revision `from` on.
+    pub(crate) async fn watch(&self, from: i64) -> Result<Watch, CallError> {
+        let all = Bytes::from_static(b"\0");
+        let create = pb::WatchCreateRequest {
+            key: all.clone(),
+            range_end: all,
+            start_revision: from,
+            fragment: true,
+            ..Default::default()
+        };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        Ok(Watch::new(self.open("/etcdserverpb.Watch/Watch", &[request]).await?))
+    }
+}
+
+impl Watch {
+    fn new(responses: Responses) -> Self {
+        Self { responses, events: VecDeque::new(), bytes: 0, is_mid_record: false, end: None, received: 0 }
+    }
+
+    /// Waits for the next record, and returns it with the later ones that have arrived. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Trouble::OtherHistory`] if the etcd has compacted the next revision, or the reason why the stream has ended.
+    pub(crate) async fn next(&mut self) -> Result<Vec<Event>, Trouble> {
+        drop(self.first().await?);
+        while self.end.is_none()
+            && self.bytes < BATCH_BYTES_MAX
+            && let Some(response) = self.responses.next().now_or_never()
+        {
+            self.receive(response);
+        }
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES_MAX && self.has_record() {
+            let revision = self.events[0].revision();
+            while let Some(event) = self.events.pop_front_if(|event| event.revision() == revision) {
+                bytes += event.encoded_len();
+                batch.push(event);
+            }
+        }
+        self.bytes -= bytes;
+        Ok(batch)
+    }
+
+    /// Waits for the next record, and returns its events without taking them. Fails like [`Watch::next`].
+    pub(crate) async fn first(&mut self) -> Result<impl Iterator<Item = &Event>, Trouble> {
+        while !self.has_record() {
+            if let Some(end) = self.end.take() {
+                return Err(end);
+            }
+            let response = self.responses.next().await;
+            self.receive(response);
+        }
+        let revision = self.events[0].revision();
+        Ok(self.events.iter().take_while(move |event| event.revision() == revision))
+    }
+
+    fn has_record(&self) -> bool {
+        let ends = self.events.front().zip(self.events.back());
+        ends.is_some_and(|(first, last)| !self.is_mid_record || first.revision() < last.revision())
+    }
+
+    fn receive(&mut self, response: Option<Result<Bytes, CallError>>) {
+        self.received += 1;
+        let response = response.unwrap_or_else(|| Err(CallError::Unanswered("the watch has ended".into())));
+        match response.and_then(decode::<pb::WatchResponse>) {
+            Err(error) => self.end = Some(error.into()),
+            Ok(response) if response.compact_revision > 0 => {
+                let reason =
+                    format!("it is compacted at revision {}, so changes are missing", response.compact_revision);
+                self.end = Some(Trouble::OtherHistory(reason));
+            }
+            Ok(response) if response.canceled => {
+                let reason = format!("the watch was cancelled: {}", response.cancel_reason);
+                self.end = Some(CallError::Unanswered(reason).into());
+            }
+            Ok(response) if response.events.is_empty() => {}
+            Ok(response) => {
+                self.is_mid_record = response.fragment;
+                self.bytes += response.events.iter().map(Event::encoded_len).sum::<usize>();
+                self.events.extend(response.events);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_api::mvccpb::KeyValue;
+
+    use super::*;
+
+    fn response(revisions: &[i64], fragment: bool) -> pb::WatchResponse {
+        let kv = |mod_revision: &i64| KeyValue { mod_revision: *mod_revision, ..Default::default() };
+        let events = revisions.iter().map(|revision| Event { kv: Some(kv(revision)), ..Default::default() }).collect();
+        pb::WatchResponse { events, fragment, ..Default::default() }
+    }
+
+    fn watch(responses: Vec<pb::WatchResponse>) -> Watch {
+        Watch::new(futures_util::stream::iter(responses).map(|response| Ok(response.encode_to_vec().into())).boxed())
+    }
+
+    async fn next(watch: &mut Watch) -> Vec<i64> {
+        watch.next().await.expect("a record").iter().map(Event::revision).collect()
+    }
+
+    #[tokio::test]
+    async fn a_record_whose_last_fragment_is_missing_is_never_returned() {
+        let mut watch = watch(vec![response(&[], false), response(&[2, 3], true), response(&[3, 4], true)]);
+        assert_eq!(next(&mut watch).await, [2, 3, 3]);
+        assert!(matches!(watch.next().await, Err(Trouble::Call(CallError::Unanswered(_)))));
+    }
+
+    #[tokio::test]
+    async fn records_come_before_the_compaction_that_ends_the_watch() {
+        let compacted = pb::WatchResponse { canceled: true, compact_revision: 9, ..Default::default() };
+        let mut watch = watch(vec![response(&[2], true), response(&[2], false), compacted]);
+        assert_eq!(next(&mut watch).await, [2, 2]);
+        assert!(matches!(watch.next().await, Err(Trouble::OtherHistory(_))));
+    }
+}

@@ -1,0 +1,169 @@
+//! The jobs that operators start with `tailwater move`. The leader runs one at a time, and keeps its report in memory.
+//! If the leader changes, the command asks the new one to run the same job, which starts from the replicated phase.
+
+mod attempt;
+mod plan;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tailwater_api::mirror::{Action, Empty, Job, MoveRequest, Outcome, Phase, Standby, step::Change};
+use tailwater_consensus::ProposeError;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::mirror::Shared;
+use crate::{CallError, Trouble};
+
+/// Minimum time between an abandoned attempt and the next, so that the writes that waited get through.
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(3);
+
+/// The newest job.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    /// The report, and the request until the job has started.
+    newest: Mutex<Option<(Job, Option<MoveRequest>)>>,
+    offered: Notify,
+}
+
+/// Why a job ends early.
+enum Failed {
+    /// An operator must remove these obstacles.
+    Blocked(Vec<String>),
+    /// Another try may succeed.
+    Interrupted(String),
+}
+
+impl<T: Into<Trouble>> From<T> for Failed {
+    fn from(trouble: T) -> Self {
+        match trouble.into() {
+            Trouble::Unsuitable(reason) | Trouble::OtherHistory(reason) => {
+                Self::blocked(format!("The etcd: {reason}."))
+            }
+            trouble => Self::Interrupted(trouble.to_string()),
+        }
+    }
+}
+
+impl Failed {
+    fn blocked(reason: impl Into<String>) -> Self {
+        Self::Blocked(vec![reason.into()])
+    }
+}
+
+impl Jobs {
+    /// Queues the request's job, unless a job is running or this one has run.
+    pub(crate) fn offer(&self, request: MoveRequest) {
+        let mut newest = self.newest.lock();
+        let is_free =
+            newest.as_ref().is_none_or(|(job, _)| job.outcome() != Outcome::Running && job.id != request.job_id);
+        if is_free && request.action() != Action::Show {
+            *newest = Some((Job { id: request.job_id, action: request.action, ..Job::default() }, Some(request)));
+            self.offered.notify_one();
+        }
+    }
+
+    pub(crate) fn newest(&self) -> Option<Job> {
+        self.newest.lock().as_ref().map(|(job, _)| job.clone())
+    }
+
+    /// Drops the job of an earlier leadership. Its operator may be long gone.
+    pub(crate) fn forget(&self) {
+        *self.newest.lock() = None;
+    }
+
+    async fn next(&self) -> MoveRequest {
+        loop {
+            if let Some(request) = self.newest.lock().as_mut().and_then(|(_, request)| request.take()) {
+                return request;
+            }
+            self.offered.notified().await;
+        }
+    }
+
+    /// Adds a sentence to the report.
+    fn say(&self, line: String) {
+        tracing::info!(line, "progress of the move");
+        self.newest.lock().iter_mut().for_each(|(job, _)| job.lines.push(line.clone()));
+    }
+
+    fn end(&self, done: Result<(), Failed>) {
+        let (outcome, reasons) = match done {
+            Ok(()) => (Outcome::Done, Vec::new()),
+            Err(Failed::Blocked(reasons)) => (Outcome::Blocked, reasons),
+            Err(Failed::Interrupted(reason)) => (Outcome::Interrupted, vec![reason]),
+        };
+        if let Some((job, _)) = &mut *self.newest.lock() {
+            (job.outcome, job.reasons) = (outcome as i32, reasons);
+        }
+    }
+}
+
+pub(crate) async fn run(shared: &Shared) -> Infallible {
+    let mut next_attempt = Instant::now();
+    loop {
+        // This is the attempt of an earlier leader, or our own whose last step timed out.
+        abandon(shared).await;
+        let request = shared.jobs.next().await;
+        if matches!(request.action(), Action::Move | Action::Undo) {
+            sleep_until(next_attempt).await;
+        }
+        let attempt = shared.state().attempt;
+        let done = Box::pin(perform(shared, request)).await;
+        if done.is_err() {
+            shared.settle().await;
+            abandon(shared).await;
+            if shared.state().attempt > attempt {
+                next_attempt = Instant::now() + ATTEMPT_PAUSE;
+            }
+        }
+        shared.jobs.end(done);
+    }
+}
+
+/// Ends the attempt that holds writes, if there is one.
+async fn abandon(shared: &Shared) {
+    loop {
+        let state = shared.state();
+        if !matches!(state.phase(), Phase::Closing | Phase::Returning) {
+            return;
+        }
+        match shared.step(&state, Change::Abandon(Empty {})).await {
+            Ok(_) => tracing::warn!(attempt = state.attempt, "abandoned an attempt to change sides"),
+            Err(ProposeError::Refused(_)) => {}
+            Err(_) => sleep(Duration::from_millis(20)).await,
+        }
+        // The poll lifts the fence.
+        shared.session.borrow().iter().for_each(|session| session.poll_now.notify_one());
+    }
+}
+
+async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
+    let (state, action) = (shared.state(), request.action());
+    match (action, state.phase()) {
+        (_, Phase::Copying) => return Err(Failed::blocked("The copy of the etcd is not complete yet.")),
+        (Action::Undo, Phase::Following) => {
+            shared.jobs.say("The etcd takes the writes, so nothing is left to undo.".into());
+            return Ok(());
+        }
+        _ => {}
+    }
+    if !request.standby_urls.is_empty() && request.standby_urls != state.standby_urls {
+        shared.step(&state, Change::Standby(Standby { urls: request.standby_urls })).await?;
+    }
+    match (action, state.phase()) {
+        (Action::Plan, Phase::Following) => plan::for_move(shared).await.map(drop),
+        (Action::Plan, Phase::Moved) => plan::for_return(shared).await,
+        (Action::Move, Phase::Following) => attempt::take_over(shared).await,
+        (Action::Move, Phase::Moved) => attempt::prove_move(shared).await,
+        (Action::Undo, Phase::Moved) => attempt::hand_back(shared).await,
+        (Action::Finish, Phase::Moved) => {
+            shared.step(&state, Change::Finish(Empty {})).await?;
+            shared.jobs.say("Stop the old etcd and the standby for good, and remove --follow-etcd.".into());
+            Ok(())
+        }
+        (Action::Finish, _) => Err(Failed::blocked("The etcd still takes the writes. Run `tailwater move` first.")),
+        _ => Err(CallError::Unsent("the phase has changed".into()).into()),
+    }
+}

@@ -1,0 +1,149 @@
+//! The moments in which writes change sides. Writes wait meanwhile, so an attempt that takes too long is abandoned.
+
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
+use tailwater_api::mirror::{Empty, Open, Phase, State, step::Change};
+use tailwater_model::HistoryError;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Failed;
+use super::plan::{self, PATIENCE};
+use crate::mirror::Shared;
+use crate::report::Side;
+use crate::source::poll;
+use crate::source::session::Session;
+use crate::{Etcd, Trouble, fence, metrics};
+
+/// How long an attempt may hold writes before its last step.
+const ATTEMPT_MAX: Duration = Duration::from_millis(500);
+/// An attempt begins only when the side that takes over is at most this far behind.
+const LAG_MAX: Duration = Duration::from_millis(50);
+
+/// Fences the source, and takes over at its last revision.
+pub(super) async fn take_over(shared: &Shared) -> Result<(), Failed> {
+    let session = plan::for_move(shared).await?;
+    // The plan may have taken minutes. Whatever this finds needn't be asked for while writes wait.
+    poll::once(shared, &session).await?;
+    let deadline = Instant::now() + PATIENCE;
+    while plan::catch_up(shared, &session).await?.1 > LAG_MAX {
+        if Instant::now() >= deadline {
+            return Err(Failed::Interrupted(format!("this cluster stays more than {LAG_MAX:?} behind the etcd")));
+        }
+    }
+    let before = shared.state();
+    let pause = Pause::begin();
+    shared.step(&State { attempt: before.attempt, ..poll::session_state(&session) }, Change::Close(Empty {})).await?;
+    let state = State { attempt: before.attempt + 1, ..(*before).clone() };
+    let open = timeout_at(pause.deadline(), close(shared, &session, &state)).await.map_err(|_| too_slow())??;
+    let revision = open.revision;
+    shared.step(&state, Change::Open(open)).await?;
+    shared.jobs.say(format!("This cluster took over at revision {revision}. Writes waited {} ms.", pause.end()));
+    prove(shared, &session.etcd, revision).await
+}
+
+/// Raises the fence, and returns the source's final state once the cell has its last revision.
+async fn close(shared: &Shared, session: &Session, state: &State) -> Result<Open, Trouble> {
+    let etcd = &session.etcd;
+    etcd.alarm(AlarmAction::Activate, fence::current(state)).await?;
+    // Only a revision that is read after the fence is final.
+    let revision = session.revision().await?;
+    let (_, known) = shared.consensus.lease_table().await?;
+    let compacted = etcd.compacted(shared.view().log.compacted.0, revision);
+    let (leases, compacted) = tokio::try_join!(biased; etcd.leases(&known), compacted)?;
+    shared.until(|view| view.log.revision.0 >= revision).await;
+    Ok(Open { revision, compacted, leases })
+}
+
+/// Reports on a move that an earlier job has made.
+pub(super) async fn prove_move(shared: &Shared) -> Result<(), Failed> {
+    let state = shared.state();
+    shared.jobs.say(format!("This cluster took over at revision {}.", state.moved_at));
+    match Etcd::connect(&*shared.config.dialer, shared.source_urls(&state)).await {
+        Ok(etcd) => prove(shared, &etcd, state.moved_at).await,
+        Err(trouble) => unproved(shared, &trouble),
+    }
+}
+
+/// Compares the data at the last revision. The fenced etcd doesn't change any more, so writes needn't wait for this.
+async fn prove(shared: &Shared, etcd: &Etcd, revision: i64) -> Result<(), Failed> {
+    match shared.compare_all(etcd, revision).await {
+        Ok(proof) => {
+            shared.jobs.say(format!("The data was equal at the move: {proof}."));
+            Ok(())
+        }
+        Err(Trouble::OtherHistory(reason)) => Err(Failed::blocked(format!(
+            "The move is done, but the old etcd is not equal: {reason}. Keep its data, and compare the two."
+        ))),
+        Err(trouble) => unproved(shared, &trouble),
+    }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the move is done, so this is a success")]
+fn unproved(shared: &Shared, trouble: &Trouble) -> Result<(), Failed> {
+    shared.jobs.say(match trouble {
+        Trouble::History(HistoryError::Compacted(_)) => "That revision is compacted, so it can't be compared.".into(),
+        _ => format!("The data at that revision can't be compared now: {trouble}."),
+    });
+    Ok(())
+}
+
+/// Stops the cell's writes, and follows the standby once the feeder has brought it to the last revision.
+pub(super) async fn hand_back(shared: &Shared) -> Result<(), Failed> {
+    plan::for_return(shared).await?;
+    if timeout(PATIENCE, standby_is_close(shared)).await.is_err() {
+        let lag = shared.lag(Side::Standby).map_or("far".to_owned(), |lag| format!("{lag} revisions"));
+        return Err(Failed::Interrupted(format!("the standby is {lag} behind; it needs fewer writes to catch up")));
+    }
+    let before = shared.state();
+    let pause = Pause::begin();
+    shared.step(&before, Change::BeginReturn(Empty {})).await?;
+    let ended = shared.until(|view| view.state.phase() != Phase::Returning);
+    let revision = timeout_at(pause.deadline(), ended).await.map_err(|_| too_slow())?.log.revision;
+    // Writes wait until the new source is checked too.
+    let mut sessions = shared.session.subscribe();
+    timeout(PATIENCE, sessions.wait_for(Option::is_some)).await.map(drop).ok();
+    shared.jobs.say(format!("The standby took over at revision {revision}. Writes waited {} ms.", pause.end()));
+    Ok(())
+}
+
+/// Waits for a moment at which the standby needs at most [`LAG_MAX`] to catch up.
+async fn standby_is_close(shared: &Shared) {
+    let mut fed = shared.fed.subscribe();
+    loop {
+        let (revision, begun) = (shared.revision(), Instant::now());
+        fed.wait_for(|fed| fed.as_ref().is_some_and(|fed| fed.revision >= revision)).await.map(drop).ok();
+        if begun.elapsed() <= LAG_MAX {
+            return;
+        }
+    }
+}
+
+fn too_slow() -> Failed {
+    Failed::Interrupted(format!("the attempt took longer than {ATTEMPT_MAX:?}"))
+}
+
+/// The time for which an attempt holds writes. The metric is set however the attempt ends.
+struct Pause(Instant);
+
+impl Pause {
+    fn begin() -> Self {
+        tracing::info!("holding writes");
+        Self(Instant::now())
+    }
+
+    fn deadline(&self) -> Instant {
+        self.0 + ATTEMPT_MAX
+    }
+
+    /// Returns the milliseconds.
+    fn end(self) -> u128 {
+        self.0.elapsed().as_millis()
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        ::metrics::gauge!(metrics::PAUSE_SECONDS).set(self.0.elapsed());
+    }
+}

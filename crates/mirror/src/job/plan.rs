@@ -1,0 +1,172 @@
+//! The checks before a move or a return. They change nothing, and report what they find.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb::{self as pb, AlarmType};
+use tailwater_api::mirror::Lease;
+use tailwater_model::{AlarmKind, AuthFacts, Fact};
+use tokio::time::{Instant, timeout};
+
+use super::Failed;
+use crate::mirror::Shared;
+use crate::report::Side;
+use crate::source::poll;
+use crate::source::session::Session;
+use crate::standby::Fed;
+use crate::{CallError, Etcd};
+
+/// How long a job waits for a connection to an etcd, or for a follower to catch up.
+pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+/// etcd's default quota. etcd 3.5 doesn't report its own.
+const QUOTA_BYTES_USUAL: i64 = 2 << 30;
+/// Space that must be free in the source. In etcd 3.5, a request that exceeds the quota raises NOSPACE, which replaces
+/// the fence. This is more than the largest request that etcd recommends allowing.
+const ROOM_BYTES_MIN: i64 = 12 << 20;
+/// How long the standby's rate is measured.
+const MEASURED_FOR: Duration = Duration::from_secs(1);
+/// We promise this part of the measured rate. Real writes cost more, and the standby must be able to catch up.
+const PROMISED_PART: u32 = 3;
+
+/// Checks that the cell can take over from the source, and returns the session that was checked.
+pub(super) async fn for_move(shared: &Shared) -> Result<Arc<Session>, Failed> {
+    let say = |line| shared.jobs.say(line);
+    let mut sessions = shared.session.subscribe();
+    let session =
+        timeout(PATIENCE, sessions.wait_for(Option::is_some)).await.ok().and_then(|found| found.ok()?.clone());
+    let session = session.ok_or_else(|| problem(shared, Side::Source))?;
+    let etcd = &session.etcd;
+    poll::once(shared, &session).await?;
+    let (status, (_, leases)) = (etcd.status().await?, shared.consensus.lease_table().await?);
+    let (version, size) = (status.version.escape_debug(), mebibytes(status.db_size));
+    say(format!("The source is etcd {version} at {}, with {size} and {} leases.", etcd.url, leases.len()));
+    let obstacles = obstacles(shared, &status);
+    if !obstacles.is_empty() {
+        return Err(Failed::Blocked(obstacles));
+    }
+    if status.db_size_quota == 0 {
+        say(format!("This etcd doesn't report its quota. At least {} of it must be free.", mebibytes(ROOM_BYTES_MIN)));
+    }
+    if etcd.auth_status().await?.auth_revision.max(1) != auth(shared).revision {
+        say("Users or roles have changed in the etcd since it was copied. These changes don't move.".into());
+    }
+    let (revision, lag) = catch_up(shared, &session).await?;
+    say(format!("The data is equal: {}.", shared.compare_all(etcd, revision).await?));
+    let pause = lag + expected_work(shared, etcd, &leases).await?;
+    say(format!(
+        "The move fences the etcd with a CORRUPT alarm. Writes should wait about {} ms.",
+        pause.as_millis() + 1
+    ));
+    match shared.state().standby_urls.is_empty() {
+        true => say("There is no standby, so `tailwater move --undo` will need one first.".into()),
+        false => measure_standby(shared, &standby(shared).await?).await?,
+    }
+    Ok(session)
+}
+
+/// Checks that the standby can take over from the cell.
+pub(super) async fn for_return(shared: &Shared) -> Result<(), Failed> {
+    if shared.state().standby_urls.is_empty() {
+        return Err(Failed::blocked(
+            "There is no standby. Restore a snapshot into a new etcd, and name it with --standby.",
+        ));
+    }
+    let own_auth = auth(shared);
+    if own_auth.enabled {
+        return Err(Failed::blocked("Auth is enabled, which a mirror doesn't support. Disable it first."));
+    }
+    let fed = standby(shared).await?;
+    if let Some(alarm) = fed.etcd.alarms().await?.first() {
+        return Err(Failed::blocked(format!("The standby has a {} alarm.", alarm.alarm().as_str_name())));
+    }
+    if fed.etcd.auth_status().await?.auth_revision.max(1) != own_auth.revision {
+        shared.jobs.say("Users or roles have changed since the standby's snapshot. These changes don't return.".into());
+    }
+    shared.jobs.say(format!("The standby's data is equal: {}.", shared.compare_all(&fed.etcd, fed.revision).await?));
+    measure_standby(shared, &fed).await
+}
+
+fn obstacles(shared: &Shared, source: &pb::StatusResponse) -> Vec<String> {
+    let mut found = Vec::new();
+    for alarm in shared.own_alarms() {
+        found.push(format!("A {} alarm is raised. See `etcdctl alarm list`.", alarm.alarm().as_str_name()));
+    }
+    let quota = if source.db_size_quota == 0 { QUOTA_BYTES_USUAL } else { source.db_size_quota };
+    if (0..ROOM_BYTES_MIN).contains(&(quota - source.db_size)) {
+        found.push("The etcd has almost reached its quota. Compact and defragment it, or raise the quota.".into());
+    }
+    let (bytes, quota) = (shared.consensus.status().disk_bytes, shared.config.quota_bytes);
+    if quota > 0 && bytes >= quota {
+        found.push("The data exceeds this cluster's quota. Raise --quota-backend-bytes on its members.".into());
+    }
+    found
+}
+
+/// Waits until the cell has the source's current revision. Returns that revision, and how long the cell took.
+pub(super) async fn catch_up(shared: &Shared, session: &Session) -> Result<(i64, Duration), Failed> {
+    let revision = poll::current_revision(shared, session).await?;
+    let begun = Instant::now();
+    let reached = timeout(PATIENCE, shared.until(|view| view.log.revision.0 >= revision)).await;
+    reached.map_err(|_| Failed::Interrupted("this cluster is far behind the etcd".into()))?;
+    Ok((revision, begun.elapsed()))
+}
+
+/// Times the calls that an attempt makes while writes wait. Its two entries cost about as much as two barriers and
+/// two writes to the etcd.
+async fn expected_work(shared: &Shared, etcd: &Etcd, leases: &[Lease]) -> Result<Duration, Failed> {
+    let begun = Instant::now();
+    for _ in 0..2 {
+        shared.consensus.barrier().await?;
+        etcd.write_nothing().await?;
+    }
+    etcd.write_nothing().await?;
+    etcd.revision().await?;
+    etcd.leases(leases).await?;
+    Ok(begun.elapsed())
+}
+
+/// Waits until the standby is being fed.
+async fn standby(shared: &Shared) -> Result<Fed, Failed> {
+    let (mut fed, urls) = (shared.fed.subscribe(), shared.state().standby_urls.clone());
+    let found =
+        timeout(PATIENCE, fed.wait_for(|fed| fed.as_ref().is_some_and(|fed| urls.contains(&fed.etcd.url)))).await;
+    found.ok().and_then(|found| found.ok()?.clone()).ok_or_else(|| problem(shared, Side::Standby))
+}
+
+async fn measure_standby(shared: &Shared, fed: &Fed) -> Result<(), Failed> {
+    let rate = writes_per_second(&fed.etcd).await? / PROMISED_PART;
+    shared.jobs.say(format!("The standby at {} can follow {rate} writes a second.", fed.etcd.url));
+    Ok(())
+}
+
+async fn writes_per_second(etcd: &Etcd) -> Result<u32, CallError> {
+    let (end, mut writes) = (Instant::now() + MEASURED_FOR, 0);
+    while Instant::now() < end {
+        etcd.write_nothing().await?;
+        writes += 1;
+    }
+    Ok(writes)
+}
+
+fn problem(shared: &Shared, side: Side) -> Failed {
+    shared.problem(side).map_or_else(|| Failed::Interrupted("the etcd is not connected yet".into()), Failed::blocked)
+}
+
+fn auth(shared: &Shared) -> AuthFacts {
+    let facts = shared.history().tail.snapshot().1.into_iter();
+    facts.filter_map(|fact| if let Fact::Auth(auth) = fact { Some(auth) } else { None }).last().unwrap_or_default()
+}
+
+fn mebibytes(bytes: i64) -> String {
+    format!("{} MiB", bytes.unsigned_abs().div_ceil(1 << 20))
+}
+
+impl Shared {
+    /// Returns the alarms that are raised in the cell, including those that came from the source.
+    pub(crate) fn own_alarms(&self) -> Vec<pb::AlarmMember> {
+        let facts = self.history().tail.snapshot().1.into_iter();
+        let alarms = facts.flat_map(|fact| if let Fact::Alarms(alarms) = fact { alarms } else { Vec::new() });
+        let kind = |kind| if kind == AlarmKind::Corrupt { AlarmType::Corrupt } else { AlarmType::Nospace };
+        alarms.map(|alarm| pb::AlarmMember { member_id: alarm.member.0, alarm: kind(alarm.kind) as i32 }).collect()
+    }
+}

@@ -1,0 +1,40 @@
+//! Lets a cell mirror an existing etcd, take over its writes, and hand them back.
+//!
+//! The cell's leader watches every key of the *source* and proposes each revision, so the event log has etcd's own
+//! revisions. Fanouts and gateways follow the cell as always, and notice neither the mirror nor the move. The rules that
+//! decide which side takes writes are in the apply machine. This crate does the IO around them.
+//!
+//! Start at [`Mirror`]. It stands in for the replica as the member's write plane, and passes writes, leases and barriers
+//! on to the source. [`Mirror::run`] does the leader's work, in three loops side by side:
+//!
+//! * `source` copies the source, follows it, and after a move checks that it stays fenced;
+//! * `standby` feeds the cell's revisions to a second etcd, which is the way back;
+//! * `job` plans, moves, undoes or finishes when an operator asks.
+//!
+//! Each loop starts from the replicated state, so a new leader continues wherever the old one stopped.
+//! [`OnlineCopy`] also works without a cell. All calls to an etcd go through [`Dialer`], which a simulation replaces.
+//!
+//! Invariants:
+//! * A client's write is sent again only if it certainly had no effect.
+//! * A write is answered after the cell has applied its revision.
+//! * The source is fenced before its last revision is read, and a fence is lifted only after its attempt was abandoned.
+//! * A connection to an etcd is used only after its newest common revision has been compared with ours.
+
+mod compare;
+mod etcd;
+mod fence;
+mod job;
+pub mod metrics;
+mod mirror;
+mod online;
+mod plane;
+mod report;
+mod source;
+mod standby;
+mod trouble;
+
+pub use etcd::grpc::GrpcDialer;
+pub use etcd::{CallError, Connection, Dialer, Etcd, Responses};
+pub use mirror::{Mirror, MirrorConfig};
+pub use online::OnlineCopy;
+pub use trouble::Trouble;

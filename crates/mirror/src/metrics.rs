@@ -1,0 +1,12 @@
+//! The names of a mirror's metrics. Only members of a cell that was founded as a mirror export them.
+
+/// The phase: 1 copying, 2 following, 3 closing, 4 moved, 5 returning, 6 finished.
+pub const PHASE: &str = "tailwater_mirror_phase";
+/// On the leader, 1 while something needs attention. Label: etcd (source, standby).
+pub const PROBLEM: &str = "tailwater_mirror_problem";
+/// On the leader, the revisions that the cell is behind the source, or the standby behind the cell. Label: etcd.
+pub const LAG_REVISIONS: &str = "tailwater_mirror_lag_revisions";
+/// Copies of the source that this member has begun.
+pub const COPIES: &str = "tailwater_mirror_copies_total";
+/// How long this member's last attempt at a move or a return held writes, in seconds.
+pub const PAUSE_SECONDS: &str = "tailwater_mirror_pause_seconds";

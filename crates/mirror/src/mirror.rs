@@ -1,0 +1,186 @@
+//! The state that the write plane and the leader's loops share, and the start and end of those loops.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tailwater_api::mirror::{State, Step, step::Change};
+use tailwater_api::write::command::Command;
+use tailwater_consensus::{Consensus, MirrorView, ProposeError};
+use tailwater_eventlog::LocalSource;
+use tailwater_model::{Position, Term};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::job::Jobs;
+use crate::report::Problems;
+use crate::source::session::Session;
+use crate::standby::Fed;
+use crate::{Dialer, job, metrics, source, standby};
+
+/// Interval between checks of who leads.
+const LEADER_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A member's settings for its cell's mirror.
+#[derive(Clone)]
+pub struct MirrorConfig {
+    /// The source's client URLs. If empty, the URLs in the replicated state are used.
+    pub source_urls: Vec<String>,
+    /// Connects to the source and the standby.
+    pub dialer: Arc<dyn Dialer>,
+    /// The directory for the temporary files of a copy. They take as much space as the source's database.
+    pub directory: PathBuf,
+    /// How long a client's request may take, including any wait for the source.
+    pub request_timeout: Duration,
+    /// The cell's cluster ID.
+    pub cluster_id: u64,
+    /// This member's storage quota; 0 means none.
+    pub quota_bytes: u64,
+}
+
+/// A member's write plane. In a cell that is no mirror, it hands every call to the replica. Clones share their state.
+#[derive(Clone)]
+pub struct Mirror {
+    pub(crate) shared: Arc<Shared>,
+}
+
+pub(crate) struct Shared {
+    pub(crate) config: MirrorConfig,
+    pub(crate) consensus: Consensus,
+    pub(crate) views: watch::Receiver<MirrorView>,
+    /// Reads this member's history. Set by [`Mirror::run`].
+    history: OnceLock<LocalSource>,
+    /// The checked connection to the source, while this member leads and follows.
+    pub(crate) session: watch::Sender<Option<Arc<Session>>>,
+    /// How far the standby is, while this member feeds it.
+    pub(crate) fed: watch::Sender<Option<Fed>>,
+    pub(crate) problems: Mutex<Problems>,
+    pub(crate) jobs: Jobs,
+}
+
+impl Mirror {
+    /// Wraps a replica. Nothing reaches an etcd until [`Mirror::run`] is called.
+    #[must_use]
+    pub fn new(consensus: Consensus, config: MirrorConfig) -> Self {
+        let shared = Shared {
+            config,
+            views: consensus.mirror(),
+            consensus,
+            history: OnceLock::new(),
+            session: watch::Sender::new(None),
+            fed: watch::Sender::new(None),
+            problems: Mutex::default(),
+            jobs: Jobs::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Does the leader's work whenever this member leads, and keeps the metrics current. Runs until dropped. `history`
+    /// is this member's own.
+    pub async fn run(self, history: LocalSource) {
+        let shared = &*self.shared;
+        shared.history.get_or_init(|| history);
+        ::metrics::counter!(metrics::COPIES).increment(0);
+        loop {
+            shared.refresh_gauges();
+            if let Some(term) = shared.term_as_leader() {
+                shared.jobs.forget();
+                let deposed = async {
+                    while shared.term_as_leader() == Some(term) {
+                        shared.refresh_gauges();
+                        sleep(LEADER_INTERVAL).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = deposed => {}
+                    never = Box::pin(lead(shared)) => match never {},
+                }
+                *shared.problems.lock() = Problems::default();
+            }
+            sleep(LEADER_INTERVAL).await;
+        }
+    }
+}
+
+async fn lead(shared: &Shared) -> Infallible {
+    shared.settle().await;
+    tokio::select! {
+        biased;
+        never = source::run(shared) => never,
+        never = standby::run(shared) => never,
+        never = job::run(shared) => never,
+    }
+}
+
+impl Shared {
+    pub(crate) fn view(&self) -> MirrorView {
+        self.views.borrow().clone()
+    }
+
+    pub(crate) fn state(&self) -> Arc<State> {
+        self.views.borrow().state.clone()
+    }
+
+    /// This member's newest revision.
+    pub(crate) fn revision(&self) -> i64 {
+        self.views.borrow().log.revision.0
+    }
+
+    /// Waits until the view satisfies `is_wanted`, and returns that view.
+    pub(crate) async fn until(&self, is_wanted: impl FnMut(&MirrorView) -> bool) -> MirrorView {
+        let mut views = self.views.clone();
+        let view = views.wait_for(is_wanted).await.expect("the replica owns the sender, and we hold the replica");
+        view.clone()
+    }
+
+    pub(crate) fn history(&self) -> &LocalSource {
+        self.history.get().expect("only the leader's loops read the history")
+    }
+
+    /// Returns the term if this member believes that it leads.
+    pub(crate) fn term_as_leader(&self) -> Option<Term> {
+        let status = self.consensus.status();
+        (status.leader == self.consensus.member_id()).then_some(status.term)
+    }
+
+    /// Waits until this member has applied everything that is committed, however long that takes.
+    pub(crate) async fn settle(&self) {
+        // A lone member passes a barrier at once, even while it is busy with an entry. The question waits for that.
+        while self.consensus.barrier().await.is_err() || self.consensus.lease_table().await.is_err() {
+            sleep(LEADER_INTERVAL).await;
+        }
+    }
+
+    /// Proposes a step that was decided on `state`, and waits until it is applied.
+    pub(crate) async fn step(&self, state: &State, change: Change) -> Result<Position, ProposeError> {
+        let step = Step { epoch: state.epoch, attempt: state.attempt, change: Some(change) };
+        Ok(self.consensus.propose(Command::Mirror(Box::new(step))).await?.position)
+    }
+
+    /// Returns the source's URLs. The configured ones win, so that operators can change etcd's members. After a return
+    /// they are probably still those of the fenced etcd, and count only if they include a URL of the new source.
+    pub(crate) fn source_urls<'a>(&'a self, state: &'a State) -> &'a [String] {
+        let configured = &self.config.source_urls;
+        let is_current = |url: &String| !state.has_returned || state.source_urls.contains(url);
+        if configured.iter().any(is_current) { configured } else { &state.source_urls }
+    }
+}
+
+/// Publishes a value on a channel until it is dropped.
+pub(crate) struct Published<'a, T>(&'a watch::Sender<Option<T>>);
+
+impl<'a, T> Published<'a, T> {
+    pub(crate) fn new(channel: &'a watch::Sender<Option<T>>, value: T) -> Self {
+        channel.send_replace(Some(value));
+        Self(channel)
+    }
+}
+
+impl<T> Drop for Published<'_, T> {
+    fn drop(&mut self) {
+        self.0.send_replace(None);
+    }
+}

@@ -1,0 +1,117 @@
+//! Copies an etcd that keeps taking writes.
+//!
+//! The watch opens first, and its records wait in a file. Then the snapshot is taken. A watch that began only after the
+//! snapshot could find its revisions compacted, and would make etcd read old history under the lock that writes need.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use prost::Message as _;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::mirror::Records;
+use tailwater_api::mvccpb::Event;
+use tailwater_snapshot::{Limits, SnapshotError, SnapshotReader};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::etcd::watch::Watch;
+use crate::etcd::{decode, within};
+use crate::trouble::blocking;
+use crate::{Etcd, Trouble};
+
+/// The download fails if etcd sends nothing for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// An etcd's snapshot, and the records since before that snapshot. Both are in files without a name.
+pub struct OnlineCopy {
+    /// The verified snapshot.
+    pub snapshot: Arc<SnapshotReader<File>>,
+    /// Batches of records, each after its length in eight bytes.
+    spool: Arc<File>,
+    /// Bytes of the spool that were taken.
+    taken: u64,
+    /// Bytes in the spool. The channel closes when the watch ends.
+    spooled: watch::Receiver<u64>,
+    spooling: AbortOnDropHandle<Trouble>,
+}
+
+impl OnlineCopy {
+    /// Downloads the snapshot into `directory`. Records keep arriving until the copy is dropped.
+    ///
+    /// # Errors
+    /// Fails if a call fails, the snapshot is damaged, or the directory can't take the files.
+    pub async fn take(etcd: &Etcd, directory: &Path) -> Result<Self, Trouble> {
+        let watch = etcd.watch(etcd.revision().await? + 1).await?;
+        let spool = Arc::new(tempfile::tempfile_in(directory)?);
+        let (written, spooled) = watch::channel(0);
+        let spooling = AbortOnDropHandle::new(tokio::spawn(fill(watch, spool.clone(), written)));
+        let file = download(etcd, directory).await?;
+        let snapshot = Arc::new(blocking(|| open(file)).await??);
+        Ok(Self { snapshot, spool, taken: 0, spooled, spooling })
+    }
+
+    /// Takes the next batch of records that has arrived, if there is one. The first records may be in the snapshot too.
+    ///
+    /// # Errors
+    /// Fails if the spool can't be read.
+    pub fn take_records(&mut self) -> Result<Option<Vec<Event>>, Trouble> {
+        if self.taken == *self.spooled.borrow() {
+            return Ok(None);
+        }
+        let mut length = [0; 8];
+        self.spool.read_exact_at(&mut length, self.taken)?;
+        let length = u64::from_be_bytes(length);
+        let mut batch = vec![0; usize::try_from(length).expect("the batch was in memory before")];
+        self.spool.read_exact_at(&mut batch, self.taken + 8)?;
+        self.taken += 8 + length;
+        Ok(Some(decode::<Records>(batch.into())?.events))
+    }
+
+    /// Waits until there are records to take. Cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the watch has ended. The copy is of no more use then.
+    pub async fn await_records(&mut self) -> Result<(), Trouble> {
+        let taken = self.taken;
+        if self.spooled.wait_for(|spooled| *spooled > taken).await.is_ok() {
+            return Ok(());
+        }
+        Err((&mut self.spooling).await.unwrap_or_else(|error| std::io::Error::other(error).into()))
+    }
+}
+
+/// Appends the watch's records to the spool until one of the two fails.
+async fn fill(mut watch: Watch, spool: Arc<File>, written: watch::Sender<u64>) -> Trouble {
+    loop {
+        let batch = match watch.next().await {
+            Ok(events) => Records { events }.encode_to_vec(),
+            Err(trouble) => return trouble,
+        };
+        let length = batch.len() as u64;
+        if let Err(error) = [&length.to_be_bytes()[..], &batch].iter().try_for_each(|part| (&*spool).write_all(part)) {
+            return error.into();
+        }
+        written.send_modify(|written| *written += 8 + length);
+    }
+}
+
+async fn download(etcd: &Etcd, directory: &Path) -> Result<File, Trouble> {
+    let mut file = tempfile::tempfile_in(directory)?;
+    let mut pieces = etcd.open("/etcdserverpb.Maintenance/Snapshot", &[pb::SnapshotRequest {}]).await?;
+    while let Some(piece) = within(SILENCE_MAX, pieces.try_next()).await? {
+        file.write_all(&decode::<pb::SnapshotResponse>(piece)?.blob)?;
+    }
+    Ok(file)
+}
+
+fn open(file: File) -> Result<SnapshotReader<File>, SnapshotError> {
+    let reader = SnapshotReader::open(file, Limits::default())?;
+    reader.verify_trailer()?;
+    reader.bolt().check()?;
+    Ok(reader)
+}

@@ -1,0 +1,240 @@
+//! The write plane of a mirror's member. Each request goes to the side that takes writes, and waits while neither does.
+
+mod pass_on;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
+use tailwater_model::{LeaseId, MemberId, Position};
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Code;
+
+use self::pass_on::Kind;
+use crate::Mirror;
+use crate::mirror::Shared;
+use crate::report::Side;
+use crate::source::poll;
+use crate::source::session::Session;
+
+/// How often a waiting request checks whether this member still leads.
+const LEADER_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay before a request that had no effect is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The side that serves a request.
+enum Server {
+    /// The cell, in this epoch.
+    Cell(u64),
+    Source(Arc<Session>),
+}
+
+/// The result of one try. `Ok(None)` means that the try had no effect, or is safe to repeat.
+type Tried<T> = Result<Option<T>, ProposeError>;
+
+impl Mirror {
+    fn is_ordinary(&self) -> bool {
+        self.shared.consensus.is_founded() && !self.shared.views.borrow().state.involves_etcd()
+    }
+}
+
+impl WritePlane for Mirror {
+    fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        match Kind::of(&command, caller.is_some()) {
+            Kind::Data | Kind::Auth if !self.is_ordinary() => Box::pin(self.shared.propose(caller, command)),
+            _ => Box::pin(self.shared.consensus.propose_as(caller, command)),
+        }
+    }
+
+    /// While the source takes writes, its quota decides.
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        self.shared.consensus.alarm_instead_of(command).filter(|_| self.shared.state().takes_writes())
+    }
+
+    fn barrier(&self) -> Reply<'_, Position> {
+        match self.is_ordinary() {
+            true => Box::pin(self.shared.consensus.barrier()),
+            false => Box::pin(self.shared.barrier()),
+        }
+    }
+
+    fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
+        Box::pin(async move { Ok(self.lease_keep_alive_all(vec![id]).await?.into_iter().flatten().next()) })
+    }
+
+    fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
+        match self.is_ordinary() {
+            true => Box::pin(self.shared.consensus.lease_keep_alive_all(ids)),
+            false => Box::pin(self.shared.keep_alive(ids)),
+        }
+    }
+
+    fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>> {
+        match self.is_ordinary() {
+            true => Box::pin(self.shared.consensus.lease_time_to_live(id, keys)),
+            false => Box::pin(self.shared.time_to_live(id, keys)),
+        }
+    }
+
+    fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
+        Box::pin(self.shared.consensus.check_lease(caller, right, id))
+    }
+
+    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
+        match self.shared.state().takes_writes() {
+            true => WritePlane::leases(&self.shared.consensus),
+            false => Box::pin(self.shared.leases()),
+        }
+    }
+
+    fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
+        Box::pin(self.shared.consensus.move_leader(to))
+    }
+
+    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
+        Box::pin(async move {
+            self.shared.consensus.barrier().await?;
+            if self.shared.state().involves_etcd() {
+                self.shared.jobs.offer(request);
+            }
+            Ok(self.shared.report())
+        })
+    }
+
+    fn status(&self) -> ConsensusStatus {
+        self.shared.consensus.status()
+    }
+}
+
+impl Shared {
+    async fn propose(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
+        let deadline = self.deadline();
+        loop {
+            let tried = match self.server(deadline).await? {
+                Server::Cell(_) => match self.consensus.propose_as(caller.clone(), command.clone()).await {
+                    Err(ProposeError::Refused(ApplyError::WrongPhase)) => None,
+                    applied => Some(applied?),
+                },
+                Server::Source(session) => {
+                    let passed = timeout_at(deadline, Box::pin(self.pass_on(&session, &command))).await;
+                    passed.map_err(|_| ProposeError::Timeout)??
+                }
+            };
+            match tried {
+                Some(applied) => return Ok(applied),
+                None => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    /// The source alone is not enough: a fenced etcd still answers reads, so a former leader that has missed the move
+    /// would serve old data.
+    async fn barrier(&self) -> Result<Position, ProposeError> {
+        let at_source = |session: Arc<Session>| async move {
+            let Ok(revision) = poll::current_revision(self, &session).await else {
+                // The poll ends the session if the trouble lasts.
+                session.poll_now.notify_one();
+                return Ok(None);
+            };
+            Ok(self.reach(&session, revision).await.ok())
+        };
+        self.read(|| self.consensus.barrier(), at_source).await.map(|(own, found)| own.max(found))
+    }
+
+    async fn keep_alive(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, ProposeError> {
+        let numbers: &Vec<i64> = &ids.iter().map(|id| id.0).collect();
+        let at_source =
+            |session: Arc<Session>| async move { pass_on::repeatable(session.etcd.keep_alive(numbers).await) };
+        Ok(self.read(|| self.consensus.lease_keep_alive_all(ids.clone()), at_source).await?.1)
+    }
+
+    async fn time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, ProposeError> {
+        let at_source = |session: Arc<Session>| async move {
+            let found = session.etcd.time_to_live(id.0, keys).await.map(|lease| {
+                let mut lease = lease?;
+                lease.keys.sort();
+                Some(LeaseInfo { id, granted_ttl: lease.granted_ttl, remaining_ttl: lease.ttl, keys: lease.keys })
+            });
+            pass_on::repeatable(found)
+        };
+        Ok(self.read(|| self.consensus.lease_time_to_live(id, keys), at_source).await?.1)
+    }
+
+    async fn leases(&self) -> Result<Vec<LeaseId>, ProposeError> {
+        let at_source = |session: Arc<Session>| async move {
+            pass_on::repeatable(session.etcd.lease_ids().await.map(|ids| ids.into_iter().map(LeaseId).collect()))
+        };
+        Ok(self.read(|| WritePlane::leases(&self.consensus), at_source).await?.1)
+    }
+
+    /// Serves a request that is safe to repeat. The answer counts only if its side still took writes after the request
+    /// had arrived. Also returns the position of our own barrier, if the source was asked.
+    async fn read<T, C, S>(
+        &self,
+        in_cell: impl Fn() -> C,
+        at_source: impl Fn(Arc<Session>) -> S,
+    ) -> Result<(Position, T), ProposeError>
+    where
+        C: Future<Output = Result<T, ProposeError>>,
+        S: Future<Output = Tried<T>>,
+    {
+        let deadline = self.deadline();
+        loop {
+            match self.server(deadline).await? {
+                Server::Cell(epoch) => {
+                    let found = in_cell().await?;
+                    let state = self.state();
+                    if state.epoch == epoch && state.takes_writes() {
+                        return Ok((Position(0), found));
+                    }
+                }
+                Server::Source(session) => {
+                    let asked = timeout_at(deadline, session.ended.run_until_cancelled(at_source(session.clone())));
+                    let (own, found) = tokio::join!(biased; self.consensus.barrier(), asked);
+                    let (own, state) = (own?, self.state());
+                    match found.map_err(|_| ProposeError::Timeout)?.transpose()?.flatten() {
+                        Some(found) if state.epoch == session.epoch && state.follows() => return Ok((own, found)),
+                        _ => sleep(RETRY_PAUSE).await,
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits until one side takes writes. Nothing has happened to the request if this fails.
+    async fn server(&self, deadline: Instant) -> Result<Server, ProposeError> {
+        loop {
+            let mut sessions = self.session.subscribe();
+            let is_founded = self.consensus.is_founded();
+            let (state, session) = (self.state(), sessions.borrow_and_update().clone());
+            let session = session.filter(|session| session.epoch == state.epoch && !session.ended.is_cancelled());
+            if self.term_as_leader().is_none() {
+                return Err(ProposeError::NoLeader);
+            }
+            match session {
+                _ if Instant::now() >= deadline => return Err(self.unavailable()),
+                _ if state.takes_writes() && is_founded => return Ok(Server::Cell(state.epoch)),
+                Some(session) if state.phase() == Phase::Following => return Ok(Server::Source(session)),
+                _ => {}
+            }
+            tokio::select! {
+                biased;
+                _ = self.until(|view| view.state.phase != state.phase) => {}
+                _ = sessions.changed() => {}
+                () = sleep(LEADER_INTERVAL) => {}
+            }
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        // Leave time for the answer, so that the client learns the reason instead of a timeout.
+        Instant::now() + self.config.request_timeout.mul_f32(0.9)
+    }
+
+    fn unavailable(&self) -> ProposeError {
+        let reason = self.problem(Side::Source).unwrap_or_else(|| self.report().summary);
+        ProposeError::Mirror { code: Code::Unavailable as i32, text: format!("tailwater: {reason}") }
+    }
+}

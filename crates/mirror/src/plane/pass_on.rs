@@ -1,0 +1,176 @@
+//! Sends a client's write to the source, and answers once the cell has its effect.
+
+use prost::Message;
+use tailwater_api::errors;
+use tailwater_api::etcdserverpb::{AlarmType, ResponseHeader};
+use tailwater_api::mirror::{Lease, LeaseChanges, step::Change};
+use tailwater_api::write::command::Command;
+use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError};
+use tailwater_model::Position;
+use tonic::Code;
+
+use super::Tried;
+use crate::CallError;
+use crate::etcd::{LONG_TIMEOUT, revision_of};
+use crate::mirror::Shared;
+use crate::source::poll::{self, session_state};
+use crate::source::session::Session;
+
+const NO_AUTH: &str =
+    "tailwater: a mirror of an etcd doesn't support auth; change users and roles after `tailwater move`";
+
+/// What a command is about.
+pub(super) enum Kind {
+    /// Keys, history, leases or alarms. The side that takes writes serves these commands.
+    Data,
+    /// Users and roles. These commands are refused while the source takes writes.
+    Auth,
+    /// The cell itself.
+    Cell,
+}
+
+impl Kind {
+    pub(super) fn of(command: &Command, is_from_client: bool) -> Self {
+        match command {
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_) => Self::Data,
+            // The cell raises alarms about its own members too, and those must not stop the source.
+            Command::Alarm(_) if is_from_client => Self::Data,
+            Command::AuthEnable(_)
+            | Command::AuthDisable(_)
+            | Command::AuthUserAdd(_)
+            | Command::AuthUserDelete(_)
+            | Command::AuthUserChangePassword(_)
+            | Command::AuthUserGrantRole(_)
+            | Command::AuthUserRevokeRole(_)
+            | Command::AuthRoleAdd(_)
+            | Command::AuthRoleDelete(_)
+            | Command::AuthRoleGrantPermission(_)
+            | Command::AuthRoleRevokePermission(_) => Self::Auth,
+            _ => Self::Cell,
+        }
+    }
+}
+
+impl Shared {
+    pub(super) async fn pass_on(&self, session: &Session, command: &Command) -> Tried<Applied> {
+        if let Command::Alarm(request) = command
+            && self.is_own_alarm(request)
+        {
+            return self.consensus.propose(command.clone()).await.map(Some);
+        }
+        let (answer, header) = match send(session, command).await {
+            Ok(sent) => sent,
+            Err(error) => return self.judge(session, error),
+        };
+        let reached = self.reach(session, revision_of(header)).await?;
+        let position = match self.follow_up(session, command, &answer).await {
+            Some(position) => position,
+            // The write is done. A move carries its effect over, and otherwise the next poll does.
+            None => self.view().log.applied,
+        };
+        Ok(Some(Applied { position: position.max(reached), answer }))
+    }
+
+    /// Whether the request disarms an alarm that the cell raised about one of its own members.
+    fn is_own_alarm(&self, request: &tailwater_api::etcdserverpb::AlarmRequest) -> bool {
+        let is_it = |member: u64, kind: i32| (member, kind) == (request.member_id, request.alarm);
+        let is_mirrored = self.state().alarms.iter().any(|alarm| is_it(alarm.member_id, alarm.alarm));
+        !is_mirrored && self.own_alarms().iter().any(|alarm| is_it(alarm.member_id, alarm.alarm))
+    }
+
+    /// Waits until the cell has applied a revision of the session's source, and returns a position that has it.
+    pub(super) async fn reach(&self, session: &Session, revision: i64) -> Result<Position, ProposeError> {
+        session.learn(revision);
+        let view = self.until(|view| view.state.epoch != session.epoch || view.log.revision.0 >= revision).await;
+        // After a new copy, the revision may belong to another history.
+        if view.state.epoch == session.epoch { Ok(view.log.applied) } else { Err(ProposeError::Timeout) }
+    }
+
+    /// Repeats in the cell what the write changed without an event. Returns `None` if no step was applied.
+    async fn follow_up(&self, session: &Session, command: &Command, answer: &Answer) -> Option<Position> {
+        let change = match (command, answer) {
+            (Command::Compact(request), _) => Change::Compact(request.revision),
+            (_, Answer::LeaseGrant(lease)) => {
+                Change::Leases(LeaseChanges { granted: vec![Lease { id: lease.id, ttl: lease.ttl }], gone: Vec::new() })
+            }
+            (Command::LeaseRevoke(lease), _) => {
+                Change::Leases(LeaseChanges { granted: Vec::new(), gone: vec![lease.id] })
+            }
+            (Command::Alarm(_), _) => return poll::alarms(self, session).await.ok(),
+            _ => return None,
+        };
+        self.step(&session_state(session), change).await.ok()
+    }
+
+    fn judge(&self, session: &Session, error: Option<CallError>) -> Tried<Applied> {
+        let Some(error) = error else {
+            return Err(ProposeError::Mirror { code: Code::FailedPrecondition as i32, text: NO_AUTH.to_owned() });
+        };
+        match error {
+            CallError::Unsent(_) => {
+                session.ended.cancel();
+                Ok(None)
+            }
+            // A fence has refused the write, unless the etcd has a real alarm. The poll finds out which it is.
+            CallError::Status { code, .. } if code == Code::DataLoss as i32 => {
+                session.poll_now.notify_one();
+                let is_real = self.state().alarms.iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
+                if is_real { Err(ApplyError::Corrupt.into()) } else { Ok(None) }
+            }
+            // Gateways take "server stopped" as a promise that nothing has happened, which etcd doesn't make.
+            CallError::Status { code, text } if text != errors::STOPPED => Err(ProposeError::Mirror { code, text }),
+            CallError::Status { .. } | CallError::Unanswered(_) => Err(ProposeError::Timeout),
+        }
+    }
+}
+
+/// Sends the command, and returns the answer and its header. Fails with `None` if it is not a command to pass on.
+async fn send(session: &Session, command: &Command) -> Result<(Answer, Option<ResponseHeader>), Option<CallError>> {
+    async fn call<A: Message + Default>(
+        session: &Session,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<A, CallError> {
+        // The caller has a deadline.
+        session.etcd.call_within(LONG_TIMEOUT, path, request).await
+    }
+    macro_rules! send {
+        ($answer:ident($response:ident), $path:literal, $request:expr) => {{
+            let response: tailwater_api::etcdserverpb::$response = call(session, $path, $request).await?;
+            let header = response.header;
+            Ok((Answer::$answer(response), header))
+        }};
+    }
+    match command {
+        Command::Put(request) => send!(Put(PutResponse), "/etcdserverpb.KV/Put", request),
+        Command::DeleteRange(request) => {
+            send!(DeleteRange(DeleteRangeResponse), "/etcdserverpb.KV/DeleteRange", request)
+        }
+        Command::Txn(request) => send!(Txn(TxnResponse), "/etcdserverpb.KV/Txn", request),
+        Command::Compact(request) => send!(Compact(CompactionResponse), "/etcdserverpb.KV/Compact", request),
+        Command::LeaseGrant(request) => {
+            send!(LeaseGrant(LeaseGrantResponse), "/etcdserverpb.Lease/LeaseGrant", request)
+        }
+        Command::LeaseRevoke(request) => {
+            send!(LeaseRevoke(LeaseRevokeResponse), "/etcdserverpb.Lease/LeaseRevoke", request)
+        }
+        Command::Alarm(request) => send!(Alarm(AlarmResponse), "/etcdserverpb.Maintenance/Alarm", request),
+        _ => Err(None),
+    }
+}
+
+/// Judges the result of a call that is safe to repeat.
+pub(super) fn repeatable<T>(result: Result<T, CallError>) -> Tried<T> {
+    match result {
+        Ok(answer) => Ok(Some(answer)),
+        Err(CallError::Status { code, text }) if code != Code::Unavailable as i32 => {
+            Err(ProposeError::Mirror { code, text })
+        }
+        Err(_) => Ok(None),
+    }
+}

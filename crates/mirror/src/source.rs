@@ -1,0 +1,66 @@
+//! The leader's work on the source, which depends on the phase.
+
+mod copy;
+mod follow;
+mod guard;
+pub(crate) mod poll;
+pub(crate) mod session;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tailwater_api::mirror::{Empty, Phase, State, step::Change};
+use tokio::time::{Instant, sleep_until};
+
+use crate::Trouble;
+use crate::mirror::Shared;
+use crate::report::Side;
+
+/// Minimum time between two tries to follow the source. Writes wait meanwhile.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum time between two tries to copy the source.
+const COPY_PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(shared: &Shared) -> Infallible {
+    let mut patience = follow::PATIENCE;
+    loop {
+        let (state, begun) = (shared.state(), Instant::now());
+        let changed = shared.until(|view| duty(&view.state) != duty(&state));
+        let trouble = match duty(&state).1 {
+            Phase::Copying => copy::run(shared).await.err(),
+            Phase::Following => tokio::select! {
+                biased;
+                _ = changed => None,
+                Err(trouble) = follow::run(shared, &state, &mut patience) => Some(trouble),
+            },
+            Phase::Moved => tokio::select! {
+                biased;
+                _ = changed => None,
+                never = guard::run(shared, &state) => match never {},
+            },
+            _ => std::future::pending().await,
+        };
+        let Some(trouble) = trouble else {
+            shared.set_problem(Side::Source, None);
+            continue;
+        };
+        shared.set_problem(Side::Source, Some(format!("The etcd can't be followed: {trouble}.")));
+        if state.follows() && matches!(trouble, Trouble::OtherHistory(_)) {
+            // If this fails, the next try finds the same difference.
+            shared.step(&state, Change::BeginCopy(Empty {})).await.ok();
+        }
+        sleep_until(begun + if state.follows() { FOLLOW_PAUSE } else { COPY_PAUSE }).await;
+        // A step that timed out may still take effect.
+        shared.settle().await;
+    }
+}
+
+/// Returns what decides the work on the source. An attempt doesn't interrupt that work.
+fn duty(state: &State) -> (u64, Phase) {
+    let phase = match state.phase() {
+        Phase::Closing => Phase::Following,
+        Phase::Returning => Phase::Moved,
+        phase => phase,
+    };
+    (state.epoch, phase)
+}

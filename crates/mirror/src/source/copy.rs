@@ -1,0 +1,79 @@
+//! Copies the source into the cell, through the raft log.
+
+use std::fs::File;
+
+use prost::Message as _;
+use tailwater_api::mirror::{Empty, EndCopy, Lease, Piece, Records, Row, State, step::Change};
+use tailwater_api::mvccpb::{Event, KeyValue, event::EventType};
+use tailwater_consensus::ProposeError;
+use tailwater_snapshot::{self as snapshot, History, Shape, SnapshotError, SnapshotReader};
+
+use crate::etcd::watch::BATCH_BYTES_MAX;
+use crate::mirror::Shared;
+use crate::report::Side;
+use crate::trouble::blocking;
+use crate::{Etcd, OnlineCopy, Trouble, metrics};
+
+/// Replaces the cell's data with the source's, and adds the records that came meanwhile.
+pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
+    let before = shared.state();
+    let etcd = Etcd::connect(&*shared.config.dialer, shared.source_urls(&before)).await?;
+    etcd.refuse_auth().await?;
+    shared.set_problem(Side::Source, None);
+    tracing::info!(url = etcd.url, "copying etcd");
+    ::metrics::counter!(metrics::COPIES).increment(1);
+    let mut copy = OnlineCopy::take(&etcd, &shared.config.directory).await?;
+    let snapshot = copy.snapshot.clone();
+    let end = blocking(move || describe(&snapshot)).await??;
+    shared.step(&before, Change::BeginCopy(Empty {})).await?;
+    let state = State { epoch: before.epoch + 1, ..State::default() };
+    let (mut history, mut pieces) = (copy.snapshot.history()?, 0);
+    while let Some(rows) = next_rows(&mut history)? {
+        shared.step(&state, Change::Piece(Piece { number: pieces, rows })).await?;
+        pieces += 1;
+    }
+    drop(history);
+    let end = EndCopy { pieces, source_cluster_id: etcd.cluster_id, ..end };
+    match shared.step(&state, Change::EndCopy(end)).await {
+        // Building a large store takes longer than a request may.
+        Err(ProposeError::Timeout) => shared.settle().await,
+        stepped => drop(stepped?),
+    }
+    while let Some(events) = copy.take_records()? {
+        shared.step(&state, Change::Records(Records { events })).await?;
+    }
+    Ok(())
+}
+
+/// Reads everything but the rows.
+fn describe(snapshot: &SnapshotReader<File>) -> Result<EndCopy, SnapshotError> {
+    let facts = snapshot.facts()?;
+    let Shape { revision, compacted, fold_point } = Shape::of(snapshot, &facts)?;
+    let (mut stored, mut leases) = (snapshot.leases()?, Vec::new());
+    while let Some(lease) = stored.next()? {
+        leases.push(Lease { id: lease.id, ttl: lease.ttl });
+    }
+    let snapshot::Auth { revision: auth_revision, users, roles, .. } = facts.auth;
+    Ok(EndCopy { revision, compacted, fold_point, leases, auth_revision, users, roles, ..EndCopy::default() })
+}
+
+/// Reads the rows of the next piece. Returns `None` after the last row.
+fn next_rows(history: &mut History<'_, File>) -> Result<Option<Vec<Row>>, Trouble> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    while bytes < BATCH_BYTES_MAX
+        && let Some((at, change)) = history.next()?
+    {
+        let (kind, kv) = match change {
+            snapshot::Change::Bump => continue,
+            snapshot::Change::Put { key_value, .. } => (EventType::Put, key_value),
+            snapshot::Change::Delete { key } => {
+                (EventType::Delete, KeyValue { key: key.into(), mod_revision: at.main, ..Default::default() })
+            }
+        };
+        let too_many = |_| Trouble::Unsuitable(format!("its revision {} has too many changes", at.main));
+        let event = Event { r#type: kind as i32, kv: Some(kv), prev_kv: None };
+        bytes += event.encoded_len();
+        rows.push(Row { sub: u32::try_from(at.sub).map_err(too_many)?, event: Some(event) });
+    }
+    Ok(Some(rows).filter(|rows| !rows.is_empty()))
+}

@@ -1,0 +1,84 @@
+//! Repeats the source's revisions in the cell.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::mirror::{Records, State, step::Change};
+use tailwater_consensus::ProposeError;
+
+use super::poll;
+use super::session::Session;
+use crate::etcd::watch::Watch;
+use crate::mirror::{Published, Shared};
+use crate::report::Side;
+use crate::{CallError, Etcd, Trouble};
+
+/// How long the watch may be silent while the source is known to be ahead.
+pub(super) const PATIENCE: Duration = Duration::from_millis(500);
+/// The patience doubles up to this limit, because an etcd can take seconds to start a watch that is far behind.
+const PATIENCE_MAX: Duration = Duration::from_secs(64);
+
+/// Opens a session and follows the source until something goes wrong.
+pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration) -> Result<Infallible, Trouble> {
+    let etcd = Etcd::connect(&*shared.config.dialer, shared.source_urls(state)).await?;
+    if etcd.cluster_id != state.source_cluster_id {
+        return Err(Trouble::OtherHistory(format!("{} is now part of the cluster {:x}", etcd.url, etcd.cluster_id)));
+    }
+    etcd.refuse_auth().await?;
+    let session = Arc::new(Session::new(etcd, state.epoch));
+    let own = shared.revision();
+    poll::current_revision(shared, &session).await?;
+    let watch = match shared.compare_record(&session.etcd, own).await? {
+        Some(watch) => watch,
+        None => session.etcd.watch(own + 1).await?,
+    };
+    tracing::info!(url = session.etcd.url, revision = own, "following etcd");
+    shared.set_problem(Side::Source, None);
+    let _published = Published::new(&shared.session, session.clone());
+    let _ends = session.ended.clone().drop_guard();
+    tokio::select! {
+        biased;
+        () = session.ended.cancelled() => Err(CallError::Unanswered("the connection has failed".into()).into()),
+        ended = repeat(shared, state, &session, watch, patience) => ended,
+        ended = poll::run(shared, &session) => ended,
+    }
+}
+
+/// Proposes the watch's records. Those that arrive during one step form the next.
+async fn repeat(
+    shared: &Shared,
+    state: &State,
+    session: &Session,
+    mut watch: Watch,
+    patience: &mut Duration,
+) -> Result<Infallible, Trouble> {
+    loop {
+        let (is_behind, received) = (session.known() > shared.revision(), watch.received);
+        let Ok(events) = tokio::time::timeout(*patience, watch.next()).await else {
+            if is_behind && watch.received == received {
+                *patience = (*patience * 2).min(PATIENCE_MAX);
+                return Err(Trouble::Hanging);
+            }
+            continue;
+        };
+        let events = events?;
+        let last = events.last().expect("a batch has a record").revision();
+        if last <= shared.revision() {
+            continue;
+        }
+        session.learn(last);
+        match shared.step(state, Change::Records(Records { events })).await {
+            // A copy can carry such a record in pieces.
+            Err(ProposeError::TooLarge) => return Err(Trouble::OtherHistory(format!("its revision {last} is huge"))),
+            stepped => stepped?,
+        };
+        let reached = shared.revision();
+        if reached < last {
+            return Err(Trouble::OtherHistory(format!("its revision {} doesn't follow from our keys", reached + 1)));
+        }
+        if reached >= session.known() {
+            *patience = PATIENCE;
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Asks the source for what no event announces: alarms, leases, compactions, and whether auth was enabled.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
+use tailwater_api::mirror::{Alarms, Lease, LeaseChanges, State, step::Change};
+use tailwater_model::Position;
+
+use super::session::Session;
+use crate::mirror::Shared;
+use crate::{Trouble, fence};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between two polls, however often clients ask for one.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+
+pub(super) async fn run(shared: &Shared, session: &Session) -> Result<Infallible, Trouble> {
+    loop {
+        once(shared, session).await?;
+        tokio::time::sleep(INTERVAL_MIN).await;
+        tokio::time::timeout(INTERVAL, session.poll_now.notified()).await.ok();
+    }
+}
+
+/// Brings the cell's alarms, leases and compacted revision up to date.
+pub(crate) async fn once(shared: &Shared, session: &Session) -> Result<(), Trouble> {
+    let (etcd, state) = (&session.etcd, session_state(session));
+    // Alarms come first, because writes may be waiting for an old fence to go.
+    alarms(shared, session).await?;
+    etcd.refuse_auth().await?;
+    // Read our leases before theirs. A lease that is granted in between must not look as if it were gone.
+    let (_, known) = shared.consensus.lease_table().await?;
+    current_revision(shared, session).await?;
+    let changes = lease_changes(&known, etcd.leases(&known).await?);
+    if changes != LeaseChanges::default() {
+        shared.step(&state, Change::Leases(changes)).await?;
+    }
+    let own = shared.view().log;
+    let compacted = etcd.compacted(own.compacted.0, own.revision.0).await?;
+    if compacted > own.compacted.0 {
+        shared.step(&state, Change::Compact(compacted)).await?;
+    }
+    Ok(())
+}
+
+/// The state to take steps on, for steps that don't depend on the attempt.
+pub(crate) fn session_state(session: &Session) -> State {
+    State { epoch: session.epoch, ..State::default() }
+}
+
+/// Reads the source's revision, and checks that the source hasn't gone back.
+pub(crate) async fn current_revision(shared: &Shared, session: &Session) -> Result<i64, Trouble> {
+    let own = shared.view();
+    let (ours, theirs) = (own.log.revision.0, session.revision().await?);
+    if theirs < ours && own.state.follows() {
+        return Err(Trouble::OtherHistory(format!("it has gone back from revision {ours} to {theirs}")));
+    }
+    Ok(theirs)
+}
+
+/// Lifts the fences of abandoned attempts, and stores the source's other alarms. Returns a position that has them.
+pub(crate) async fn alarms(shared: &Shared, session: &Session) -> Result<Position, Trouble> {
+    let _one_at_a_time = session.alarms.lock().await;
+    let mut alarms = session.etcd.alarms().await?;
+    let view = shared.view();
+    // After a return, the attempts of this view say nothing about the fence of the session's etcd.
+    let lifts = |alarm: &&_| view.state.epoch == session.epoch && fence::is_abandoned(&view.state, alarm);
+    for alarm in alarms.iter().filter(lifts) {
+        session.etcd.alarm(AlarmAction::Deactivate, *alarm).await?;
+        tracing::info!("lifted the fence of an abandoned move");
+    }
+    alarms.retain(|alarm| fence::attempt_of(&view.state, alarm).is_none());
+    alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
+    if alarms == view.state.alarms {
+        return Ok(view.log.applied);
+    }
+    Ok(shared.step(&session_state(session), Change::Alarms(Alarms { alarms })).await?)
+}
+
+fn lease_changes(known: &[Lease], mut current: Vec<Lease>) -> LeaseChanges {
+    let mut gone: BTreeMap<i64, i64> = known.iter().map(|lease| (lease.id, lease.ttl)).collect();
+    current.retain(|lease| gone.remove(&lease.id) != Some(lease.ttl));
+    LeaseChanges { granted: current, gone: gone.into_keys().collect() }
+}

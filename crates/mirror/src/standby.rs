@@ -1,0 +1,228 @@
+//! Feeds the cell's revisions to the standby: an etcd that was restored from a snapshot of this history, and that no
+//! client uses. Each revision becomes one txn, so the standby has the same revisions, and the cell can follow it again.
+//!
+//! Txns that are in flight together may overtake each other, so only one is. That limits the rate.
+
+mod leases;
+mod txn;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::mirror::{EndReturn, Phase, State, step::Change};
+use tailwater_api::{errors, etcdserverpb as pb};
+use tailwater_model::{Event, HistoryError, LeaseId};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::leases::Leases;
+use crate::etcd::revision_of;
+use crate::mirror::{Published, Shared};
+use crate::report::Side;
+use crate::{CallError, Etcd, Trouble};
+
+/// Delay between two tries. It is short, because the leases of a new standby run out unless we renew them.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Interval at which leases without keys, and compactions, are repeated.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a confirmation of leadership lets us write to the standby. A paused leader must not resume feeding an etcd
+/// that clients use by now.
+const CONFIRMED_FOR: Duration = Duration::from_millis(500);
+
+/// A standby that follows the cell.
+#[derive(Clone)]
+pub(crate) struct Fed {
+    pub(crate) etcd: Etcd,
+    /// The standby's revision.
+    pub(crate) revision: i64,
+}
+
+struct Feeder<'a> {
+    shared: &'a Shared,
+    etcd: &'a Etcd,
+    leases: &'a Leases,
+    /// The standby's revision.
+    revision: i64,
+    /// The revision that the standby is known to be compacted at.
+    compacted: i64,
+    confirmed_until: Instant,
+}
+
+pub(crate) async fn run(shared: &Shared) -> Infallible {
+    loop {
+        let state = shared.state();
+        let feeding = async {
+            if duty(&state).1.is_empty() {
+                return std::future::pending().await;
+            }
+            let Err(trouble) = feed(shared, &state).await;
+            shared.set_problem(Side::Standby, Some(describe(&trouble)));
+            sleep(RETRY_PAUSE).await;
+        };
+        tokio::select! {
+            biased;
+            _ = shared.until(|view| duty(&view.state) != duty(&state)) => shared.set_problem(Side::Standby, None),
+            () = feeding => {}
+        }
+    }
+}
+
+/// Returns the epoch, and the URLs to feed.
+fn duty(state: &State) -> (u64, &[String]) {
+    (state.epoch, if state.phase() == Phase::Copying { &[] } else { &state.standby_urls })
+}
+
+fn describe(trouble: &Trouble) -> String {
+    let reason = match trouble {
+        Trouble::OtherHistory(reason) => reason.clone(),
+        Trouble::History(HistoryError::Compacted(at)) => format!("it lacks changes from before our compaction at {at}"),
+        _ => return format!("The standby can't be fed: {trouble}."),
+    };
+    format!("The standby can't follow this cluster: {reason}. Restore it from a new snapshot.")
+}
+
+async fn feed(shared: &Shared, state: &State) -> Result<Infallible, Trouble> {
+    let etcd = Etcd::connect(&*shared.config.dialer, &state.standby_urls).await?;
+    if [state.source_cluster_id, shared.config.cluster_id].contains(&etcd.cluster_id) {
+        return Err(Trouble::Unsuitable(format!(
+            "{} has the ID of the source or of this cluster; restore a new etcd with its own --initial-cluster-token",
+            etcd.url
+        )));
+    }
+    etcd.refuse_auth().await?;
+    let revision = etcd.revision().await?;
+    if revision > shared.revision() {
+        return Err(Trouble::OtherHistory(format!("it is ahead of us, at revision {revision}")));
+    }
+    // The number alone proves nothing: an expired lease may have used it up.
+    if shared.compare_record(&etcd, revision).await?.is_none() {
+        shared.compare_all(&etcd, revision).await?;
+    }
+    let leases = Leases::of(&etcd).await?;
+    tracing::info!(url = etcd.url, revision, "feeding the standby");
+    let _published = Published::new(&shared.fed, Fed { etcd: etcd.clone(), revision });
+    let feeder =
+        Feeder { shared, etcd: &etcd, leases: &leases, revision, compacted: 0, confirmed_until: Instant::now() };
+    tokio::select! {
+        biased;
+        Err(error) = leases.keep_alive() => Err(error.into()),
+        ended = feeder.run() => ended,
+    }
+}
+
+impl Feeder<'_> {
+    async fn run(mut self) -> Result<Infallible, Trouble> {
+        let mut upkeep = Instant::now();
+        loop {
+            let view = self.shared.view();
+            let is_returning = view.state.phase() == Phase::Returning;
+            if is_returning || Instant::now() >= upkeep {
+                self.catch_up_wholly().await?;
+                upkeep = Instant::now() + UPKEEP_INTERVAL;
+            } else {
+                self.catch_up(view.log.revision.0).await?;
+            }
+            if is_returning {
+                // Clients count on a whole TTL from their last renewal here.
+                self.leases.renew_all().await?;
+                let end = EndReturn { revision: self.revision, standby_cluster_id: self.etcd.cluster_id };
+                // This fails if the attempt was abandoned, and the job reports that.
+                self.shared.step(&view.state, Change::EndReturn(end)).await.ok();
+            }
+            let news = self.shared.until(|now| now.log.revision.0 > self.revision || now.state != view.state);
+            timeout(UPKEEP_INTERVAL, news).await.ok();
+        }
+    }
+
+    /// Repeats our revisions, leases and compaction.
+    async fn catch_up_wholly(&mut self) -> Result<(), Trouble> {
+        let compacted = self.shared.view().log.compacted.0;
+        let (revision, leases) = self.shared.consensus.lease_table().await?;
+        self.catch_up(revision.0).await?;
+        self.confirm().await?;
+        // Both sides have the same keys now, so revoking a lease that we lack deletes nothing.
+        self.leases.replace(&leases).await?;
+        if compacted > self.compacted {
+            let compaction = pb::CompactionRequest { revision: compacted, physical: false };
+            match self.etcd.call::<pb::CompactionResponse>("/etcdserverpb.KV/Compact", &compaction).await {
+                Err(error) if !error.says(errors::COMPACTED) => return Err(error.into()),
+                _ => self.compacted = compacted,
+            }
+        }
+        self.expect(self.etcd.revision().await?, self.revision)?;
+        self.shared.set_problem(Side::Standby, None);
+        Ok(())
+    }
+
+    async fn catch_up(&mut self, to: i64) -> Result<(), Trouble> {
+        while self.revision < to {
+            let events = self.shared.records(self.revision + 1, to)?;
+            assert!(!events.is_empty(), "revision {} has no record", self.revision + 1);
+            for record in events.chunk_by(|one, other| one.revision() == other.revision()) {
+                self.repeat(record).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn repeat(&mut self, record: &[Arc<Event>]) -> Result<(), Trouble> {
+        for lease in record.iter().map(|event| event.lease()).filter(|lease| *lease != LeaseId(0)) {
+            if !self.leases.has(lease.0) {
+                let ttl = self.granted_ttl(lease).await?;
+                self.leases.grant(lease.0, ttl).await?;
+            }
+        }
+        self.confirm().await?;
+        let answer = self.etcd.call::<pb::TxnResponse>("/etcdserverpb.KV/Txn", &txn::of(record)).await;
+        let answer = answer.map_err(|error| match error {
+            CallError::Status { code, text }
+                if [tonic::Code::InvalidArgument, tonic::Code::ResourceExhausted].contains(&code.into()) =>
+            {
+                Trouble::Unsuitable(format!(
+                    "it refuses revision {} ({text}); restart it with a higher --max-txn-ops, --max-request-bytes or \
+                     --quota-backend-bytes",
+                    self.revision + 1
+                ))
+            }
+            error => error.into(),
+        })?;
+        if !answer.succeeded {
+            // A late txn of an earlier try may have done this. The next try compares the records.
+            return Err(
+                CallError::Unanswered(format!("its keys have changed at revision {}", self.revision + 1)).into()
+            );
+        }
+        self.expect(revision_of(answer.header), self.revision + 1)?;
+        self.revision += 1;
+        self.shared.fed.send_modify(|fed| fed.iter_mut().for_each(|fed| fed.revision = self.revision));
+        Ok(())
+    }
+
+    fn expect(&self, found: i64, expected: i64) -> Result<(), Trouble> {
+        match found == expected {
+            true => Ok(()),
+            false => Err(Trouble::OtherHistory(format!("it has changed by itself, after revision {}", self.revision))),
+        }
+    }
+
+    /// Returns `None` for a lease that is gone.
+    async fn granted_ttl(&self, lease: LeaseId) -> Result<Option<i64>, Trouble> {
+        let known = self.shared.consensus.lease_time_to_live(lease, false).await?.map(|lease| lease.granted_ttl);
+        if known != Some(0) {
+            return Ok(known);
+        }
+        // A client got this lease directly from the source, and no poll has found it yet.
+        let session = self.shared.session.borrow().clone();
+        let session = session.ok_or_else(|| CallError::Unsent("the source can't be asked about a lease".into()))?;
+        Ok(session.etcd.time_to_live(lease.0, false).await?.map(|lease| lease.granted_ttl))
+    }
+
+    async fn confirm(&mut self) -> Result<(), Trouble> {
+        while Instant::now() >= self.confirmed_until {
+            let asked = Instant::now();
+            self.shared.consensus.barrier().await?;
+            self.confirmed_until = asked + CONFIRMED_FOR;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! Why the work with an etcd was interrupted.
+
+use tailwater_consensus::ProposeError;
+use tailwater_model::HistoryError;
+use tailwater_snapshot::SnapshotError;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::CallError;
+
+/// Why the work with an etcd can't continue for now.
+#[derive(Debug, thiserror::Error)]
+pub enum Trouble {
+    /// A call to the etcd failed.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// None of the etcd's endpoints can be used. Holds the reason for each.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The etcd works, but not in a way that we can use. The message names the remedy.
+    #[error("{0}")]
+    Unsuitable(String),
+    /// The etcd's data doesn't continue ours, or ours doesn't continue the etcd's.
+    #[error("{0}")]
+    OtherHistory(String),
+    /// The etcd has revisions that its watch doesn't deliver.
+    #[error("the watch has stopped delivering changes")]
+    Hanging,
+    /// Our own cell didn't take a step.
+    #[error("our own cluster: {0}")]
+    Cell(#[from] ProposeError),
+    /// Our own history can't be read.
+    #[error("our own history: {0}")]
+    History(#[from] HistoryError),
+    /// The etcd's snapshot can't be read.
+    #[error("the snapshot: {0}")]
+    Snapshot(#[from] SnapshotError),
+    /// A temporary file can't be used.
+    #[error("a temporary file for the copy: {0}")]
+    File(#[from] std::io::Error),
+}
+
+/// Runs `work` on a thread that may block. A runtime without threads of its own runs it in place, so that the order of
+/// events there depends on nothing else.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Trouble> {
+    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return Ok(work());
+    }
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => Ok(done),
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => Err(ProposeError::Stopped.into()),
+    }
+}

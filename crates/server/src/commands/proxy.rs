@@ -1,0 +1,98 @@
+//! etcd's two proxies, for this program under the name `etcd`: `etcd grpc-proxy start` and `etcd gateway start`.
+
+mod grpc;
+mod tcp;
+
+use std::process::ExitCode;
+
+use clap::{Args, Parser, Subcommand};
+
+use crate::flags::refuse;
+
+#[derive(Debug, Parser)]
+#[command(name = "etcd", bin_name = "etcd")]
+enum Proxy {
+    /// A mirror of an etcd, with the flags of etcd's gRPC proxy.
+    #[command(subcommand)]
+    GrpcProxy(Start<grpc::Flags>),
+    /// Forwards TCP connections to the endpoints in turn.
+    #[command(subcommand)]
+    Gateway(Start<tcp::Flags>),
+}
+
+#[derive(Debug, Subcommand)]
+enum Start<F: Args> {
+    /// Start the proxy.
+    #[command(args_override_self = true)]
+    Start(Box<F>),
+}
+
+/// The flags that both proxies have.
+#[derive(Clone, Debug, Args)]
+struct Common {
+    /// Address to listen on
+    #[arg(long, default_value = "127.0.0.1:23790")]
+    listen_addr: String,
+    /// Client endpoints of the cluster, separated by commas
+    #[arg(long, default_value = "127.0.0.1:2379", value_delimiter = ',')]
+    endpoints: Vec<String>,
+    /// Domain whose SRV records name the endpoints
+    #[arg(long, default_value = "")]
+    discovery_srv: String,
+    /// Suffix of the SRV service name
+    #[arg(long, default_value = "")]
+    discovery_srv_name: String,
+    /// Accept SRV records without TLS
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", action = clap::ArgAction::Set, value_parser = switch)]
+    insecure_discovery: bool,
+}
+
+/// What a proxy's command line leads to.
+pub(crate) enum Started {
+    /// Serve with these flags of `tailwater serve`.
+    Serve(Vec<String>),
+    /// The proxy has run, or couldn't start.
+    Exit(ExitCode),
+}
+
+/// Returns `None` unless the arguments name a proxy. The TCP gateway runs within this call.
+pub(crate) fn start(arguments: &[String]) -> Option<Started> {
+    if !matches!(arguments.first()?.as_str(), "gateway" | "grpc-proxy") {
+        return None;
+    }
+    let started = match Proxy::try_parse_from(std::iter::once("etcd").chain(arguments.iter().map(String::as_str))) {
+        Ok(Proxy::GrpcProxy(Start::Start(flags))) => flags.translate().map(Started::Serve),
+        Ok(Proxy::Gateway(Start::Start(flags))) => tcp::run(&flags).map(|()| Started::Exit(ExitCode::SUCCESS)),
+        Err(error) => {
+            // Ignore write errors, since there is nowhere to report them.
+            error.print().ok();
+            Ok(Started::Exit(if error.use_stderr() { ExitCode::FAILURE } else { ExitCode::SUCCESS }))
+        }
+    };
+    Some(started.unwrap_or_else(|reason| Started::Exit(refuse(&reason))))
+}
+
+impl Common {
+    /// Returns the endpoints from SRV records, or else those of the flag.
+    fn endpoints(&self) -> Result<Vec<String>, String> {
+        let found = tailwater_ctl::discover(&self.discovery_srv, &self.discovery_srv_name, self.insecure_discovery)?;
+        Ok(if found.is_empty() {
+            self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect()
+        } else {
+            found
+        })
+    }
+
+    /// Returns `--listen-addr` with a host. In Go, an empty host means every address.
+    fn listen_address(&self) -> String {
+        if self.listen_addr.starts_with(':') {
+            format!("0.0.0.0{}", self.listen_addr)
+        } else {
+            self.listen_addr.clone()
+        }
+    }
+}
+
+fn switch(text: &str) -> Result<bool, &'static str> {
+    crate::etcd_name::boolean(text).ok_or("give true or false")
+}

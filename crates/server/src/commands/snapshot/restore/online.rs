@@ -1,0 +1,123 @@
+//! `tailwater snapshot restore --from`: restores from an etcd that keeps serving, including the writes that arrive
+//! during the restore.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tailwater_api::mirror::Lease;
+use tailwater_api::mvccpb::Event;
+use tailwater_consensus::{RestoredState, StoredLease};
+use tailwater_gateway::{Restoration, Restored, Restoring};
+use tailwater_mirror::{Dialer, Etcd, GrpcDialer, OnlineCopy};
+use tailwater_model::LeaseId;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+
+use crate::flags::ConnectFlags;
+
+/// The copy fails if etcd has further revisions, but sends nothing for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// A downloaded snapshot, and the watch that continues it.
+pub(super) struct Download {
+    copy: OnlineCopy,
+    dialer: GrpcDialer,
+    urls: Vec<String>,
+    /// Its thread keeps reading the watch while this one writes the store.
+    runtime: Runtime,
+}
+
+impl Download {
+    /// Downloads the snapshot into a temporary file in `directory`.
+    ///
+    /// # Errors
+    /// Fails if no endpoint can be used, or the file can't be written.
+    pub(super) fn begin(endpoints: &str, flags: &ConnectFlags, directory: &Path) -> anyhow::Result<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let (dialer, urls) = (GrpcDialer::new(flags.tls()).with_login(flags.login()?), flags.urls(endpoints));
+        let copy = runtime.block_on(async {
+            let etcd = Etcd::connect(&dialer, &urls).await?;
+            tracing::info!("downloading a snapshot");
+            std::fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+            anyhow::Ok(OnlineCopy::take(&etcd, directory).await?)
+        })?;
+        Ok(Self { copy, dialer, urls, runtime })
+    }
+
+    /// Writes the store. With a `quiet` time, keeps adding writes until etcd has had none for that long.
+    ///
+    /// # Errors
+    /// Fails if the watch breaks, users or roles change, or the store can't be written.
+    pub(super) fn restore(self, restoring: &Restoring<'_>, quiet: Option<Duration>) -> anyhow::Result<Restored> {
+        let Self { copy, dialer, urls, runtime } = self;
+        let restoration = Restoration::begin(&copy.snapshot, restoring)?;
+        let mut later = Later { copy, restoration, used_leases: BTreeSet::new() };
+        runtime.block_on(later.add_all(&dialer, &urls, quiet))?;
+        Ok(later.restoration.finish()?)
+    }
+}
+
+/// Adds what came after the snapshot.
+struct Later {
+    copy: OnlineCopy,
+    restoration: Restoration,
+    /// The leases of the keys that were put since the snapshot.
+    used_leases: BTreeSet<i64>,
+}
+
+impl Later {
+    async fn add_all(&mut self, dialer: &dyn Dialer, urls: &[String], quiet: Option<Duration>) -> anyhow::Result<()> {
+        self.add_arrived()?;
+        if let Some(quiet) = quiet {
+            tracing::info!(revision = self.restoration.revision().0, "the copy has caught up; stop the writers now");
+            while let Ok(arrived) = timeout(quiet, self.copy.await_records()).await {
+                arrived?;
+                self.add_arrived()?;
+            }
+        }
+        // The first connection's token may have expired by now.
+        let etcd = Etcd::connect(dialer, urls).await?;
+        let wanted = etcd.revision().await?;
+        while self.restoration.revision().0 < wanted {
+            timeout(SILENCE_MAX, self.copy.await_records()).await.context("etcd's watch has stalled")??;
+            self.add_arrived()?;
+        }
+        let known = self.restoration.state().leases.iter().map(|lease| Lease { id: lease.id.0, ttl: lease.ttl });
+        let known: Vec<Lease> = known.collect();
+        // The list of leases is only as new as the last read.
+        etcd.revision().await?;
+        let current = etcd.leases(&known).await?;
+        let behind = etcd.revision().await? - self.restoration.revision().0;
+        ensure!(behind >= 0, "etcd has gone back to an earlier revision; copy it again");
+        if behind > 0 {
+            tracing::warn!(behind, "etcd keeps taking writes, which this copy lacks");
+            self.used_leases.extend(known.iter().map(|lease| lease.id));
+        } else {
+            self.used_leases.clear();
+        }
+        let state = self.restoration.state();
+        set_leases(state, &current, &self.used_leases);
+        let auth_revision = etcd.auth_status().await?.auth_revision.max(1);
+        ensure!(auth_revision == state.auth.revision, "users or roles have changed during the copy; copy it again");
+        Ok(())
+    }
+
+    fn add_arrived(&mut self) -> anyhow::Result<()> {
+        while let Some(events) = self.copy.take_records()? {
+            let lease = |event: &Event| event.kv.as_ref().map(|kv| kv.lease).filter(|lease| *lease != 0);
+            self.used_leases.extend(events.iter().filter_map(lease));
+            self.restoration.add_records(&events)?;
+        }
+        Ok(())
+    }
+}
+
+/// Sets the leases to etcd's `current` ones. Those in `used` may have ended after our last revision, and still have keys
+/// here. They are kept with no time left, so that those keys go too.
+fn set_leases(state: &mut RestoredState, current: &[Lease], used: &BTreeSet<i64>) {
+    let ended = used - &current.iter().map(|lease| lease.id).collect();
+    let leases = current.iter().copied().chain(ended.into_iter().map(|id| Lease { id, ttl: 1 }));
+    state.leases = leases.map(|lease| StoredLease { id: LeaseId(lease.id), ttl: lease.ttl, remaining: 0 }).collect();
+}

@@ -1,0 +1,49 @@
+//! Validates the flags of a mirror.
+
+use std::path::PathBuf;
+
+use tailwater_tls::{ClientTls, TlsConfig};
+
+use super::roles::Roles;
+use super::urls;
+use crate::flags::FollowFlags;
+
+/// The etcd to mirror.
+#[derive(Clone, Debug)]
+pub(crate) struct Follow {
+    /// Empty if the flag isn't given.
+    pub(crate) urls: Vec<String>,
+    /// Connects to the source and the standby.
+    pub(crate) tls: ClientTls,
+}
+
+impl Follow {
+    /// # Errors
+    /// Fails if a flag is invalid, or a TLS file can't be used. The message names the flag.
+    pub(super) fn from_flags(roles: Roles, flags: &FollowFlags) -> Result<Self, String> {
+        let urls = match flags.follow_etcd.as_str() {
+            "" => Vec::new(),
+            _ if !roles.is_member() => {
+                return Err("--follow-etcd is for members; a fanout or gateway follows them with --upstream".into());
+            }
+            text => urls::parse("follow-etcd", text)?,
+        };
+        let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
+        let config = TlsConfig {
+            trusted_ca_file: path(&flags.follow_etcd_ca_file),
+            client_cert_file: path(&flags.follow_etcd_cert_file),
+            client_key_file: path(&flags.follow_etcd_key_file),
+            is_self_signed: flags.follow_etcd_insecure_skip_tls_verify,
+            ..TlsConfig::default()
+        };
+        if config.client_cert_file.is_some() != config.client_key_file.is_some() {
+            return Err("--follow-etcd-cert-file and --follow-etcd-key-file go together".into());
+        }
+        let has_files = config.trusted_ca_file.is_some() || config.client_cert_file.is_some();
+        let tls = ClientTls::new(config);
+        if has_files && !urls.is_empty() {
+            tls.check().map_err(|error| format!("the TLS files of --follow-etcd: {error}"))?;
+        }
+        Ok(Self { urls, tls })
+    }
+}

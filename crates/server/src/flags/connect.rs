@@ -1,0 +1,59 @@
+//! The flags with which a command identifies itself to a server. They match etcdctl's.
+
+use std::path::PathBuf;
+
+use anyhow::bail;
+use clap::Args;
+use tailwater_api::etcdserverpb::AuthenticateRequest;
+use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
+
+/// TLS files and a login.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ConnectFlags {
+    /// CA certificates for verifying the server
+    #[arg(long)]
+    pub(crate) cacert: Option<PathBuf>,
+    /// Client certificate for TLS
+    #[arg(long, requires = "key")]
+    pub(crate) cert: Option<PathBuf>,
+    /// Key of --cert
+    #[arg(long, requires = "cert")]
+    pub(crate) key: Option<PathBuf>,
+    /// User, as NAME:PASSWORD, or as NAME with --password
+    #[arg(long)]
+    pub(crate) user: Option<String>,
+    /// The user's password
+    #[arg(long, requires = "user")]
+    pub(crate) password: Option<String>,
+}
+
+impl ConnectFlags {
+    /// Splits a list of endpoints. An endpoint without a scheme uses TLS if a TLS file is given.
+    pub(crate) fn urls(&self, endpoints: &str) -> Vec<String> {
+        let is_secure = self.cacert.is_some() || self.cert.is_some();
+        endpoints.split(',').map(|endpoint| with_scheme(endpoint.trim(), is_secure)).collect()
+    }
+
+    pub(crate) fn tls(&self) -> ClientTls {
+        ClientTls::new(TlsConfig {
+            trusted_ca_file: self.cacert.clone(),
+            client_cert_file: self.cert.clone(),
+            client_key_file: self.key.clone(),
+            ..TlsConfig::default()
+        })
+    }
+
+    /// Returns the login, or `None` without `--user`.
+    ///
+    /// # Errors
+    /// Fails if the user has no password.
+    pub(crate) fn login(&self) -> anyhow::Result<Option<AuthenticateRequest>> {
+        let Some(user) = &self.user else { return Ok(None) };
+        let (name, password) = match (user.split_once(':'), &self.password) {
+            (_, Some(password)) => (user.as_str(), password.as_str()),
+            (Some((name, password)), None) => (name, password),
+            (None, None) => bail!("--user {user:?} needs a password: --user={user}:PASSWORD, or --password"),
+        };
+        Ok(Some(AuthenticateRequest { name: name.to_owned(), password: password.to_owned() }))
+    }
+}

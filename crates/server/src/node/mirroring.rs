@@ -1,0 +1,63 @@
+//! Hosts a member's mirror: the write plane that may pass requests on to an etcd, and the thread that follows it.
+
+use std::sync::Arc;
+
+use anyhow::bail;
+use tailwater_api::mirror::Phase;
+use tailwater_consensus::Consensus;
+use tailwater_eventlog::LocalSource;
+use tailwater_mirror::{GrpcDialer, Mirror, MirrorConfig};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::config::Config;
+use crate::data_dir::Identity;
+use crate::peers::upstream::TELL_INTERVAL;
+
+/// Creates the member's write plane.
+pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Consensus) -> Mirror {
+    let config = MirrorConfig {
+        source_urls: config.follow.urls.clone(),
+        dialer: Arc::new(GrpcDialer::new(config.follow.tls.clone())),
+        directory: config.data_dir.clone(),
+        request_timeout: config.request_timeout(),
+        cluster_id: identity.cluster_id,
+        quota_bytes: config.quota_bytes,
+    };
+    Mirror::new(consensus.clone(), config)
+}
+
+/// Starts the mirror's own runtime, so that neither clients nor a copy delay heartbeats. Returns `None` if the cell has
+/// nothing to do with an etcd. The cell must have been founded.
+///
+/// # Errors
+/// Fails if `--follow-etcd` is given, but the cell is no mirror. Its clients would expect their writes in that etcd.
+pub(super) fn start(
+    config: &Config,
+    consensus: &Consensus,
+    mirror: &Mirror,
+    source: &LocalSource,
+) -> anyhow::Result<Option<Runtime>> {
+    let phase = consensus.mirror().borrow().state.phase();
+    match (phase, config.follow.urls.is_empty()) {
+        (Phase::None, false) => bail!(
+            "this cluster was founded without --follow-etcd, so it has its own data and mirrors nothing; leave the \
+             flag out, or found a new cluster with the flag on every member"
+        ),
+        (Phase::Finished, false) => tracing::warn!("--follow-etcd has no effect, because the move is finished"),
+        (Phase::None | Phase::Finished, true) => {}
+        _ => {
+            let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("mirror").enable_all().build()?;
+            runtime.spawn(mirror.clone().run(source.clone()));
+            return Ok(Some(runtime));
+        }
+    }
+    Ok(None)
+}
+
+/// Waits until a mirror has its first copy, and logs its progress. Returns at once in any other cell.
+pub(super) async fn await_first_copy(consensus: &Consensus, mirror: &Mirror) {
+    let mut views = consensus.mirror();
+    while tokio::time::timeout(TELL_INTERVAL, views.wait_for(|view| !view.state.awaits_first_copy())).await.is_err() {
+        tracing::warn!(progress = mirror.describe(), "waiting for the first copy of the etcd");
+    }
+}

@@ -1,0 +1,47 @@
+//! Finds the last gap in a snapshot's history. etcd leaves gaps at and below the compacted revision, and where a restore
+//! has bumped the revision.
+
+use crate::{Change, Facts, ReadAt, RowRevision, SnapshotError, SnapshotReader};
+
+/// The revisions that a history spans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shape {
+    /// The newest revision.
+    pub revision: i64,
+    /// The oldest revision that can be read. It is above the file's own if the history has a later gap.
+    pub compacted: i64,
+    /// The history above this revision is complete: no revision or event is missing.
+    pub fold_point: i64,
+}
+
+impl Shape {
+    /// Reads the whole history to find its last gap.
+    ///
+    /// # Errors
+    /// See [`History::next`](crate::History::next).
+    pub fn of<R: ReadAt>(reader: &SnapshotReader<R>, facts: &Facts) -> Result<Self, SnapshotError> {
+        let compacted = facts.compacted().unwrap_or(0).max(0);
+        // Revision 1 never has a record, so its absence is not a gap.
+        let mut last = RowRevision { main: 1, sub: 0 };
+        let mut whole_above = 0;
+        let mut history = reader.history()?;
+        while let Some((at, change)) = history.next()? {
+            let is_next = at == RowRevision { main: last.main, sub: last.sub + 1 }
+                || at == RowRevision { main: last.main + 1, sub: 0 };
+            if change == Change::Bump {
+                whole_above = at.main;
+            } else if !is_next {
+                whole_above = if at.sub == 0 { at.main - 1 } else { at.main };
+            }
+            last = at;
+        }
+        let revision = last.main.max(compacted);
+        if compacted > last.main {
+            // There is no record at or above the compacted revision.
+            whole_above = compacted;
+        }
+        // A watch may start at the compacted revision, so keep its record in the log if it exists.
+        let fold_point = whole_above.max(compacted - 1).max(0);
+        Ok(Self { revision, compacted: compacted.max(whole_above.min(fold_point)), fold_point })
+    }
+}
