@@ -47,6 +47,7 @@ suite tests/clients/run.sh
 suite tests/deploy/run.sh
 if [ "${ACCEPTANCE:-}" = 1 ]; then
   suite cargo test --release -p tailwater --test serve -- --ignored
+  suite cargo test --release -p tailwater-tests --test mirror rounds
   suite tests/ui/run.sh
   suite env FULL=1 tests/kubernetes/run.sh
   suite tests/integrations/run.sh

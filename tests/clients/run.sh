@@ -4,6 +4,7 @@
 #   TAILWATER_ENDPOINTS  address of a running server with an empty store (then all suites share it)
 #   ETCDCTL              etcdctl 3.6 (default: from PATH)
 #   REFERENCE=1 ETCD=…   start a real etcd instead, to check the suites themselves
+#   MIRROR               an etcd; each server is then a fanout of three members that mirror it, and auth is left out
 #   TARGET_DIR           where the virtual environment and node_modules go (default: target)
 # A suite whose tool is missing is named by a line "LEFT OUT: …"; with CI=true that is a failure.
 set -euo pipefail
@@ -14,27 +15,68 @@ build=${TARGET_DIR:-$root/target}/clients
 mkdir -p "$build"
 build=$(cd "$build" && pwd)
 work=$(mktemp -d)
-server=
+servers=()
+ports=
 summary=()
 failed=0
 progress_interval=1s
 
 stop_server() {
-    if [[ -n $server ]]; then
+    local server
+    for server in "${servers[@]}"; do
         kill "$server" 2>/dev/null || true
         wait "$server" 2>/dev/null || true
-        server=
-    fi
+    done
+    servers=()
 }
 trap 'stop_server; rm -rf "$work"' EXIT
 
-# A port below those that the kernel hands out by itself, where nothing listens.
-free_port() {
+# next_url: sets url to an unused port below those that the kernel hands out by itself.
+next_url() {
     local port
-    while port=$((20000 + RANDOM % 12000)) && (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do
+    while port=$((20000 + RANDOM % 12000)) && { [[ $ports == *$port* ]] || (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; }; do
         :
     done
-    echo "$port"
+    ports+=" $port"
+    url=http://127.0.0.1:$port
+}
+
+# launch NAME COMMAND…: starts a node, and sets endpoint to its client address.
+launch() {
+    local name=$1
+    shift
+    next_url
+    endpoint=${url#http://}
+    "$@" --listen-client-urls "$url" --advertise-client-urls "$url" >"$build/server-$name.log" 2>&1 &
+    servers+=($!)
+}
+
+# launch_member NAME MEMBER PEER_URL CLUSTER COMMAND…
+launch_member() {
+    local name=$1 member=$2 peer=$3 cluster=$4
+    shift 4
+    launch "$name" "$@" --name "$member" --data-dir "$work/$name" --initial-cluster "$cluster" \
+        --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer"
+}
+
+# launch_mirror NAME: starts an etcd, three members and two fanouts. The last fanout has the log of NAME.
+launch_mirror() {
+    local peers=() cluster= at source
+    next_url
+    launch_member "$1-source" source "$url" "source=$url" "$MIRROR"
+    source=http://$endpoint
+    for at in 0 1 2; do
+        next_url
+        peers+=("$url")
+        cluster+=${cluster:+,}m$at=$url
+    done
+    for at in 0 1 2; do
+        launch_member "$1-m$at" "m$at" "${peers[at]}" "$cluster" "$TAILWATER_BIN" serve --follow-etcd "$source"
+    done
+    for at in "$1-fanout" "$1"; do
+        launch "$at" "$TAILWATER_BIN" serve --name "$at" --roles fanout,gateway --upstream "$(IFS=,; echo "${peers[*]}")" \
+            --watch-progress-notify-interval "$progress_interval"
+    done
 }
 
 # start_server NAME: sets endpoint to a fresh server's address.
@@ -43,26 +85,20 @@ start_server() {
         endpoint=$TAILWATER_ENDPOINTS
         return
     fi
-    local client peer command
-    client=$(free_port)
-    peer=$(free_port)
-    while [[ $peer == "$client" ]]; do
-        peer=$(free_port)
-    done
-    endpoint=127.0.0.1:$client
+    local command
     if [[ ${REFERENCE:-} == 1 ]]; then
         command=("${ETCD:-etcd}")
     else
         command=("${TAILWATER_BIN:?set TAILWATER_BIN or TAILWATER_ENDPOINTS}" serve)
     fi
-    "${command[@]}" --name one --data-dir "$work/$1" \
-        --listen-client-urls "http://$endpoint" --advertise-client-urls "http://$endpoint" \
-        --listen-peer-urls "http://127.0.0.1:$peer" --initial-advertise-peer-urls "http://127.0.0.1:$peer" \
-        --initial-cluster "one=http://127.0.0.1:$peer" \
-        --watch-progress-notify-interval "$progress_interval" >"$build/server-$1.log" 2>&1 &
-    server=$!
-    for _ in $(seq 100); do
-        if ! kill -0 "$server" 2>/dev/null; then
+    if [[ -n ${MIRROR:-} ]]; then
+        launch_mirror "$1"
+    else
+        next_url
+        launch_member "$1" one "$url" "one=$url" "${command[@]}" --watch-progress-notify-interval "$progress_interval"
+    fi
+    for _ in $(seq 300); do
+        if ! kill -0 "${servers[-1]}" 2>/dev/null; then
             break
         fi
         if grep -q 'ready to serve client requests' "$build/server-$1.log"; then
@@ -100,13 +136,13 @@ left_out() {
 run_go() {
     local interval=
     # A server that is not ours has an interval of its own.
-    if [[ -n $server ]]; then
+    if [[ ${#servers[@]} -gt 0 ]]; then
         interval=$progress_interval
     fi
     # The suite of TLS starts servers of its own.
     local binary=${TAILWATER_BIN:+$(realpath "$TAILWATER_BIN")}
     cd "$here/go" && TAILWATER_BIN=$binary ETCDCTL=$etcdctl TAILWATER_WATCH_PROGRESS_INTERVAL=$interval \
-        go test -count=1 . ./tls ./http2 && \
+        go test -count=1 ${MIRROR:+-skip ^TestAuth} . ./tls ./http2 && \
         # After the others, which turn auth on and off on the same server.
         go test -count=1 ./informer
 }

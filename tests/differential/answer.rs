@@ -7,6 +7,7 @@ use tailwater_api::etcdserverpb::request_op::Request as Asked;
 use tailwater_api::etcdserverpb::response_op::Response as Op;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_tests::Failure;
+use tailwater_tests::cluster::Mirrored;
 
 use crate::operation::Operation;
 
@@ -41,11 +42,19 @@ pub(crate) enum Answer {
 pub(crate) struct Names {
     pub(crate) cluster: u64,
     pub(crate) member: u64,
+    /// Differs from `member` only if the server is a fanout.
+    pub(crate) leader: u64,
     /// Pairs of (shared ID, this server's ID) for leases whose ID the server chose.
     pub(crate) leases: Vec<(i64, i64)>,
 }
 
 impl Names {
+    pub(crate) fn of(status: &pb::StatusResponse) -> Option<Self> {
+        let header = status.header.as_ref()?;
+        let leader = if Mirrored::chosen_etcd().is_some() { status.leader } else { header.member_id };
+        Some(Self { cluster: header.cluster_id, member: header.member_id, leader, leases: Vec::new() })
+    }
+
     pub(crate) fn lease_here(&self, common: i64) -> i64 {
         self.leases.iter().rev().find(|(id, _)| *id == common).map_or(common, |(_, here)| *here)
     }
@@ -151,8 +160,13 @@ impl Names {
             }
             Answer::Members(members) => {
                 self.header(&mut members.header);
+                if self.leader != self.member {
+                    // The reference is alone, so only the leader of the fanout's cell has a counterpart.
+                    members.members.retain(|member| member.id == self.leader);
+                    members.members.iter_mut().for_each(|member| member.name = "default".into());
+                }
                 for member in &mut members.members {
-                    member.id = if member.id == self.member { COMMON_ID } else { member.id };
+                    member.id = if member.id == self.leader { COMMON_ID } else { member.id };
                     let urls = member.peer_ur_ls.iter_mut().chain(&mut member.client_ur_ls);
                     urls.for_each(|url| url.truncate("http://".len()));
                 }
@@ -166,7 +180,7 @@ impl Names {
     /// Normalizes a status. Sizes and raft counters may differ between servers, but must be set.
     pub(crate) fn status(&self, status: &mut pb::StatusResponse) {
         self.header(&mut status.header);
-        status.leader = if status.leader == self.member { COMMON_ID } else { status.leader };
+        status.leader = if status.leader == self.leader { COMMON_ID } else { status.leader };
         status.raft_term = status.raft_term.min(1);
         status.raft_index = u64::from(status.raft_index >= status.raft_applied_index);
         status.raft_applied_index = status.raft_applied_index.min(1);

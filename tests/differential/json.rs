@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rand::Rng;
 use serde_json::Value;
+use tailwater_tests::cluster::Mirrored;
 
 use crate::http::{self, Answer};
 use crate::json_requests::{Generator, Request};
@@ -131,6 +132,12 @@ pub(crate) async fn run_through(
             (watch.text(), told)
         } else {
             let request = generator.request();
+            // A mirror has no auth, and more members than the reference.
+            if Mirrored::chosen_etcd().is_some()
+                && ["/auth/", "/member/list"].iter().any(|part| request.path.contains(part))
+            {
+                continue;
+            }
             let mut told = Vec::new();
             for url in [reference, through] {
                 let answer = http::ask(url, request.method, &request.path, &request.body).await;

@@ -8,6 +8,7 @@
 //! * `DIFF_SEEDS`: number of runs (default 3, or 50 with `ACCEPTANCE=1`).
 //! * `DIFF_OPS`: operations per run (default 300, or 2000 with `ACCEPTANCE=1`).
 //! * `SEED=n`: replays one run.
+//! * `MIRROR=PATH`: the subject is a mirror of the etcd program at PATH. Auth is left out.
 //! * `DIFF_ETCD=1`: uses a second etcd as the subject, which validates the tests themselves.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -30,6 +31,7 @@ mod waiting;
 mod watchers;
 
 use run::Difference;
+use tailwater_tests::cluster::Mirrored;
 use tailwater_tests::{Kind, Options, Server, left_out, program};
 
 /// Number of concurrent runs.
@@ -52,8 +54,35 @@ fn operations() -> usize {
     usize::try_from(number("DIFF_OPS").unwrap_or(if is_full() { 2000 } else { 300 })).unwrap()
 }
 
-/// Returns the URL in `variable`, or else starts a server.
-async fn endpoint(variable: &str, kind: Kind) -> anyhow::Result<(String, Option<Server>)> {
+/// The processes behind an endpoint.
+enum Started {
+    Server(Server),
+    Mirror(Box<Mirrored>),
+}
+
+impl Started {
+    fn log(&self) -> String {
+        match self {
+            Self::Server(server) => server.log(),
+            Self::Mirror(mirrored) => mirrored.cluster.log(Mirrored::FANOUTS[0]),
+        }
+    }
+}
+
+/// Starts a mirror, and returns the URL of a fanout. Maintenance calls speak of the node that answers, and are compared
+/// with those of a lone etcd, so they go to the leader instead.
+async fn mirror(flags: &[String], is_for_maintenance: bool) -> anyhow::Result<(String, Option<Started>)> {
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let mut mirrored = Mirrored::new(Mirrored::new_etcd(1, &["--unsafe-no-fsync"]).await?, &flags).await?;
+    mirrored.heal().await?;
+    mirrored.cluster.keep_nothing();
+    mirrored.etcd.keep_nothing();
+    let slot = if is_for_maintenance { mirrored.cluster.leader().await? } else { Mirrored::FANOUTS[0] };
+    Ok((mirrored.cluster.url(slot).to_owned(), Some(Started::Mirror(Box::new(mirrored)))))
+}
+
+/// Returns the URL in `variable`, or else starts a server for `test`.
+async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(String, Option<Started>)> {
     if let Ok(url) = std::env::var(variable) {
         return Ok((url, None));
     }
@@ -62,10 +91,13 @@ async fn endpoint(variable: &str, kind: Kind) -> anyhow::Result<(String, Option<
     if kind == Kind::Tailwater {
         // Report the same release line as the reference, because versions are compared too.
         flags.push("--reported-version=3.6.16".into());
+        if Mirrored::chosen_etcd().is_some() {
+            return mirror(&flags, ["maintenance", "json"].contains(&test)).await;
+        }
     }
     let options = Options { flags, etcd_flags: vec!["--unsafe-no-fsync".into(), "--log-level=error".into()] };
     let server = Server::start(kind, &options).await?;
-    Ok((server.url().to_owned(), Some(server)))
+    Ok((server.url().to_owned(), Some(Started::Server(server))))
 }
 
 /// Whether a required program is missing. If so, reports the test as skipped.
@@ -80,30 +112,31 @@ fn missing(test: &str, kinds: &[(&str, Kind)]) -> bool {
 }
 
 /// Returns the two servers to compare, or `None` if a program is missing.
-async fn servers() -> Option<[(String, Option<Server>); 2]> {
+async fn servers(test: &str) -> Option<[(String, Option<Started>); 2]> {
     let subject = if number("DIFF_ETCD").is_some() { Kind::Etcd } else { Kind::Tailwater };
     let needed = [("DIFF_REFERENCE", Kind::Etcd), ("DIFF_SUBJECT", subject)];
     if missing("differential", &needed) {
         return None;
     }
-    Some([endpoint("DIFF_REFERENCE", Kind::Etcd).await.unwrap(), endpoint("DIFF_SUBJECT", subject).await.unwrap()])
+    let reference = endpoint(test, "DIFF_REFERENCE", Kind::Etcd).await.unwrap();
+    Some([reference, endpoint(test, "DIFF_SUBJECT", subject).await.unwrap()])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_expire_as_in_etcd() {
-    let Some([(reference, _etcd), (subject, _server)]) = servers().await else { return };
+    let Some([(reference, _etcd), (subject, _server)]) = servers("expiry").await else { return };
     expiry::run(&reference, &subject).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_of_garbage_end_as_in_etcd() {
-    let Some([(reference, _etcd), (subject, _server)]) = servers().await else { return };
+    let Some([(reference, _etcd), (subject, _server)]) = servers("garbage").await else { return };
     garbage::run(&reference, &subject).await.unwrap();
 }
 
 /// Runs `seeds` in sequence on two servers. Returns the differences, each with a replay command.
 async fn differences(seeds: Vec<u64>) -> Vec<String> {
-    let Some([(reference, etcd), (subject, server)]) = servers().await else { return Vec::new() };
+    let Some([(reference, etcd), (subject, server)]) = servers("answers").await else { return Vec::new() };
     let operations = operations();
     let mut differences = Vec::new();
     for seed in seeds {
@@ -148,7 +181,7 @@ async fn compare(test: &'static str, run: impl AsyncFn(&str, &str, u64, usize) -
     let lanes = (0..LANES).map(|lane| async move {
         let mut differences = Vec::new();
         for seed in seeds().skip(lane).step_by(LANES) {
-            let Some([(reference, etcd), (subject, server)]) = servers().await else { break };
+            let Some([(reference, etcd), (subject, server)]) = servers(test).await else { break };
             let Err(error) = run(&reference, &subject, seed, steps).await else { continue };
             let replay = format!(
                 "replay: SEED={seed} DIFF_OPS={steps} cargo test -p tailwater-tests --test differential {test}"
@@ -166,7 +199,9 @@ async fn compare(test: &'static str, run: impl AsyncFn(&str, &str, u64, usize) -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn access_rights_match_etcd() {
-    compare("rights", auth::run).await;
+    if Mirrored::chosen_etcd().is_none() {
+        compare("rights", auth::run).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

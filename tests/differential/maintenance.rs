@@ -65,8 +65,7 @@ impl Side {
         let client = RawClient::new(url)?;
         let status = client.unary("/etcdserverpb.Maintenance/Status", Bytes::new()).await;
         let status = pb::StatusResponse::decode(status.map_err(|failure| anyhow::anyhow!("{failure:?}"))?)?;
-        let header = status.header.context("a status without header")?;
-        let names = Names { cluster: header.cluster_id, member: header.member_id, leases: Vec::new() };
+        let names = Names::of(&status).context("a status without header")?;
         Ok(Self { client, names, hashes: HashMap::new() })
     }
 

@@ -34,8 +34,8 @@ async fn each_is_found(
     if missing("planted deviations", &[("DIFF_REFERENCE", Kind::Etcd)]) {
         return;
     }
-    let (reference, _a) = endpoint("DIFF_REFERENCE", Kind::Etcd).await.unwrap();
-    let (upstream, _b) = endpoint("DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
+    let (reference, _a) = endpoint("planted", "DIFF_REFERENCE", Kind::Etcd).await.unwrap();
+    let (upstream, _b) = endpoint("planted", "DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
     let proxy = Proxy::start(&upstream, Deviation::Nothing).await.unwrap();
     let untouched = seeds_until_found(&reference, proxy.url(), if is_full() { 5 } else { 1 }, run).await;
     nothing_is_found(untouched);
@@ -92,8 +92,8 @@ async fn planted_deviations_of_json_are_found() {
     if missing("planted deviations", &[("DIFF_REFERENCE", Kind::Etcd)]) {
         return;
     }
-    let (reference, _a) = endpoint("DIFF_REFERENCE", Kind::Etcd).await.unwrap();
-    let (upstream, _b) = endpoint("DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
+    let (reference, _a) = endpoint("planted", "DIFF_REFERENCE", Kind::Etcd).await.unwrap();
+    let (upstream, _b) = endpoint("planted", "DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
     let run = async |through: &str, seeds_max: u64| {
         // Setup uses gRPC, which this proxy doesn't support, so it goes directly to the server.
         let run = async |reference: &str, _: &str, seed: u64, steps: usize| {

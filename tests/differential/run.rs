@@ -53,8 +53,7 @@ impl Side {
     async fn new(url: &str) -> anyhow::Result<Self> {
         let client = RawClient::new(url)?;
         let status = client.unary("/etcdserverpb.Maintenance/Status", Bytes::new()).await.map_err(failed)?;
-        let header = pb::StatusResponse::decode(status)?.header.context("a status without header")?;
-        let names = Names { cluster: header.cluster_id, member: header.member_id, leases: Vec::new() };
+        let names = Names::of(&pb::StatusResponse::decode(status)?).context("a status without header")?;
         let (names, bound) = (Arc::new(Mutex::new(names)), Arc::new(AtomicI64::new(i64::MAX)));
         let all = WatchStream::open(&client, names.clone(), bound.clone());
         Ok(Self { client, names, bound, all, streams: [const { None }; STREAMS] })

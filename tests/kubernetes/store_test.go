@@ -3,6 +3,7 @@ package kubernetes
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -44,11 +45,14 @@ func startStore(t testing.TB, members, fanouts int) *store {
 		n.start(t)
 		return n
 	}
+	common := []string{"--initial-cluster=" + strings.Join(initial, ","), "--quota-backend-bytes=8589934592"}
+	if etcd := os.Getenv("MIRROR"); etcd != "" && !onEtcd() {
+		common = append(common, "--follow-etcd="+startSource(t, etcd, place))
+	}
 	for i, peer := range peers {
 		name := fmt.Sprintf("m%d", i)
-		s.members = append(s.members, add(name, "--data-dir="+filepath.Join(place, name),
-			"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer,
-			"--initial-cluster="+strings.Join(initial, ","), "--quota-backend-bytes=8589934592"))
+		s.members = append(s.members, add(name, append([]string{"--data-dir=" + filepath.Join(place, name),
+			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer}, common...)...))
 	}
 	s.fronts = s.members
 	if !onEtcd() && fanouts > 0 {
@@ -68,6 +72,19 @@ func startStore(t testing.TB, members, fanouts int) *store {
 	t.Cleanup(func() { client.Close() })
 	s.client = client
 	return s
+}
+
+// startSource starts the etcd that a store mirrors, and returns its client URL.
+func startSource(t testing.TB, program, place string) string {
+	t.Helper()
+	url, peer := fmt.Sprintf("http://127.0.0.1:%d", freePort(t)), fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	source := &process{name: "source", program: program, log: filepath.Join(place, "source.log"), args: []string{
+		"--data-dir=" + filepath.Join(place, "source"), "--quota-backend-bytes=8589934592",
+		"--listen-client-urls=" + url, "--advertise-client-urls=" + url,
+		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer}}
+	t.Cleanup(func() { source.end(t, syscall.SIGKILL) })
+	source.start(t)
+	return url
 }
 
 func (s *store) nodes() []*node {

@@ -10,6 +10,7 @@ mod fanout;
 mod gate;
 mod joining;
 mod links;
+mod mirrored;
 mod moving;
 mod owner;
 mod sick_disk;
@@ -30,6 +31,7 @@ pub use fanout::Fanout;
 pub use gate::Gate;
 use links::PeerProxy;
 pub use links::{Link, Links};
+pub use mirrored::{Mirrored, printed};
 use sick_disk::SickDisk;
 pub use sick_disk::Sickness;
 
@@ -39,6 +41,9 @@ use crate::{Kind, program};
 const START_SECONDS_MAX: u64 = 60;
 /// Number of lines of each member's log that a failing test prints.
 const LOG_LINES: usize = 40;
+
+/// The token of every cluster.
+const TOKEN: &str = "tailwater-cluster-test";
 
 /// Settings of a cluster.
 #[derive(Clone, Debug)]
@@ -366,7 +371,7 @@ impl Cluster {
             ("initial-advertise-peer-urls", &member.proxy.url()),
             ("initial-cluster", &member.initial.0),
             ("initial-cluster-state", member.initial.1),
-            ("initial-cluster-token", "tailwater-cluster-test"),
+            ("initial-cluster-token", TOKEN),
         ] {
             command.arg(format!("--{flag}={value}"));
         }
@@ -504,7 +509,7 @@ impl Cluster {
         command.args(["snapshot", "restore", "--name", &member.name, "--data-dir"]).arg(&member.data).arg(file);
         command.arg(format!("--initial-cluster={}", member.initial.0));
         command.arg(format!("--initial-advertise-peer-urls={}", member.proxy.url()));
-        command.arg("--initial-cluster-token=tailwater-cluster-test");
+        command.arg(format!("--initial-cluster-token={TOKEN}"));
         let output = command.output()?;
         anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())

@@ -71,6 +71,12 @@ func TestTranscripts(t *testing.T) {
 	}
 	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".txt")
+		// A fanout of three members describes its cluster differently from a lone member.
+		if variant := filepath.Join("transcripts", "mirror", name+".txt"); os.Getenv("MIRROR") != "" {
+			if _, err := os.Stat(variant); err == nil {
+				file = variant
+			}
+		}
 		passed := t.Run(name, func(t *testing.T) {
 			if strings.Contains(name, "perf") && os.Getenv("ACCEPTANCE") != "1" {
 				t.Skip("takes a minute; set ACCEPTANCE=1")

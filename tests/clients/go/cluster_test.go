@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"os"
 	"strings"
 	"testing"
 
@@ -42,7 +43,8 @@ func TestStatusAndMembers(t *testing.T) {
 		}
 	}
 	equal(t, "the leader is a member", leader, true)
-	equal(t, "the server is a member", self, true)
+	// With MIRROR, the server is a fanout.
+	equal(t, "the server is a member", self, os.Getenv("MIRROR") == "")
 	equal(t, "cluster id", members.Header.ClusterId, after.Header.ClusterId)
 
 	alarms, err := client.AlarmList(ctx)

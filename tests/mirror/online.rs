@@ -1,0 +1,64 @@
+//! `tailwater snapshot restore --from`.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use tailwater_client::Client;
+use tailwater_tests::cluster::printed;
+use tailwater_tests::{Kind, Options, Server, program};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Command;
+
+use crate::obstacles::enable_auth;
+use crate::support::*;
+
+fn restore(from: &str, data: &Path) -> Command {
+    let mut command = Command::new(program(Kind::Tailwater).unwrap());
+    command.args(["snapshot", "restore", "--from", from, "--data-dir"]).arg(data).kill_on_drop(true);
+    command
+}
+
+async fn serve(data: &Path) -> Server {
+    let prepare = |place: &Path, _: &str| Ok(std::fs::rename(data, place)?);
+    Server::start_on(Kind::Tailwater, &Options::default(), prepare).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_copy_has_the_writes_after_its_snapshot_even_if_they_are_compacted() {
+    let Some(_turn) = turn("an online copy").await else { return };
+    let etcd = start_etcd(1, QUICK).await;
+    let (direct, home) = (client(etcd.urls()), tempfile::tempdir().unwrap());
+    let first = write_every_kind(&direct, "before").await;
+    let data = home.path().join("data");
+    let endpoints = format!("http://127.0.0.1:{},{}", tailwater_tests::free_port(), etcd.url(0));
+    let mut child = restore(&endpoints, &data).arg("--until-quiet=4s").stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
+    while !log.next_line().await.unwrap().expect("it catches up").contains("stop the writers now") {}
+    let last = write_every_kind(&direct, "meanwhile").await;
+    let written = history(&direct, first, last).await;
+    compact(&direct, last).await;
+    assert!(child.wait().await.unwrap().success());
+    let server = serve(&data).await;
+    assert_equal(&client([server.url()]), &direct).await;
+    assert!(history(&client([server.url()]), first, last).await == written);
+    etcd.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_etcd_with_auth_is_copied_with_its_users() {
+    let Some(_turn) = turn("an online copy with auth").await else { return };
+    let etcd = start_etcd(1, QUICK).await;
+    let home = tempfile::tempdir().unwrap();
+    let data = home.path().join("data");
+    write_every_kind(&client(etcd.urls()), "before").await;
+    enable_auth(&client(etcd.urls())).await;
+    let run = async |arguments: &[&str]| printed(&restore(etcd.url(0), &data).args(arguments).output().await.unwrap());
+    assert!(refusal(run(&[]).await).contains("--user=root"));
+    let two = "--initial-cluster=default=http://localhost:2380,other=http://localhost:2381";
+    assert!(refusal(run(&["--user=root:secret", two]).await).contains("a cluster of one member"));
+    run(&["--user=root:secret"]).await.unwrap();
+    let server = serve(&data).await;
+    let as_root = |url: &str| Client::builder([url]).user("root", "secret").build().unwrap();
+    assert_equal(&as_root(server.url()), &as_root(etcd.url(0))).await;
+    etcd.finish();
+}
