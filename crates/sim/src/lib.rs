@@ -20,10 +20,12 @@
 //! # Running it
 //!
 //! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range. The library's
-//! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any.
+//! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any. [`run_mirror`] runs another kind
+//! of world, in which the cell mirrors an etcd (`MIRROR=1`).
 
 mod link;
 mod member;
+mod mirror;
 mod network;
 mod node;
 mod operation;
@@ -34,6 +36,7 @@ mod trace;
 mod violation;
 mod world;
 
+pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
 pub use trace::Sink;
 pub use violation::{Guarantee, Violation};

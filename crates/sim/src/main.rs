@@ -4,21 +4,28 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use tailwater_sim::{Bug, Report, WorldConfig, run};
+use tailwater_sim::{Bug, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig, run, run_mirror};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror] [--bug NAME] [--trace]";
 
 struct Arguments {
     first: u64,
     /// The end of the seed range, exclusive.
     end: u64,
     operations: u64,
-    bug: Option<Bug>,
+    /// Whether the cell mirrors an etcd.
+    mirror: bool,
+    /// The name of a planted bug.
+    bug: Option<String>,
     trace: bool,
 }
 
-fn bug(name: &str) -> Option<Bug> {
-    Bug::ALL.into_iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(&name.replace('-', "")))
+impl Arguments {
+    /// Returns the bug among `all` that the arguments name.
+    fn bug<B: std::fmt::Debug>(&self, all: impl IntoIterator<Item = B>) -> Option<B> {
+        let name = self.bug.as_ref()?.replace('-', "");
+        all.into_iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(&name))
+    }
 }
 
 fn arguments() -> Option<Arguments> {
@@ -31,41 +38,70 @@ fn arguments() -> Option<Arguments> {
             (seed, seed.checked_add(1)?)
         }
     };
-    let mut arguments = Arguments { first, end, operations: 2000, bug: None, trace: false };
+    let mut arguments = Arguments { first, end, operations: 2000, mirror: false, bug: None, trace: false };
     while let Some(flag) = all.next() {
         match flag.as_str() {
             "--operations" => arguments.operations = all.next()?.parse().ok()?,
-            "--bug" => arguments.bug = Some(bug(&all.next()?)?),
+            "--bug" => arguments.bug = Some(all.next()?),
+            "--mirror" => arguments.mirror = true,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
     }
-    Some(arguments)
+    let is_known =
+        if arguments.mirror { arguments.bug(MirrorBug::ALL).is_some() } else { arguments.bug(Bug::ALL).is_some() };
+    (is_known || arguments.bug.is_none()).then_some(arguments)
+}
+
+/// What one world has shown.
+struct Outcome {
+    violation: Option<Violation>,
+    /// The whole report, as text.
+    report: String,
+    /// The numbers to add up, each with its name.
+    counts: Vec<(u64, &'static str)>,
+}
+
+fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
+    let sink = arguments.trace.then(|| Box::new(say) as Sink);
+    if arguments.mirror {
+        let report = run_mirror(seed, arguments.bug(MirrorBug::ALL), sink)?;
+        let MirrorReport { answered, attempts, moves, returns, copies, .. } = report;
+        let counts = vec![
+            (answered, "answered"),
+            (attempts, "attempts"),
+            (moves, "moves"),
+            (returns, "returns"),
+            (copies, "copies"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
+    let report = run(WorldConfig { seed, operations: arguments.operations, bug: arguments.bug(Bug::ALL) }, sink)?;
+    let Report { answered, crashes, setbacks, emptied, events, .. } = report;
+    let counts = vec![
+        (answered, "answered"),
+        (crashes, "crashes"),
+        (setbacks, "disks put back"),
+        (emptied, "emptied"),
+        (events, "events watched"),
+    ];
+    Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts })
 }
 
 /// Totals for a range of seeds.
 #[derive(Default)]
 struct Total {
     seeds: u64,
-    answered: u64,
-    crashes: u64,
-    events: u64,
-    setbacks: u64,
-    emptied: u64,
-    failed: Vec<u64>,
+    counts: Vec<(u64, &'static str)>,
+    failed: u64,
 }
 
 impl Total {
-    fn add(&mut self, seed: u64, report: &Report) {
+    fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
-        self.answered += report.answered;
-        self.crashes += report.crashes;
-        self.events += report.events;
-        self.setbacks += report.setbacks;
-        self.emptied += report.emptied;
-        if report.violation.is_some() {
-            self.failed.push(seed);
-        }
+        self.failed += u64::from(outcome.violation.is_some());
+        let before = std::mem::replace(&mut self.counts, outcome.counts.clone());
+        self.counts.iter_mut().zip(before).for_each(|(count, before)| count.0 += before.0);
     }
 }
 
@@ -78,24 +114,20 @@ fn main() -> ExitCode {
     let mut shown = began;
     let mut total = Total::default();
     for seed in arguments.first..arguments.end {
-        let config = WorldConfig { seed, operations: arguments.operations, bug: arguments.bug };
-        let sink: Option<tailwater_sim::Sink> = match arguments.trace {
-            true => Some(Box::new(say)),
-            false => None,
-        };
-        let report = match run(config, sink) {
-            Ok(report) => report,
+        let outcome = match run_seed(&arguments, seed) {
+            Ok(outcome) => outcome,
             Err(error) => {
                 say(&format!("no directory for the world: {error}"));
                 return ExitCode::FAILURE;
             }
         };
-        total.add(seed, &report);
-        if let Some(violation) = &report.violation {
-            let operations = arguments.operations;
-            say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} OPERATIONS={operations}"));
+        total.add(&outcome);
+        if let Some(violation) = &outcome.violation {
+            let kind =
+                if arguments.mirror { "MIRROR=1".to_owned() } else { format!("OPERATIONS={}", arguments.operations) };
+            say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {
-            say(&format!("{report:?}"));
+            say(&outcome.report);
         }
         if shown.elapsed() >= std::time::Duration::from_secs(1) || seed + 1 == arguments.end {
             shown = Instant::now();
@@ -103,7 +135,7 @@ fn main() -> ExitCode {
         }
     }
     say("");
-    if total.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if total.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 #[expect(clippy::print_stdout, reason = "a program for the terminal")]
@@ -112,12 +144,10 @@ fn say(line: &str) {
 }
 
 fn progress(total: &Total, began: Instant) {
-    let Total { seeds, answered, crashes, events, setbacks, emptied, failed, .. } = total;
+    let Total { seeds, counts, failed } = total;
     let per_second = *seeds as f64 / began.elapsed().as_secs_f64().max(0.001);
-    let failed = failed.len();
-    let line = format!(
-        "\r{seeds} seeds, {per_second:.1}/s, {answered} answered, {crashes} crashes, {setbacks} disks put back, {emptied} emptied, {events} events watched, {failed} failed "
-    );
+    let counts: Vec<String> = counts.iter().map(|(count, name)| format!("{count} {name}")).collect();
+    let line = format!("\r{seeds} seeds, {per_second:.1}/s, {}, {failed} failed ", counts.join(", "));
     let mut terminal = std::io::stderr();
     // Ignore errors from a closed terminal.
     drop(terminal.write_all(line.as_bytes()).and_then(|()| terminal.flush()));

@@ -1,7 +1,7 @@
 //! Records events as a hash for comparing runs and, optionally, as readable lines.
 
 /// Receives the lines of a readable trace.
-pub type Sink = Box<dyn FnMut(&str)>;
+pub type Sink = Box<dyn FnMut(&str) + Send>;
 
 /// Records the events of a world.
 pub(crate) struct Trace {

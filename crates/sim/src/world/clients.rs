@@ -372,6 +372,10 @@ fn has_no_effect(error: &ProposeError) -> bool {
         | ProposeError::LearnerNotReady
         | ProposeError::BadTransferee
         | ProposeError::NoLeader => true,
-        ProposeError::LeaderChanged | ProposeError::Timeout | ProposeError::Stopped | ProposeError::Storage(_) => false,
+        ProposeError::LeaderChanged
+        | ProposeError::Timeout
+        | ProposeError::Stopped
+        | ProposeError::Storage(_)
+        | ProposeError::Mirror { .. } => false,
     }
 }

@@ -1,0 +1,171 @@
+//! Worlds in which a cell mirrors an etcd, moves its writes over, and hands them back.
+//!
+//! Real: three members with raft, the apply machine and the event log, and all of the mirror crate, down to the encoded
+//! gRPC messages. Simulated: the etcds ([`etcd`]), the network, and an operator who moves and undoes without end.
+//!
+//! Members crash, pause and are cut off. An etcd restarts, drops connections, lets watches hang, and gets requests
+//! that dead processes sent long ago. Clients bypass the mirror. In a third of the worlds nobody moves, and the source
+//! is instead restored from an older backup, or compacts what the cell lacks.
+
+mod clients;
+mod etcd;
+mod executor;
+mod faults;
+mod members;
+mod network;
+mod operator;
+mod oracle;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use self::etcd::Store;
+use self::executor::Executor;
+use self::members::Member;
+use self::oracle::Oracle;
+use crate::random::Random;
+use crate::{Sink, Violation};
+
+/// The number of members.
+const MEMBERS: usize = 3;
+/// How long the faults go on, in virtual time.
+const FAULTS_FOR: Duration = Duration::from_secs(30);
+/// How long the clients go on after the last fault.
+const CALM_FOR: Duration = Duration::from_secs(12);
+
+/// A way in which the simulated etcd or network breaks a promise that the move relies on. The oracle must notice each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MirrorBug {
+    /// The fence stops nothing.
+    NoFence,
+    /// The fence lets deletes pass, as a NOSPACE alarm does.
+    PartialFence,
+    /// A linearizable read returns an older revision.
+    EarlyRevision,
+    /// A connection sends a write again if its answer is lost.
+    RepeatedWrite,
+    /// Disarming a fence has no effect.
+    StuckFence,
+    /// A renewal is acknowledged but doesn't extend the lease.
+    LostRenewal,
+}
+
+impl MirrorBug {
+    /// Every planted bug.
+    pub const ALL: [Self; 6] = [
+        Self::NoFence,
+        Self::PartialFence,
+        Self::EarlyRevision,
+        Self::RepeatedWrite,
+        Self::StuckFence,
+        Self::LostRenewal,
+    ];
+}
+
+/// The result of a world with a mirror.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorReport {
+    /// The first guarantee that was broken.
+    pub violation: Option<Violation>,
+    /// Acknowledged writes.
+    pub answered: u64,
+    /// Attempts to change sides, including the abandoned ones.
+    pub attempts: u64,
+    /// Completed moves.
+    pub moves: u64,
+    /// Completed returns.
+    pub returns: u64,
+    /// Copies of the source.
+    pub copies: u64,
+    /// A checksum of the final history.
+    pub history: u64,
+}
+
+/// Everything in one world. No lock is held across an await, and only one thread takes them.
+struct World {
+    executor: Executor,
+    random: Mutex<Random>,
+    bug: Option<MirrorBug>,
+    root: PathBuf,
+    begun: Instant,
+    sink: Mutex<Option<Sink>>,
+    members: Mutex<Vec<Member>>,
+    /// The first is the original source. The others were made as standbys.
+    etcds: Mutex<Vec<Store>>,
+    oracle: Mutex<Oracle>,
+}
+
+/// Runs a world to completion. `sink` receives the lines of a readable trace.
+///
+/// # Errors
+/// Fails if the temporary directory or the runtime can't be created.
+pub fn run_mirror(seed: u64, bug: Option<MirrorBug>, sink: Option<Sink>) -> std::io::Result<MirrorReport> {
+    let root = tempfile::Builder::new().prefix("tailwater-sim-").tempdir()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    Ok(runtime.block_on(async {
+        let world = Arc::new(World {
+            executor: Executor::default(),
+            random: Mutex::new(Random::new(seed)),
+            bug,
+            root: root.path().to_owned(),
+            begun: Instant::now(),
+            sink: Mutex::new(sink),
+            members: Mutex::new((0..MEMBERS).map(|_| Member::new()).collect()),
+            etcds: Mutex::new(vec![Store::new(100)]),
+            oracle: Mutex::default(),
+        });
+        world.executor.run(play(&world, seed.is_multiple_of(3))).await;
+        // The members hold the world, through their connections.
+        world.members.lock().clear();
+        world.oracle.lock().report()
+    }))
+}
+
+async fn play(world: &Arc<World>, loses_history: bool) {
+    world.executor.spawn(None, etcd::expire_leases(world.clone()));
+    clients::start(world);
+    // The first copy should find a history with a compaction.
+    sleep(Duration::from_millis(300)).await;
+    (0..MEMBERS).for_each(|index| members::start(world, index));
+    if !loses_history {
+        world.executor.spawn(None, operator::run(world.clone()));
+    }
+    faults::run(world, loses_history).await;
+    sleep((FAULTS_FOR + CALM_FOR).saturating_sub(world.begun.elapsed())).await;
+    oracle::settle(world).await;
+}
+
+impl World {
+    /// Whether faults and the operator are still active.
+    fn is_stormy(&self) -> bool {
+        self.begun.elapsed() < FAULTS_FOR
+    }
+
+    /// Whether clients still start requests.
+    fn is_busy(&self) -> bool {
+        self.begun.elapsed() < FAULTS_FOR + CALM_FOR
+    }
+
+    /// Returns a time from `low` to `high` milliseconds.
+    fn millis(&self, low: u64, high: u64) -> Duration {
+        Duration::from_millis(self.random.lock().between(low, high))
+    }
+
+    fn index(&self, count: usize) -> usize {
+        self.random.lock().index(count)
+    }
+
+    fn chance(&self, per_mille: u32) -> bool {
+        self.random.lock().chance(per_mille)
+    }
+
+    fn trace(&self, line: impl FnOnce() -> String) {
+        if let Some(sink) = &mut *self.sink.lock() {
+            sink(&format!("{:>6} ms  {}", self.begun.elapsed().as_millis(), line()));
+        }
+    }
+}
