@@ -47,6 +47,8 @@ enum Command {
     Lagging(lagging::Arguments),
     /// Measure how live, stalled and lagging watchers affect writes, compared with etcd.
     Isolation(tier::isolation::Arguments),
+    /// Measure what watchers cost an etcd, directly and through a mirror.
+    Mirror(tier::mirror::Arguments),
     /// Measure the memory that stalled watches and lists hold during heavy writes.
     Bound(tier::bound::Arguments),
     /// Measure memory per stream, per watch and per key, compared with etcd.
@@ -85,6 +87,7 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Stalled(arguments) => stalled::run(arguments).await,
         Command::Lagging(arguments) => lagging::run(arguments).await,
         Command::Isolation(arguments) => tier::isolation::run(arguments).await,
+        Command::Mirror(arguments) => tier::mirror::run(arguments).await,
         Command::Bound(arguments) => tier::bound::run(arguments).await,
         Command::Memory(arguments) => tier::memory::run(arguments).await,
         Command::Lists(arguments) => tier::lists::run(arguments).await,

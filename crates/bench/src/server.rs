@@ -3,6 +3,7 @@
 mod usage;
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -23,6 +24,8 @@ pub(crate) struct Program {
     pub(crate) name: &'static str,
     pub(crate) path: PathBuf,
     subcommand: Option<&'static str>,
+    /// Whether the server runs at the lowest priority.
+    yields: bool,
 }
 
 /// The name of the no-op server.
@@ -33,7 +36,7 @@ pub(crate) const BEFORE: &str = "before";
 impl Program {
     /// The Tailwater server.
     pub(crate) fn tailwater(path: PathBuf) -> Self {
-        Self { name: "tailwater", path, subcommand: Some("serve") }
+        Self { name: "tailwater", path, subcommand: Some("serve"), yields: false }
     }
 
     /// An earlier Tailwater build to compare with.
@@ -43,7 +46,7 @@ impl Program {
 
     /// The etcd server, which is the baseline.
     pub(crate) fn etcd(path: PathBuf) -> Self {
-        Self { name: "etcd", path, subcommand: None }
+        Self { name: "etcd", path, subcommand: None, yields: false }
     }
 
     /// The no-op server: this program itself, run as a server that has only an RPC layer.
@@ -51,7 +54,12 @@ impl Program {
     /// # Errors
     /// Fails if the program's own path isn't known.
     pub(crate) fn echo() -> anyhow::Result<Self> {
-        Ok(Self { name: ECHO, path: std::env::current_exe()?, subcommand: Some("echo") })
+        Ok(Self { name: ECHO, path: std::env::current_exe()?, subcommand: Some("echo"), yields: false })
+    }
+
+    /// The same server at the lowest priority, for a CPU that it shares with the load generator.
+    pub(crate) fn yielding(self) -> Self {
+        Self { yields: true, ..self }
     }
 }
 
@@ -235,14 +243,16 @@ fn spawn(
     group: &str,
     arguments: &[String],
 ) -> anyhow::Result<Child> {
-    let mut command = if pin {
-        let mut command = Command::new("taskset");
-        command.args(["-c", "0"]).arg(&program.path);
-        command
-    } else {
-        Command::new(&program.path)
-    };
-    command.args(program.subcommand);
+    let mut words: Vec<&OsStr> = Vec::new();
+    if pin {
+        words.extend(["taskset", "-c", "0"].map(OsStr::new));
+    }
+    if program.yields {
+        words.extend(["nice", "-n", "19"].map(OsStr::new));
+    }
+    words.push(program.path.as_os_str());
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).args(program.subcommand);
     if program.name == ECHO {
         command.args(["--listen", place.client.trim_start_matches("http://")]);
     } else {

@@ -13,6 +13,7 @@ pub(crate) mod growth;
 pub(crate) mod isolation;
 pub(crate) mod lists;
 pub(crate) mod memory;
+pub(crate) mod mirror;
 pub(crate) mod puts;
 pub(crate) mod topology;
 

@@ -16,6 +16,7 @@ use tailwater_api::etcdserverpb as pb;
 use super::Common;
 use super::clients::{Arguments as Watching, Clients, LAST, Mode};
 use super::cluster::Cluster;
+use super::figures::verdict;
 use super::puts::Target;
 use crate::load::{connect, kv};
 
@@ -83,7 +84,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     println!(
         "\n{}: {} stalled streams and {} stalled lists cost {:.0} MiB; the bound and 10 % are {:.0} MiB. All read on and got \
          everything in order.",
-        if cost <= bound { "kept" } else { "MISSED" },
+        verdict(cost <= bound),
         arguments.streams,
         arguments.lists,
         mib(cost),

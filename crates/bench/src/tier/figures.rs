@@ -17,17 +17,30 @@ impl Series {
         median(&self.0)
     }
 
+    /// Returns the least and the greatest measurement, or zeros if the series is empty.
+    pub(crate) fn spread(&self) -> (f64, f64) {
+        let sorted = sorted(&self.0);
+        (sorted.first().copied().unwrap_or_default(), sorted.last().copied().unwrap_or_default())
+    }
+
     /// Divides each round's measurement by the measurement in `base` for the same round. Returns the median, minimum
     /// and maximum ratio.
     pub(crate) fn against(&self, base: &Self) -> Ratio {
-        let ratios: Vec<f64> = self.0.iter().zip(&base.0).map(|(with, without)| with / without).collect();
-        let ratios = sorted(&ratios);
-        Ratio {
-            median: median(&ratios),
-            least: ratios.first().copied().unwrap_or_default(),
-            greatest: ratios.last().copied().unwrap_or_default(),
-        }
+        let ratios = Self(self.0.iter().zip(&base.0).map(|(with, without)| with / without).collect());
+        let (least, greatest) = ratios.spread();
+        Ratio { median: ratios.median(), least, greatest }
     }
+}
+
+impl FromIterator<Self> for Series {
+    fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
+        Self(parts.into_iter().flat_map(|part| part.0).collect())
+    }
+}
+
+/// Returns the word that says whether a limit was kept.
+pub(crate) fn verdict(is_kept: bool) -> &'static str {
+    if is_kept { "kept" } else { "MISSED" }
 }
 
 /// Returns the median, or 0 if there are no figures.
@@ -134,8 +147,7 @@ impl Figures {
             let latency = p99(scenario).against(&p99(base)).median;
             let more = p99(scenario).median() - p99(base).median();
             let cost = cpu(scenario).against(&cpu(base)).median;
-            let kept = (latency <= 1.1 || more <= 1.0) && cost <= 1.1;
-            let word = if kept { "kept" } else { "MISSED" };
+            let word = verdict((latency <= 1.1 || more <= 1.0) && cost <= 1.1);
             println!("{word}: {scenario}: put p99 {latency:.2} x ({more:+.2} ms), consensus CPU {cost:.2} x");
         }
     }

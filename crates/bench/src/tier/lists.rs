@@ -13,7 +13,7 @@ use clap::Args;
 use super::Common;
 use super::clients::{Arguments as Listing, Clients, Mode};
 use super::cluster::Cluster;
-use super::figures::Figures;
+use super::figures::{Figures, verdict};
 use super::puts::Target;
 use crate::server::Program;
 use crate::stalled::millis;
@@ -82,10 +82,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     println!("\n\"{AGAIN}\" ÷ \"{BASE}\" is the noise (A/A).\n");
     figures.print_verdicts("tailwater", BASE, AGAIN);
     let above = figures.get("tailwater", STREAMED, "most MiB above").median();
-    println!(
-        "{}: RangeStream lists take {above:.0} MiB above the store",
-        if above <= 64.0 { "kept" } else { "MISSED" }
-    );
+    println!("{}: RangeStream lists take {above:.0} MiB above the store", verdict(above <= 64.0));
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use tailwater_api::etcdserverpb as pb;
 use super::Common;
 use super::clients::{Arguments as Watching, Clients, Mode};
 use super::cluster::{Cluster, Fanout};
-use super::figures::Figures;
+use super::figures::{Figures, verdict};
 use super::puts::Target;
 use crate::load::{connect, kv};
 use crate::server::{Program, Running};
@@ -84,7 +84,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         let (ours, theirs) = (figures.get("tailwater", part, figure), figures.get("etcd", part, figure));
         if ours.median() > 0.0 && theirs.median() > 0.0 {
             let ratio = ours.against(&theirs).median;
-            let word = if ratio <= limit { "kept" } else { "MISSED" };
+            let word = verdict(ratio <= limit);
             println!("{word}: {part}, {figure}: {ratio:.2} of etcd's, limit {limit:.2}");
         }
     }
@@ -95,7 +95,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         if arguments.common.tailwater.is_none() {
             continue;
         }
-        let word = if ours <= limit { "kept" } else { "MISSED" };
+        let word = verdict(ours <= limit);
         println!("{word}: {scenario}, {figure}: {ours:.0}, limit {limit:.0}");
     }
     Ok(())

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::Common;
 use super::cluster::{Cluster, Fanout};
-use super::figures::Figures;
+use super::figures::{Figures, verdict};
 use super::puts::Target;
 use crate::server::Program;
 use crate::stalled::millis;
@@ -83,7 +83,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     println!("\n\"1 fanout, again\" ÷ \"1 fanout\" is the noise (A/A).\n");
     for (what, figure) in [("bytes sent", "bytes sent/put"), ("CPU of the leader", "leader us/put")] {
         let ratio = figures.get(program.name, RELAY, figure).against(&figures.get(program.name, ONE, figure));
-        let word = if ALIKE.contains(&ratio.median) { "kept" } else { "MISSED" };
+        let word = verdict(ALIKE.contains(&ratio.median));
         println!("{word}: {what} for a relay with four fanouts ÷ for one fanout: {ratio}");
     }
     Ok(())
