@@ -49,7 +49,7 @@ pub use handle::{Consensus, ConsensusStatus, InstallError, LeaseInfo, MirrorView
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
 };
-pub use machine::FORMAT_LEVEL;
+pub use machine::{FORMAT_LEVEL, refuse_for_alarms};
 #[doc(hidden)]
 pub use machine::{fuzzing, measuring};
 pub use parts::Parts;

@@ -42,6 +42,7 @@ use tailwater_model::{
 
 use crate::term_table::TermTable;
 use crate::{Answer, ApplyError, Auth};
+pub use alarm::refuse_for_alarms;
 use encode::PREFIXES;
 pub(crate) use lease::{LeaseChange, LeaseRecord};
 pub use level::FORMAT_LEVEL;
@@ -303,7 +304,7 @@ impl Machine {
         if !self.takes_writes() && changes_data(&command) {
             return Err(ApplyError::WrongPhase.into());
         }
-        self.refuse_for_alarms(&command)?;
+        refuse_for_alarms(&command, |kind| self.raised(kind))?;
         if let Some(caller) = caller {
             self.check_caller(caller, &command)?;
         }

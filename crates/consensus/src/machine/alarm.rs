@@ -8,23 +8,23 @@ use tailwater_model::{Alarm, AlarmKind, Fact, MemberId};
 use super::{Machine, changes_data, encode, header, quota};
 use crate::{Answer, ApplyError};
 
-impl Machine {
-    /// Rejects a command if an alarm on any member forbids it. NOSPACE forbids commands that need space, and CORRUPT
-    /// forbids every data change.
-    pub(super) fn refuse_for_alarms(&self, command: &Command) -> Result<(), ApplyError> {
-        if self.alarms.is_empty() {
-            return Ok(());
-        }
-        if changes_data(command) && self.raised(AlarmKind::Corrupt) {
-            return Err(ApplyError::Corrupt);
-        }
-        if quota::cost(command) > 0 && self.raised(AlarmKind::NoSpace) {
-            return Err(ApplyError::NoSpace);
-        }
-        Ok(())
+/// Rejects a command if a raised alarm forbids it.
+///
+/// # Errors
+/// CORRUPT forbids every data change, and NOSPACE forbids commands that need space.
+pub fn refuse_for_alarms(command: &Command, is_raised: impl Fn(AlarmKind) -> bool) -> Result<(), ApplyError> {
+    if is_raised(AlarmKind::Corrupt) && changes_data(command) {
+        return Err(ApplyError::Corrupt);
     }
+    if is_raised(AlarmKind::NoSpace) && quota::cost(command) > 0 {
+        return Err(ApplyError::NoSpace);
+    }
+    Ok(())
+}
 
-    fn raised(&self, kind: AlarmKind) -> bool {
+impl Machine {
+    /// Whether any member has an alarm of this kind.
+    pub(super) fn raised(&self, kind: AlarmKind) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == kind)
     }
 

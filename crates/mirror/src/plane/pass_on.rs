@@ -5,8 +5,8 @@ use tailwater_api::errors;
 use tailwater_api::etcdserverpb::{AlarmType, ResponseHeader};
 use tailwater_api::mirror::{Lease, LeaseChanges, step::Change};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError};
-use tailwater_model::Position;
+use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, refuse_for_alarms};
+use tailwater_model::{AlarmKind, Position};
 use tonic::Code;
 
 use super::Tried;
@@ -63,6 +63,11 @@ impl Shared {
         {
             return self.consensus.propose(command.clone()).await.map(Some);
         }
+        // etcd 3.5 obeys only the kind of alarm that changed last, even if it still lists the other kind.
+        if let Err(refusal) = refuse_for_alarms(command, |kind| self.source_has_alarm(kind)) {
+            session.poll_now.notify_one();
+            return Err(refusal.into());
+        }
         let (answer, header) = match send(session, command).await {
             Ok(sent) => sent,
             Err(error) => return self.judge(session, error),
@@ -74,6 +79,12 @@ impl Shared {
             None => self.view().log.applied,
         };
         Ok(Some(Applied { position: position.max(reached), answer }))
+    }
+
+    /// Whether the last poll found such an alarm in the source. Fences don't count.
+    fn source_has_alarm(&self, kind: AlarmKind) -> bool {
+        let wanted = if kind == AlarmKind::Corrupt { AlarmType::Corrupt } else { AlarmType::Nospace };
+        self.state().alarms.iter().any(|alarm| alarm.alarm == wanted as i32)
     }
 
     /// Whether the request disarms an alarm that the cell raised about one of its own members.
@@ -119,8 +130,7 @@ impl Shared {
             // A fence has refused the write, unless the etcd has a real alarm. The poll finds out which it is.
             CallError::Status { code, .. } if code == Code::DataLoss as i32 => {
                 session.poll_now.notify_one();
-                let is_real = self.state().alarms.iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
-                if is_real { Err(ApplyError::Corrupt.into()) } else { Ok(None) }
+                if self.source_has_alarm(AlarmKind::Corrupt) { Err(ApplyError::Corrupt.into()) } else { Ok(None) }
             }
             // Gateways take "server stopped" as a promise that nothing has happened, which etcd doesn't make.
             CallError::Status { code, text } if text != errors::STOPPED => Err(ProposeError::Mirror { code, text }),
