@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //!
-//! * The revision grows by exactly 1 with each write that changes something.
+//! * The revision grows with each write that changes something. It may also jump, with or without a write.
 //! * `fold_point < compacted <= revision` after the first compaction. A restored store may start with
 //!   `fold_point == compacted`.
 //! * At and above the compacted revision, records are complete and have the same bytes on every member.

@@ -168,14 +168,25 @@ impl EventLog {
     /// Panics if the batch breaks the order of revisions or decreases a counter.
     pub fn write(&self, batch: &WriteBatch) -> Result<(), StorageError> {
         let current = self.current.load();
-        check_batch(&current.state(), batch);
+        let before = current.state();
+        check_batch(&before, batch);
         let engine = &current.engine;
         let bytes: usize = batch.events.iter().map(|event| event.bytes().len() + ROW_EXTRA_BYTES).sum();
         let mut rows = rocksdb::WriteBatch::with_capacity_bytes(bytes + 2 * ROW_EXTRA_BYTES);
         let (log, mut row) = (engine.family(Family::Log), Vec::new());
+        let stored = *current.last_record.lock();
+        let mut last = stored.unwrap_or(before.revision);
+        let mut has_jumps = stored.is_some();
         for event in &batch.events {
-            event.write_row(&mut row);
+            event.write_row_after(last, &mut row);
             rows.put_cf(log, format::log_key(event.revision(), event.sub()), &row);
+            has_jumps |= last.next() < event.revision();
+            last = event.revision();
+        }
+        let last_record = (has_jumps || last < batch.log_state.revision).then_some(last);
+        if last_record != stored {
+            let value = format::sealed(format::LAST_RECORD_KEY, format::encode_revision(last));
+            rows.put_cf(engine.family(Family::State), format::LAST_RECORD_KEY, value);
         }
         for (key, value) in &batch.state {
             let key = format::state_key(key);
@@ -191,6 +202,7 @@ impl EventLog {
         rows.put_cf(engine.family(Family::State), format::NUMBERS_KEY, numbers);
         engine.write(rows)?;
         metrics::counter!(crate::metrics::ROWS_WRITTEN).increment(batch.events.len() as u64);
+        *current.last_record.lock() = last_record;
         let mut state = current.state.lock();
         *state = LogState { fold_point: state.fold_point, ..batch.log_state };
         Ok(())
@@ -363,17 +375,17 @@ fn check_batch(before: &LogState, batch: &WriteBatch) {
         "a number goes back: {before:?} then {after:?}"
     );
     assert!(after.compacted <= after.revision, "compacted above the newest revision: {after:?}");
-    let mut last = None;
+    let mut last: Option<(Revision, u32)> = None;
     for event in &batch.events {
         let next = (event.revision(), event.sub());
         let fits = match last {
             None => next.0 > before.revision && next.1 == 0,
-            Some(last) => format::follows(last, next),
+            Some((revision, sub)) => next == (revision, sub + 1) || next.0 > revision && next.1 == 0,
         };
         assert!(fits, "event {next:?} after {last:?} in a store at revision {}", before.revision);
         last = Some(next);
     }
-    assert!(last.is_none_or(|(revision, _)| revision == after.revision), "events end at {last:?}, not at {after:?}");
+    assert!(last.is_none_or(|(revision, _)| revision <= after.revision), "events end at {last:?}, above {after:?}");
 }
 
 #[cfg(test)]

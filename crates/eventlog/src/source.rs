@@ -75,24 +75,19 @@ impl LocalSource {
             // Its reader came from a source that is ahead.
             return Ok(Vec::new());
         }
-        let mut events: Vec<Arc<Event>> = Vec::new();
-        let mut bytes = 0;
         let log = self.log.current();
-        let mut scan = log.scan((cursor.revision.next(), 0), end.revision);
-        while let Some(event) = scan.next_event().map_err(|error| TailError::Storage(error.to_string()))? {
-            match events.last() {
-                None if event.revision() != cursor.revision.next() => return Err(TailError::Behind(cursor)),
-                Some(last) if bytes >= bytes_max && last.revision() != event.revision() => {
-                    let Cursor { position, term, .. } = cursor;
-                    let revision = last.revision();
-                    return Ok(vec![Arc::new(Frame { position, term, revision, events, ..Frame::default() })]);
-                }
-                _ => {}
-            }
-            bytes += event.bytes().len();
-            events.push(Arc::new(event));
+        let read = Self::records(&log, cursor.revision, end.revision, bytes_max);
+        let failed = |error: StorageError| TailError::Storage(error.to_string());
+        // A fold leaves a hole before the first row, so rule that out before blaming the disk.
+        if !log.is_whole_after(cursor.revision).map_err(failed)? || log.state().revision < end.revision {
+            return Err(TailError::Behind(cursor));
         }
-        if events.is_empty() && cursor.revision < end.revision {
+        let (events, is_end) = read.map_err(failed)?;
+        if let Some(revision) = events.last().map(|last| last.revision()).filter(|_| !is_end) {
+            let Cursor { position, term, .. } = cursor;
+            return Ok(vec![Arc::new(Frame { position, term, revision, events, ..Frame::default() })]);
+        }
+        if events.is_empty() && cursor.revision < end.revision && !log.has_jumps() {
             return Err(TailError::Behind(cursor));
         }
         let Cursor { position, term, revision, .. } = end;
@@ -101,6 +96,25 @@ impl LocalSource {
 }
 
 impl LocalSource {
+    /// Reads about `bytes_max` bytes of the records above `after` and up to `to`. Also returns whether that was all.
+    fn records(
+        log: &Generation,
+        after: Revision,
+        to: Revision,
+        bytes_max: usize,
+    ) -> Result<(Vec<Arc<Event>>, bool), StorageError> {
+        let (mut events, mut bytes) = (Vec::<Arc<Event>>::new(), 0);
+        let mut scan = log.scan((after.next(), 0), to).after(after.max(Revision(1)));
+        while let Some(event) = scan.next_event()? {
+            if bytes >= bytes_max && events.last().is_some_and(|last| last.revision() != event.revision()) {
+                return Ok((events, false));
+            }
+            bytes += event.bytes().len();
+            events.push(Arc::new(event));
+        }
+        Ok((events, true))
+    }
+
     /// Scans every row for events in `ranges`. Also returns where to continue.
     fn scan(
         log: &Generation,
@@ -200,6 +214,10 @@ impl History for LocalSource {
 }
 
 impl Source for LocalSource {
+    fn has_jumps(&self) -> bool {
+        self.log.current().has_jumps()
+    }
+
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         Ok(self.snapshot())
     }

@@ -27,7 +27,9 @@ fn row(row: Bytes) -> bool {
     assert_eq!(event.clone().detached(), event);
     // Without a previous version, the bytes for its location are ignored and may differ.
     if event.prev().is_some() {
-        assert_eq!(event.to_row(), row, "a row has one encoding");
+        let mut written = Vec::new();
+        event.write_row_after(Event::record_before(&row, event.revision()), &mut written);
+        assert_eq!(written, row, "a row has one encoding");
     }
     agree(&event);
     true

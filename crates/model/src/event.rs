@@ -17,6 +17,12 @@
 //!   18+n      4  CRC-32C (Castagnoli) of everything before it, little endian
 //! ```
 //!
+//! # Format 2
+//!
+//! In a cluster of several cells, revisions jump. The first log row after a jump has format 2: 8 more bytes at offset 18
+//! hold the revision of the record before it, little endian. So a reader can still tell a jump from a lost record. All
+//! other rows have format 1, which implies the revision minus 1.
+//!
 //! The other fields (key, revision, create revision, version, lease, value) can be found in the event bytes, which have
 //! a canonical encoding, so they are not stored twice. A reader rejects a row whose bytes are not exactly what
 //! [`Event::put`] or [`Event::delete`] writes.
@@ -32,8 +38,12 @@ mod layout;
 
 use layout::Layout;
 
-/// Format of the rows that this build writes, and the only one that it reads.
+/// Format of an ordinary row.
 const ROW_FORMAT: u8 = 1;
+/// Format of the first log row after a jump in the revisions.
+const JUMP_FORMAT: u8 = 2;
+/// Bytes that [`JUMP_FORMAT`] adds to the head.
+const JUMP_BYTES: usize = 8;
 /// Bytes of a row before the event bytes.
 const ROW_HEAD_BYTES: usize = 18;
 /// Bytes of a row after the event bytes.
@@ -315,10 +325,36 @@ impl Event {
     /// # Panics
     /// Panics if the event's value was omitted.
     pub fn write_row(&self, row: &mut Vec<u8>) {
+        self.write_row_naming(None, row);
+    }
+
+    /// Like [`Event::write_row`], for a log whose newest record is `before`. The row names that record if the revisions
+    /// jump.
+    ///
+    /// # Panics
+    /// Panics if the event's value was omitted.
+    pub fn write_row_after(&self, before: Revision, row: &mut Vec<u8>) {
+        self.write_row_naming(Some(before).filter(|before| self.sub == 0 && before.next() < self.revision), row);
+    }
+
+    /// Returns the revision of the record before the one that `row` begins. `revision` is the row's own. Doesn't check
+    /// the row.
+    #[must_use]
+    pub fn record_before(row: &[u8], revision: Revision) -> Revision {
+        match row.first() {
+            Some(&JUMP_FORMAT) if row.len() >= ROW_HEAD_BYTES + JUMP_BYTES => {
+                Revision(i64::from_le_bytes(array_at(row, ROW_HEAD_BYTES)))
+            }
+            _ => Revision(revision.0.saturating_sub(1)),
+        }
+    }
+
+    #[inline]
+    fn write_row_naming(&self, before: Option<Revision>, row: &mut Vec<u8>) {
         assert!(self.is_whole(), "an event is stored with its value");
         row.clear();
-        row.reserve_exact(ROW_HEAD_BYTES + self.bytes.len() + ROW_CHECKSUM_BYTES);
-        row.put_u8(ROW_FORMAT);
+        row.reserve_exact(ROW_HEAD_BYTES + before.map_or(0, |_| JUMP_BYTES) + self.bytes.len() + ROW_CHECKSUM_BYTES);
+        row.put_u8(before.map_or(ROW_FORMAT, |_| JUMP_FORMAT));
         row.put_u8(match self.kind() {
             EventKind::Put => 0,
             EventKind::Delete => 1,
@@ -326,6 +362,9 @@ impl Event {
         row.put_u32_le(self.sub);
         row.put_i64_le(self.prev_revision.0);
         row.put_u32_le(self.prev_sub);
+        if let Some(before) = before {
+            row.put_i64_le(before.0);
+        }
         row.put_slice(&self.bytes);
         let checksum = crc32c::crc32c(row);
         row.put_u32_le(checksum);
@@ -358,14 +397,20 @@ impl Event {
         if stored != computed {
             return Err(RowError::Checksum { stored, computed });
         }
-        if row[0] != ROW_FORMAT {
-            return Err(RowError::Format(row[0]));
-        }
+        let head_len = match row[0] {
+            ROW_FORMAT => ROW_HEAD_BYTES,
+            JUMP_FORMAT => body_len.min(ROW_HEAD_BYTES + JUMP_BYTES),
+            other => return Err(RowError::Format(other)),
+        };
         let sub = u32::from_le_bytes(array_at(row, 2));
         let prev_revision = Revision(i64::from_le_bytes(array_at(row, 6)));
         let prev_sub = u32::from_le_bytes(array_at(row, 14));
         let prev = (prev_revision != Revision(0)).then_some((prev_revision, prev_sub));
-        let event = Self::from_encoded(take(ROW_HEAD_BYTES..body_len), sub, prev)?;
+        let event = Self::from_encoded(take(head_len..body_len), sub, prev)?;
+        let jumps = || (0..event.revision.0.saturating_sub(1)).contains(&Self::record_before(row, event.revision).0);
+        if row[0] == JUMP_FORMAT && (sub != 0 || !jumps()) {
+            return Err(RowError::Malformed("names a record that can't be the one before a jump"));
+        }
         match (row[1], event.kind()) {
             (0, EventKind::Put) | (1, EventKind::Delete) => Ok(event),
             _ => Err(RowError::Malformed("kind differs from the event's type")),

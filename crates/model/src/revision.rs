@@ -17,7 +17,8 @@ macro_rules! number {
 }
 
 number!(
-    /// Counts the writes that changed something. A fresh store is at 1, and the first write gets 2. 0 means "none".
+    /// Orders the writes that changed something. A fresh store is at 1, and 0 means "none". Each write gets the next
+    /// number, except in a cluster of several cells, where revisions jump.
     Revision(i64)
 );
 number!(

@@ -27,6 +27,11 @@ pub trait Source: History {
         &[]
     }
 
+    /// Whether revisions may have jumped in the frames returned so far. Otherwise each revision has a record.
+    fn has_jumps(&self) -> bool {
+        false
+    }
+
     /// Reports that a read has been waiting a long time for `position`. A remote source may then switch to a node that
     /// has reached that position.
     fn is_awaited(&self, position: Position) {

@@ -61,7 +61,7 @@ impl EventLog {
         self.copy_state(PIECE_BYTES, |now, rows| {
             numbers = *now;
             // Strip the checksum, which is already verified, and the prefix byte of the apply machine's keys.
-            state.extend(rows.into_iter().map(|row| {
+            state.extend(rows.into_iter().filter(|row| row.key != format::LAST_RECORD_KEY).map(|row| {
                 let value = row.value.slice(..row.value.len() - format::CHECKSUM_BYTES);
                 (row.key.slice(format::STATE_PREFIX.len()..), value)
             }));

@@ -121,7 +121,7 @@ impl EventLog {
         while copy.is_end
             && let Some((place, row)) = scan.next_row()?
         {
-            if !format::comes_after(last, place) {
+            if !format::follows(last, place, &row) {
                 return Err(CopyError::Moved(point_of(&current.state())));
             }
             format::read_log_row(place.0, place.1, row.clone())?;

@@ -106,7 +106,7 @@ fn fold(
     // All rows up to `reached` were visited. `reached` may be above the last row, because revision 1 has no record.
     let (start, end) = (format::log_key(state.fold_point.next(), 0), format::log_key(reached.next(), 0));
     batch.delete_range_cf(engine.family(Family::Log), start, end);
-    let value = format::sealed(format::FOLD_KEY, format::encode_fold_point(reached));
+    let value = format::sealed(format::FOLD_KEY, format::encode_revision(reached));
     batch.put_cf(engine.family(Family::State), format::FOLD_KEY, value);
     metrics::counter!(crate::metrics::ROWS_DROPPED).increment(dropped);
     Ok((folded, reached))

@@ -12,7 +12,8 @@
 //! and term t was installed there, and that the raft log has not been reset to it yet.
 //!
 //! * `log`: key = revision, 8 bytes big endian, then sub-revision, 4 bytes big endian. Value = an event's row (see
-//!   `event.rs`). Revisions and sub-revisions follow each other without a gap.
+//!   `event.rs`). Sub-revisions follow each other without a gap. A record's first row implies or names the record
+//!   before it.
 //! * `base`: key = the user's key. Value = the row of a put at or below the fold point.
 //! * `heads`: one row per base row. Key = the user's key. Value = the base row's metadata: byte 1 (version), then, 8
 //!   bytes little endian each: revision, sub-revision, create revision, version, lease, value length; then a checksum
@@ -25,6 +26,10 @@
 //!     the source's history id, fold point and compacted revision; whether base is complete (0 or 1); revision and
 //!     sub-revision of the last log row (0: none); the revision up to which records are complete. Then the last key in
 //!     base. This row is ignored once the copy is complete.
+//!
+//!   One key with the apply machine's prefix is the log's own, so that copies of the state include it:
+//!   * `\x01last_record`: byte 1 (version), then the revision of the newest record, 8 bytes little endian. The row
+//!     exists once revisions have jumped. Until then, the newest revision is that of the newest record.
 //!
 //!   Each value in `state` ends with the CRC-32C of key and value (4 bytes, little endian), so a value stored under the
 //!   wrong key is detected too.
@@ -41,6 +46,7 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const NUMBERS_KEY: &[u8] = b"\0numbers";
 pub(super) const FOLD_KEY: &[u8] = b"\0fold";
 pub(super) const STAGING_KEY: &[u8] = b"\0staging";
+pub(super) const LAST_RECORD_KEY: &[u8] = b"\x01last_record";
 /// The prefix of the apply machine's own keys.
 pub(super) const STATE_PREFIX: &[u8] = &[1];
 
@@ -63,14 +69,14 @@ pub(super) fn parse_log_key(key: &[u8]) -> Result<(Revision, u32), StorageError>
     Ok((Revision(i64::from_be_bytes(*revision)), u32::from_be_bytes(*sub)))
 }
 
-/// Whether `next` can directly follow `last` in the log.
-pub(super) fn follows(last: (Revision, u32), next: (Revision, u32)) -> bool {
-    next == (last.0, last.1.wrapping_add(1)) || next == (last.0.next(), 0)
-}
-
-/// Like [`follows`], but a sub-revision of `u32::MAX` in `last` means that its record is complete.
-pub(super) fn comes_after(last: (Revision, u32), next: (Revision, u32)) -> bool {
-    if last.1 == u32::MAX { next == (last.0.next(), 0) } else { follows(last, next) }
+/// Whether the log row `row` at `next` can directly follow the row at `last`. A sub-revision of `u32::MAX` in `last`
+/// means that the reader has every record up to that revision, which may lie inside a jump.
+pub(super) fn follows(last: (Revision, u32), next: (Revision, u32), row: &[u8]) -> bool {
+    if next.0 == last.0 {
+        return last.1.checked_add(1) == Some(next.1);
+    }
+    let before = Event::record_before(row, next.0);
+    next.0 > last.0 && next.1 == 0 && (before == last.0 || before < last.0 && last.1 == u32::MAX)
 }
 
 pub(super) fn place_of_log(revision: Revision, sub: u32) -> String {
@@ -190,9 +196,10 @@ pub(super) fn encode_numbers(state: &LogState) -> Vec<u8> {
     value
 }
 
-pub(super) fn encode_fold_point(fold_point: Revision) -> Vec<u8> {
+/// Encodes the fold point or the last record.
+pub(super) fn encode_revision(revision: Revision) -> Vec<u8> {
     let mut value = vec![VALUE_VERSION];
-    value.extend_from_slice(&fold_point.0.to_le_bytes());
+    value.extend_from_slice(&revision.0.to_le_bytes());
     value
 }
 
@@ -212,6 +219,11 @@ pub(super) fn decode_numbers(value: &[u8]) -> Result<LogState, StorageError> {
 pub(super) fn decode_fold_point(value: &[u8]) -> Result<Revision, StorageError> {
     let [fold_point] = words(FOLD_KEY, value)?;
     Ok(Revision(i64::from_le_bytes(fold_point)))
+}
+
+pub(super) fn decode_last_record(value: &[u8]) -> Result<Revision, StorageError> {
+    let [revision] = words(LAST_RECORD_KEY, value)?;
+    Ok(Revision(i64::from_le_bytes(revision)))
 }
 
 pub(super) fn encode_progress(progress: &Progress) -> Vec<u8> {

@@ -162,7 +162,7 @@ impl Founder {
         }
         for (key, value) in [
             (format::NUMBERS_KEY, format::encode_numbers(&numbers)),
-            (format::FOLD_KEY, format::encode_fold_point(self.fold_point)),
+            (format::FOLD_KEY, format::encode_revision(self.fold_point)),
         ] {
             self.batch.put_cf(self.engine.family(Family::State), key, format::sealed(key, value));
         }
@@ -198,10 +198,11 @@ impl Founder {
         if place.0 > self.fold_point {
             let before =
                 if self.last.0 > self.fold_point { self.last } else { (self.fold_point.max(Revision(1)), u32::MAX) };
-            if !format::comes_after(before, place) {
+            let row = event.to_row();
+            if !format::follows(before, place, &row) {
                 return wrong("leaves a hole before it");
             }
-            self.batch.put_cf(self.engine.family(Family::Log), format::log_key(place.0, place.1), event.to_row());
+            self.batch.put_cf(self.engine.family(Family::Log), format::log_key(place.0, place.1), row);
         } else if event.kind() == EventKind::Put {
             base::put(&self.engine, &mut self.batch, event, &event.to_row());
         } else {

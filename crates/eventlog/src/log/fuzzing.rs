@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::format::{
-    decode_fold_point, decode_head, decode_numbers, decode_progress, encode_fold_point, encode_head, encode_numbers,
-    encode_progress, flushed_line, format_line, generation_line, log_key, parse_flushed_line, parse_format_line,
+    decode_fold_point, decode_head, decode_numbers, decode_progress, encode_head, encode_numbers, encode_progress,
+    encode_revision, flushed_line, format_line, generation_line, log_key, parse_flushed_line, parse_format_line,
     parse_generation_line, parse_log_key, read_base_row, read_log_row, sealed, sealed_line, unsealed,
 };
 use super::{CopyPoint, LogState};
@@ -25,7 +25,7 @@ pub fn state_values(data: &[u8]) -> bool {
             true
         }),
         1 => decode_fold_point(rest).is_ok_and(|fold_point| {
-            assert_eq!(encode_fold_point(fold_point), rest, "a fold point has one encoding");
+            assert_eq!(encode_revision(fold_point), rest, "a fold point has one encoding");
             true
         }),
         2 => decode_progress(&Bytes::copy_from_slice(rest)).is_ok_and(|progress| {
@@ -130,7 +130,7 @@ pub fn state_value_seeds() -> Vec<Vec<u8>> {
     let seed = |kind: u8, value: &[u8]| [&[kind][..], value].concat();
     vec![
         seed(0, &encode_numbers(&state)),
-        seed(1, &encode_fold_point(state.fold_point)),
+        seed(1, &encode_revision(state.fold_point)),
         seed(2, &encode_progress(&progress)),
         seed(3, &log_key(Revision(300), 2)),
         seed(7, &encode_head(&head, 5)),

@@ -17,6 +17,8 @@ pub(crate) struct Generation {
     pub(super) engine: Engine,
     /// The counters after the last write and the last fold step. Locked only to copy them, never during IO.
     pub(super) state: Mutex<LogState>,
+    /// The revision of the newest record. `None` as long as revisions have never jumped in this store.
+    pub(super) last_record: Mutex<Option<Revision>>,
     /// The key index's tree; see the documentation of `log.rs`.
     pub(super) tree: SharedTree,
     /// Locked during a fold step, so that the fold point has one writer. Contains the last step's target revision. Once
@@ -41,6 +43,16 @@ impl Generation {
     /// Returns the counters as of the last write.
     pub(crate) fn state(&self) -> LogState {
         *self.state.lock()
+    }
+
+    /// Whether revisions have jumped in this store.
+    pub(crate) fn has_jumps(&self) -> bool {
+        self.last_record.lock().is_some()
+    }
+
+    /// Whether no record above `revision` has been folded. Call it after a scan, to check that the scan missed nothing.
+    pub(crate) fn is_whole_after(&self, revision: Revision) -> Result<bool, StorageError> {
+        Ok(super::copy::stored_point(self)?.fold_point <= revision)
     }
 
     /// Returns the compacted revision at which the `base` column family was last cleaned up, or 0 (unknown) after

@@ -34,11 +34,15 @@ pub(super) fn open_generation(config: &EventLogConfig) -> Result<(Generation, Ke
     check_state(&engine)?;
     let mut index = KeyIndex::default();
     base::load(&engine, &state, &mut index)?;
-    load_log(&engine, &state, &mut index)?;
+    let (last, last_record) = (load_log(&engine, &state, &mut index)?, read_last_record(&engine)?);
+    if let Some(newest) = last_record.filter(|newest| *newest > last) {
+        return Err(StorageError::Inconsistent(format!("a hole: the log ends at revision {last}, not at {newest}")));
+    }
     while !index.compact_step(state.compacted, usize::MAX) {}
     let generation = Generation {
         engine,
         state: Mutex::new(state),
+        last_record: Mutex::new(last_record),
         tree: index.shared_tree(),
         // The last step's target isn't stored, so assume the highest possible one.
         folding: Mutex::new(Revision(state.compacted.0 - 1)),
@@ -87,26 +91,26 @@ fn check_state(engine: &Engine) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn load_log(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<(), StorageError> {
+/// Reads the revision of the newest record, if revisions have jumped in this store.
+pub(super) fn read_last_record(engine: &Engine) -> Result<Option<Revision>, StorageError> {
+    let Some(value) = engine.get(Family::State, format::LAST_RECORD_KEY)? else { return Ok(None) };
+    format::decode_last_record(&format::unsealed(format::LAST_RECORD_KEY, value)?).map(Some)
+}
+
+/// Adds the log's events to the index. Returns the revision of the last one, or the fold point if there is none.
+fn load_log(engine: &Engine, state: &LogState, index: &mut KeyIndex) -> Result<Revision, StorageError> {
     // Skip rows at or below the fold point. They may reappear after files were dropped, but base already reflects them.
-    let mut scan = Scan::new(engine, (state.fold_point.next(), 0), Revision(i64::MAX - 1));
-    let (mut first, mut last) = (None, state.fold_point);
+    let scan = Scan::new(engine, (state.fold_point.next(), 0), Revision(i64::MAX - 1));
+    // A fresh store is at revision 1, which has no record.
+    let mut last = state.fold_point.max(Revision(1));
+    let mut scan = scan.after(last);
     while let Some(event) = scan.next_event()? {
-        first = first.or(Some((event.revision(), event.sub())));
         last = event.revision();
         index.insert(&event);
     }
-    // A fresh store is at revision 1, which has no record.
-    let expected = (state.fold_point.max(Revision(1)).next(), 0);
-    match first {
-        Some(first) if first != expected => {
-            let (expected, found) = (format::place_of_log(expected.0, 0), format::place_of_log(first.0, first.1));
-            Err(StorageError::Inconsistent(format!("a hole: {expected} is missing, the log begins with {found}")))
-        }
-        _ if last > state.revision => {
-            let newest = state.revision;
-            Err(StorageError::Inconsistent(format!("the log reaches revision {last}, above the newest, {newest}")))
-        }
-        _ => Ok(()),
+    if last > state.revision.max(Revision(1)) {
+        let newest = state.revision;
+        return Err(StorageError::Inconsistent(format!("the log reaches revision {last}, above the newest, {newest}")));
     }
+    Ok(last)
 }

@@ -9,7 +9,8 @@ use crate::{Event, Revision};
 /// A row and its (revision, sub).
 pub(super) type PlacedRow = ((Revision, u32), Bytes);
 
-/// Iterates over a snapshot of log rows in (revision, sub) order. A gap between two rows is an error.
+/// Iterates over a snapshot of log rows in (revision, sub) order. A row that is missing between two others is an
+/// error.
 pub(crate) struct Scan<'a> {
     rows: Rows<'a>,
     last: Option<(Revision, u32)>,
@@ -19,6 +20,11 @@ impl<'a> Scan<'a> {
     pub(super) fn new(engine: &'a Engine, from: (Revision, u32), to: Revision) -> Self {
         let end = format::log_key(Revision(to.0.saturating_add(1)), 0);
         Self { rows: engine.rows(Family::Log, &format::log_key(from.0, from.1), Some(&end)), last: None }
+    }
+
+    /// Makes [`Scan::next_event`] fail unless the first row directly follows the records up to `revision`.
+    pub(crate) fn after(self, revision: Revision) -> Self {
+        Self { last: Some((revision, u32::MAX)), ..self }
     }
 
     /// The next event.
@@ -35,10 +41,15 @@ impl<'a> Scan<'a> {
         let Some((key, row)) = self.rows.next_row()? else { return Ok(None) };
         let place = format::parse_log_key(&key)?;
         if let Some(last) = self.last
-            && !format::follows(last, place)
+            && !format::follows(last, place, &row)
         {
-            let (before, after) = (format::place_of_log(last.0, last.1), format::place_of_log(place.0, place.1));
-            return Err(StorageError::Inconsistent(format!("a hole: {before} is followed by {after}")));
+            let found = format::place_of_log(place.0, place.1);
+            return Err(StorageError::Inconsistent(match last {
+                (revision, u32::MAX) => {
+                    format!("a hole: the log should go on after revision {revision}, but has {found}")
+                }
+                (revision, sub) => format!("a hole: {} is followed by {found}", format::place_of_log(revision, sub)),
+            }));
         }
         self.last = Some(place);
         Ok(Some((place, row)))

@@ -273,18 +273,12 @@ impl Staging {
                 row_error(format!("log row copied after {}", format::place_of_log(last.0, last.1)), source)
             })?;
             let place = (event.revision(), event.sub());
-            if !format::comes_after(last, place) {
+            if !format::follows(last, place, row) {
                 let place = format!("copied {}", format::place_of_log(place.0, place.1));
                 return Err(row_error(place, RowError::Malformed("out of order")));
             }
             batch.put_cf(self.engine.family(Family::Log), format::log_key(place.0, place.1), row);
             last = place;
-        }
-        if complete > last.0 {
-            let last = last.0;
-            return Err(StorageError::Inconsistent(format!(
-                "records are said to be copied up to revision {complete}, but they end at {last}"
-            )));
         }
         let mut progress = Progress { complete: self.progress.complete.max(complete), ..self.progress.clone() };
         if last != after {
@@ -341,6 +335,12 @@ impl Staging {
             return Err(StorageError::Inconsistent(format!("a copy up to revision {complete} can't end at {state:?}")));
         };
         let Self { engine, config, number, progress, claim, .. } = self;
+        // The source may call revisions complete that have no record, so check that the last record has arrived.
+        let copied = progress.log_last.map_or(progress.point.fold_point.max(Revision(1)), |last| last.0);
+        let newest = super::open::read_last_record(&engine)?.unwrap_or(state.revision);
+        if copied < newest {
+            return Err(StorageError::Inconsistent(format!("the copied records end at {copied}, not at {newest}")));
+        }
         let kept = (state.revision, u32::MAX);
         let log_last = progress.log_last.map(|last| if last > kept { kept } else { last });
         let complete = progress.complete.min(state.revision);
@@ -350,7 +350,7 @@ impl Staging {
         let (start, end) = (format::log_key(state.revision.next(), 0), format::log_key(Revision(i64::MAX), u32::MAX));
         batch.delete_range_cf(engine.family(Family::Log), start, end);
         put_number(&engine, &mut batch, format::NUMBERS_KEY, format::encode_numbers(&state));
-        put_number(&engine, &mut batch, format::FOLD_KEY, format::encode_fold_point(state.fold_point));
+        put_number(&engine, &mut batch, format::FOLD_KEY, format::encode_revision(state.fold_point));
         put_number(&engine, &mut batch, format::STAGING_KEY, format::encode_progress(&progress));
         engine.write(batch)?;
         engine.flush()?;

@@ -22,12 +22,14 @@ pub(crate) struct Writer {
     pub(crate) log: EventLog,
     pub(crate) index: KeyIndex,
     pub(crate) events: Vec<Arc<Event>>,
+    /// Whether revisions jump, with and without records.
+    pub(crate) jumps: bool,
 }
 
 impl Writer {
     pub(crate) fn open(path: &Path) -> Self {
         let (log, index) = EventLog::open(&config(path)).unwrap();
-        Self { log, index, events: Vec::new() }
+        Self { log, index, events: Vec::new(), jumps: false }
     }
 
     fn event(&self, revision: Revision, sub: u32, key: &str, value: Option<&str>) -> Arc<Event> {
@@ -51,6 +53,9 @@ impl Writer {
         let mut state = self.log.state();
         state.history = HistoryId(7);
         state.applied.0 += 1;
+        if self.jumps {
+            state.revision.0 += i64::try_from(state.applied.0 % 4).unwrap();
+        }
         if !changes.is_empty() {
             state.revision = state.revision.next();
         }
@@ -233,7 +238,7 @@ fn crash_after_automatic_flushes_leaves_a_consistent_state() {
     let dir = tempfile::tempdir().unwrap();
     let small = |path: &Path| EventLogConfig { memtable_bytes: 16 << 10, ..config(path) };
     let (log, index) = EventLog::open(&small(dir.path())).unwrap();
-    let mut writer = Writer { log, index, events: Vec::new() };
+    let mut writer = Writer { log, index, events: Vec::new(), jumps: false };
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..12 {
         writer.mixed(150);
@@ -427,26 +432,62 @@ fn lost_current_file_is_not_taken_for_a_fresh_store() {
     assert!(error.contains("CURRENT"), "{error}");
 }
 
+/// Removes a record behind the log's back, and returns why the store doesn't open any more.
+fn error_without(writer: &Writer, path: &Path, gone: Revision) -> String {
+    let (mut batch, current) = (rocksdb::WriteBatch::default(), writer.log.current());
+    let engine = &current.engine;
+    batch.delete_range_cf(engine.family(Family::Log), format::log_key(gone, 0), format::log_key(gone.next(), 0));
+    engine.write(batch).unwrap();
+    writer.log.flush().unwrap();
+    EventLog::open(&config(crash_copy(path).path())).err().unwrap().to_string()
+}
+
 #[test]
 fn missing_record_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
     writer.mixed(30);
-    for gone in [2i64, 12] {
-        let mut batch = rocksdb::WriteBatch::default();
-        let current = writer.log.current();
-        let engine = &current.engine;
-        batch.delete_range_cf(
-            engine.family(Family::Log),
-            format::log_key(Revision(gone), 0),
-            format::log_key(Revision(gone + 1), 0),
-        );
-        engine.write(batch).unwrap();
+    for gone in [12, 2] {
+        let message = error_without(&writer, dir.path(), Revision(gone));
+        assert!(message.contains("a hole") && message.contains(&format!("revision {} sub 0", gone + 1)), "{message}");
     }
-    writer.log.flush().unwrap();
-    let copy = crash_copy(dir.path());
-    let message = EventLog::open(&config(copy.path())).err().unwrap().to_string();
-    assert!(message.contains("a hole") && message.contains("revision 13 sub 0"), "{message}");
+}
+
+#[test]
+fn a_missing_record_is_told_from_a_jump() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer { jumps: true, ..Writer::open(dir.path()) };
+    writer.mixed(30);
+    (0..3).for_each(|_| writer.record(&[], None));
+    // The last record, one in the middle, and the first. Each hole hides the ones after it.
+    for gone in [writer.events.len() - 1, 12, 0] {
+        let message = error_without(&writer, dir.path(), writer.events[gone].revision());
+        assert!(message.contains("a hole"), "{message}");
+    }
+}
+
+#[test]
+fn a_dense_store_goes_on_with_jumps_and_keeps_its_old_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = Writer::open(dir.path());
+    writer.mixed(20);
+    let rows = |log: &EventLog| log.copy_log(HistoryId(7), (Revision(1), u32::MAX), usize::MAX).unwrap().rows;
+    let dense = rows(&writer.log);
+    assert!(dense.iter().all(|row| row[0] == 1) && !writer.log.current().has_jumps());
+    writer.jumps = true;
+    writer.mixed(20);
+    assert!(rows(&writer.log).starts_with(&dense) && rows(&writer.log).iter().any(|row| row[0] == 2));
+    // Compact at every revision, whether it has a record or lies inside a jump.
+    for compacted in 15..writer.log.state().revision.0 {
+        writer.record(&[], Some(compacted));
+        while writer.log.fold_step(2).unwrap() == FoldProgress::More {}
+        if compacted % 9 == 0 {
+            writer.log.flush().unwrap();
+            let copy = crash_copy(dir.path());
+            let (log, index) = EventLog::open(&config(copy.path())).unwrap();
+            check(&log, &index, &writer);
+        }
+    }
 }
 
 #[test]
@@ -605,7 +646,7 @@ fn state_values_equal_the_golden_file() {
     let head = Event::put(envelope, b"key", b"").without_value();
     let values = [
         format::sealed(format::NUMBERS_KEY, format::encode_numbers(&state)),
-        format::sealed(format::FOLD_KEY, format::encode_fold_point(Revision(899))),
+        format::sealed(format::FOLD_KEY, format::encode_revision(Revision(899))),
         format::sealed(&own, b"value".to_vec()),
         format::format_line(1).into_bytes(),
         format::flushed_line(&LogState { fold_point: Revision(899), ..state }).into_bytes(),

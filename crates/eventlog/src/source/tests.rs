@@ -376,3 +376,24 @@ fn read_until(source: &LocalSource, done: &AtomicBool) -> (Vec<Arc<Event>>, usiz
         }
     }
 }
+
+/// A reader inside a jump has missed nothing. If it counted as behind, fanouts would transfer again without end.
+#[test]
+fn a_reader_follows_the_log_from_inside_any_jump() {
+    let mut world = World::new(1);
+    world.writer.jumps = true;
+    (0..10).for_each(|number| world.record(&[("key", Some(&number.to_string()))]));
+    (0..6).for_each(|_| world.publish_nothing());
+    let (end, last) = (world.source.tail.end(), world.writer.events.last().unwrap().revision());
+    assert!(world.source.has_jumps() && last < end.revision);
+    let at = |revision| Cursor { revision: Revision(revision), position: Position(0), ..end };
+    for revision in 1..=end.revision.0 {
+        let (cursor, events, _) = world.follow(at(revision), 1).unwrap();
+        let later: Vec<_> = world.writer.events.iter().filter(|event| event.revision().0 > revision).cloned().collect();
+        assert_eq!((cursor, events), (end, later), "from {revision}");
+    }
+    world.compact(last.0);
+    world.publish_nothing();
+    assert!(matches!(world.follow(at(2), 1), Err(TailError::Behind(_))));
+    assert_eq!(world.follow(at(last.0 - 1), 1).unwrap().1.len(), 1);
+}

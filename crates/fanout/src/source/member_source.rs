@@ -39,6 +39,10 @@ impl Source for MemberSource {
         self.log.ranges()
     }
 
+    fn has_jumps(&self) -> bool {
+        self.log.has_jumps()
+    }
+
     fn is_awaited(&self, position: Position) {
         self.log.is_awaited(position);
     }

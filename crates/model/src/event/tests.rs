@@ -166,6 +166,19 @@ fn rows_equal_the_golden_file() {
     }
 }
 
+/// Pins format 2.
+#[test]
+fn a_row_after_a_jump_names_the_record_before_it() {
+    let (event, mut row) = (Event::delete(Revision(130), 0, b"k", None), Vec::new());
+    event.write_row_after(Revision(65), &mut row);
+    let head = ["0201", "00000000", "0000000000000000", "00000000", "4100000000000000"].concat();
+    assert_eq!(hex(&row[..row.len() - 4]), head + "080112060a016b188201");
+    assert_eq!(Event::record_before(&row, event.revision()), Revision(65));
+    assert_eq!(Event::from_row(row.clone().into()).as_ref(), Ok(&event));
+    event.write_row_after(Revision(129), &mut row);
+    assert_eq!((Event::record_before(&row, event.revision()), row), (Revision(129), event.to_row()));
+}
+
 #[test]
 fn every_flipped_bit_is_found() {
     for event in golden_events() {

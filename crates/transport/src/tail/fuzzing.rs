@@ -27,6 +27,7 @@ pub fn frames(data: &[u8]) -> bool {
     let Some((&flags, rest)) = data.split_first() else { return false };
     let Ok(message) = wire::FollowResponse::decode(rest) else { return false };
     let is_whole = flags & 2 == 0;
+    let may_jump = message.frames.iter().any(|frame| frame.may_jump);
     let frames = message.frames.into_iter();
     let frames = if flags & 1 == 1 { frames.map(resealed).collect() } else { frames.collect() };
     let mut assembly = Assembly::new(BEGIN, is_whole, TERM);
@@ -35,7 +36,8 @@ pub fn frames(data: &[u8]) -> bool {
     for piece_bytes in [1, 64, PIECE_BYTES] {
         let mut again = Assembly::new(BEGIN, is_whole, TERM);
         let mut frames = Vec::new();
-        for piece in Pieces::new(&found, &[], piece_bytes) {
+        for mut piece in Pieces::new(&found, &[], piece_bytes) {
+            piece.iter_mut().for_each(|frame| frame.may_jump = may_jump);
             let piece = wire::FollowResponse { frames: piece, ..Default::default() }.encode_to_vec();
             let piece = wire::FollowResponse::decode(piece.as_slice()).expect("just encoded");
             frames.extend(again.add(piece.frames).expect("pieces of whole frames"));

@@ -133,7 +133,7 @@ impl Assembly {
             }
             for (at, row) in frame.rows.into_iter().enumerate() {
                 let event = Arc::new(event_in(at, row)?);
-                self.check(&event, revision)?;
+                self.check(&event, revision, frame.may_jump)?;
                 self.rows.push(event);
             }
             let applied_at_ms = frame.applied_at_ms;
@@ -142,7 +142,7 @@ impl Assembly {
             }
             let events = std::mem::take(&mut self.rows);
             let last = events.last().map_or(reached, |event| event.revision());
-            if self.is_whole && last != revision {
+            if self.is_whole && !frame.may_jump && last != revision {
                 return Err(CodecError::Order(format!("a frame at revision {revision} ends with an event of {last}")));
             }
             let facts = frame.facts.into_iter().map(fact_in).collect::<Result<Vec<_>, _>>()?;
@@ -157,11 +157,12 @@ impl Assembly {
     }
 
     /// Checks that the event may come next in a frame that ends at `revision`.
-    fn check(&self, event: &Event, revision: Revision) -> Result<(), CodecError> {
+    fn check(&self, event: &Event, revision: Revision, may_jump: bool) -> Result<(), CodecError> {
         let next = (event.revision(), event.sub());
         let last = self.rows.last().map_or((self.cursor.revision, u32::MAX), |last| (last.revision(), last.sub()));
         let follows = match self.is_whole {
-            true => next == (last.0.next(), 0) || last.1 < u32::MAX && next == (last.0, last.1 + 1),
+            true if next.0 == last.0 => last.1.checked_add(1) == Some(next.1),
+            true => next.1 == 0 && (next.0 == last.0.next() || may_jump && next.0 > last.0),
             false => next > last,
         };
         if follows && next.0 <= revision {

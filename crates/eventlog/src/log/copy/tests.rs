@@ -109,7 +109,7 @@ fn copy_matches_its_source_despite_writes_folds_and_crashes() {
     for seed in seeds {
         let mut rng = StdRng::seed_from_u64(seed);
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let mut writer = Writer::open(from.path());
+        let mut writer = Writer { jumps: seed % 2 == 1, ..Writer::open(from.path()) };
         let (target, _) = receiver(to.path());
         (0..rng.random_range(5..150)).for_each(|_| random_write(&mut rng, &mut writer));
         writer.log.fold_step(rng.random_range(0..200)).unwrap();
@@ -167,7 +167,7 @@ fn copy_matches_its_source_despite_writes_folds_and_crashes() {
         let at_least = writer.log.state().compacted.max(Revision(2));
         if at_least <= state.revision {
             let (copied, original) = (rows_from(&target, at_least), rows_from(&writer.log, at_least));
-            assert!(!copied.is_empty() && original.starts_with(&copied), "seed {seed}");
+            assert!((writer.jumps || !copied.is_empty()) && original.starts_with(&copied), "seed {seed}");
         }
         // Check again after a restart.
         drop((target, index));
@@ -313,8 +313,6 @@ fn corrupt_row_is_named_and_nothing_is_added() {
     }
     let gap = staging.add_log(&log.rows[1..], log.complete).unwrap_err().to_string();
     assert!(gap.contains("out of order"), "{gap}");
-    let short = staging.add_log(&log.rows[..3], log.complete).unwrap_err().to_string();
-    assert!(short.contains("they end at"), "{short}");
     staging.add_log(&log.rows, log.complete).unwrap();
     let mut own = Vec::new();
     writer
@@ -577,4 +575,21 @@ fn tail_reader_notices_an_installed_copy() {
     let live = source.transfer(&KeyRange::all(), None, usize::MAX).unwrap().events;
     assert_eq!(live.len(), index.count(&KeyRange::all(), state.revision));
     assert!(source.follow(end, 1 << 20, Duration::ZERO).unwrap().is_empty());
+}
+
+#[test]
+fn a_copy_that_lacks_its_last_records_is_refused() {
+    for jumps in [false, true] {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut writer = Writer { jumps, ..Writer::open(from.path()) };
+        writer.mixed(20);
+        let (target, _) = receiver(to.path());
+        let mut staging = target.staging().unwrap();
+        staging.begin(writer.log.copy_begin(HOLD).point()).unwrap();
+        staging.add_base(&[], true).unwrap();
+        staging.add_log(&rows_from(&writer.log, Revision(2))[..3], writer.log.state().revision).unwrap();
+        copy_own_state(&writer.log, &mut staging, 100);
+        let error = staging.finish().err().unwrap().to_string();
+        assert!(error.contains("the copied records end at"), "{error}");
+    }
 }

@@ -51,7 +51,9 @@ pub(super) fn serve(
             Err(error @ TailError::Storage(_)) => return Err(sink.fail(Status::internal(error.to_string()))),
         };
         let frames = inner.frames_for(needs, frames);
-        for (index, frames) in Pieces::new(&frames, &ranges, PIECE_BYTES).enumerate() {
+        let may_jump = source.has_jumps();
+        for (index, mut frames) in Pieces::new(&frames, &ranges, PIECE_BYTES).enumerate() {
+            frames.iter_mut().for_each(|frame| frame.may_jump = may_jump);
             // A huge record takes seconds to send, and the reader must not consider its tail dead meanwhile.
             let heartbeat = (index > 0).then(|| word(inner, cursor));
             let bytes = frames.iter().map(|frame| bytes_of(&frame.rows)).sum();

@@ -216,6 +216,10 @@ fn gaps_and_out_of_order_frames_are_refused() {
     refused(&[whole[0].clone(), codec::sealed(cut)]);
     refused(&[codec::sealed(wire::Frame { revision: 9, ..whole[0].clone() })]);
     assert_eq!(Assembly::new(begin(), true, Term(0)).add(wire).unwrap().len(), 3);
+    // Where revisions may jump, they may do so before and after a record, but a record must still be whole.
+    let jumping = |frame: &wire::Frame| codec::sealed(wire::Frame { may_jump: true, revision: 99, ..frame.clone() });
+    assert_eq!(Assembly::new(begin(), true, Term(0)).add(vec![jumping(&whole[2])]).unwrap()[0].revision.0, 99);
+    refused(&[jumping(&wire::Frame { rows: whole[1].rows[1..].to_vec(), ..whole[1].clone() })]);
 }
 
 #[test]
