@@ -13,9 +13,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "etcd/v3election.proto",
         "etcd/v3lock.proto",
         "grpc/health.proto",
+        "tailwater/cell_table.proto",
         "tailwater/tail.proto",
         "tailwater/peer.proto",
         "tailwater/mirror.proto",
+        "tailwater/cells.proto",
         "tailwater/write.proto",
     ];
     for file in files {
@@ -32,6 +34,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Rare and large messages would make every command and response bigger.
         .boxed(".tailwater.write.v1.Command.command.mirror")
         .boxed(".tailwater.write.v1.WriteResponse.response.move")
+        .boxed(".tailwater.write.v1.Command.command.cells")
+        .boxed(".tailwater.write.v1.WriteRequest.request.cells")
+        .boxed(".tailwater.write.v1.WriteResponse.response.cells")
         .compile_fds(descriptors)?;
     Ok(())
 }

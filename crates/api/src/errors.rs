@@ -26,3 +26,5 @@ pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";
 /// A fanout can't reach the history that a watcher needs. etcd has no such error.
 pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, resume elsewhere";
+/// A cell was asked for keys that another cell holds, or the table of cells has changed. The call had no effect.
+pub const OTHER_CELL: &str = "tailwater: the table of cells has changed, ask again";

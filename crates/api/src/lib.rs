@@ -4,6 +4,7 @@
 //!   [`leasepb`] describes a lease in etcd's database. All use etcd's package names, field numbers and types.
 //! * [`tail`], [`peer`], [`write`](mod@write): the three protocols between nodes, served on the peer URLs.
 //! * [`mirror`]: the state of a cell that mirrors an etcd, and the call that moves it.
+//! * [`cells`]: the table of several cells behind one endpoint, and the calls between them.
 //! * [`wire`]: protobuf primitives for code that writes message bytes by hand, because an event is encoded once and
 //!   then only copied or referenced.
 //! * [`compare`]: evaluates the comparisons of a txn.
@@ -78,6 +79,14 @@ pub mod tailwater {
             "tailwater.tail.v1"
         );
     }
+    /// See [`crate::cells`].
+    pub mod cells {
+        generated!(
+            /// Version 1.
+            v1,
+            "tailwater.cells.v1"
+        );
+    }
     /// See [`crate::mirror`].
     pub mod mirror {
         generated!(
@@ -104,4 +113,4 @@ pub mod tailwater {
     }
 }
 
-pub use tailwater::{mirror::v1 as mirror, peer::v1 as peer, tail::v1 as tail, write::v1 as write};
+pub use tailwater::{cells::v1 as cells, mirror::v1 as mirror, peer::v1 as peer, tail::v1 as tail, write::v1 as write};

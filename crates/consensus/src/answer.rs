@@ -78,6 +78,12 @@ pub enum ApplyError {
     /// The cell mirrors an etcd, and the command doesn't fit the current phase.
     #[error("not in this phase of the mirror")]
     WrongPhase,
+    /// Another cell holds the keys, or keeps what the command changes.
+    #[error("another cell's business")]
+    OtherCell,
+    /// The table of cells can't be changed in this way.
+    #[error("{0}")]
+    TableRefused(String),
     /// The auth rules reject the command.
     #[error(transparent)]
     Auth(#[from] AuthError),

@@ -11,7 +11,7 @@ use raft::eraftpb::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, Caller, command::Command};
 use tailwater_eventlog::{EventLog, Staged};
-use tailwater_model::{LeaseId, MemberId, Position, StorageError, Term};
+use tailwater_model::{LeaseId, MemberId, Position, Revision, StorageError, Term};
 use tokio::sync::{oneshot, watch};
 
 use crate::limits::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
@@ -26,13 +26,14 @@ use crate::replica::queue::Sender;
 use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared, Waiter};
 use crate::{Applied, ApplyError, ConsensusConfig, PeerTransport, ProposeError, SourceReady, reach};
 
+pub(crate) mod cells;
 mod leases;
 mod mirror;
 
 pub use mirror::MirrorView;
 
-/// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, tags, lengths and a generated
-/// lease ID.
+/// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
+/// a generated lease ID.
 const ENVELOPE_BYTES_MAX: usize = 64;
 
 /// The state of the write plane, for `Maintenance.Status` and the metrics.
@@ -274,7 +275,23 @@ impl Consensus {
     ///
     /// # Errors
     /// See [`ProposeError`]; after `LeaderChanged`, `Timeout` and `Stopped` the command may have taken effect.
-    pub async fn propose_as(&self, caller: Option<Caller>, mut command: Command) -> Result<Applied, ProposeError> {
+    pub async fn propose_as(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
+        self.propose_above(Revision(0), caller, command).await
+    }
+
+    /// Like [`Consensus::propose_as`]. In a cluster of several cells, the cell first raises its revision to `floor`.
+    ///
+    /// # Errors
+    /// See [`Consensus::propose_as`].
+    pub async fn propose_above(
+        &self,
+        floor: Revision,
+        caller: Option<Caller>,
+        mut command: Command,
+    ) -> Result<Applied, ProposeError> {
+        if matches!(command, Command::Cells(_)) {
+            Box::pin(self.reach_cells_level()).await?;
+        }
         self.complete(&mut command);
         let shared = &self.shared;
         if let Some(change) = Change::of(&command).filter(|_| shared.config.strict_reconfig_check)
@@ -286,7 +303,7 @@ impl Consensus {
             raise_no_space(shared);
             return Err(ApplyError::NoSpace.into());
         }
-        enqueue(shared, caller, command)?.await.unwrap_or(Err(ProposeError::Stopped))
+        enqueue(shared, floor, caller, command)?.await.unwrap_or(Err(ProposeError::Stopped))
     }
 
     /// See [`WritePlane::alarm_instead_of`](crate::WritePlane::alarm_instead_of).
@@ -398,7 +415,7 @@ pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
 
 /// Proposes this member's NOSPACE alarm without waiting for the result.
 pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
-    if let Err(error) = enqueue(shared, None, no_space_alarm(shared.config.member_id)) {
+    if let Err(error) = enqueue(shared, Revision(0), None, no_space_alarm(shared.config.member_id)) {
         tracing::warn!(%error, "NOSPACE could not be raised");
     }
 }
@@ -414,15 +431,26 @@ fn no_space_alarm(member: MemberId) -> Command {
 type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 
 /// Adds a command to the inbox, unless that would exceed a limit.
-fn enqueue(shared: &Arc<Shared>, caller: Option<Caller>, command: Command) -> Result<AnswerReceiver, ProposeError> {
+fn enqueue(
+    shared: &Arc<Shared>,
+    floor: Revision,
+    caller: Option<Caller>,
+    command: Command,
+) -> Result<AnswerReceiver, ProposeError> {
     let config = &shared.config;
     let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
     let change = Change::of(&command);
     check_size(shared, &command)?;
-    // The source has accepted what a mirror's step holds, so our own limit for requests doesn't apply.
-    let bytes_max = if matches!(command, Command::Mirror(_)) { REQUEST_BYTES_MAX } else { config.request_bytes_max };
+    // The source has accepted what a mirror's step holds, and the home what its word holds, so our own limit
+    // for requests doesn't apply.
+    let bytes_max = if matches!(command, Command::Mirror(_) | Command::Cells(_)) {
+        REQUEST_BYTES_MAX
+    } else {
+        config.request_bytes_max
+    };
     let envelope_bytes = ENVELOPE_BYTES_MAX + caller.as_ref().map_or(0, prost::Message::encoded_len);
-    let command = write::Command { proposal_id, proposer_id: shared.proposer_id, caller, command: Some(command) };
+    let command =
+        write::Command { proposal_id, proposer_id: shared.proposer_id, caller, floor: floor.0, command: Some(command) };
     let bytes = command.encoded_len();
     if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(&command) {
         return Err(ProposeError::TooLarge);

@@ -17,6 +17,8 @@
 //! * send commands and barriers to the leader, because other members return `NoLeader` and do nothing;
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
 //!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
+//! * in a cluster of several cells ([`Consensus::table`]), connect the member to the home ([`Consensus::set_home`]) and
+//!   run [`Consensus::listen_to_home`];
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
 mod alone;
@@ -49,7 +51,7 @@ pub use handle::{Consensus, ConsensusStatus, InstallError, LeaseInfo, MirrorView
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
 };
-pub use machine::{FORMAT_LEVEL, refuse_for_alarms};
+pub use machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
 #[doc(hidden)]
 pub use machine::{fuzzing, measuring};
 pub use parts::Parts;

@@ -5,11 +5,13 @@
 //! takes ([`Machine::take_output`]), writes and publishes. Until then, the machine reads its unwritten events from that
 //! batch.
 //!
-//! Invariants: a command creates at most one revision (`LeaseExpire`: one per lease; a mirror's step: one per record), and none if it changes nothing or
-//! is rejected; `compacted <= revision`; a key attached to a lease is in that lease's set.
+//! Invariants: a command creates at most one revision (`LeaseExpire`: one per lease; a mirror's step: one per record; the
+//! home's word: one per ended lease), and none if it changes nothing or is rejected;
+//! `compacted <= revision`; a key attached to a lease is in that lease's set.
 
 mod alarm;
 mod auth;
+mod cells;
 mod encode;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -45,8 +47,8 @@ use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 use encode::PREFIXES;
 pub(crate) use lease::{LeaseChange, LeaseRecord};
-pub use level::FORMAT_LEVEL;
 pub(crate) use level::USUAL_LEVEL;
+pub use level::{CELLS_LEVEL, FORMAT_LEVEL};
 pub(crate) use members::{Cell, conf_state_of, member_message};
 
 /// The machine's read access to storage: one event at a time, located through the key index.
@@ -130,6 +132,9 @@ pub(crate) struct Machine {
     mirror: tailwater_api::mirror::State,
     /// The end of a copy of the source, from its step until [`Machine::adopt_copy`].
     whole_copy: Option<Box<tailwater_api::mirror::EndCopy>>,
+    /// Set in a cluster of several cells.
+    cells: Option<cells::Membership>,
+    news: cells::News,
     /// Whether [`Machine::index_step`] has work left.
     index_behind: bool,
     /// Output that the driver hasn't taken yet. Events are in (revision, sub) order.
@@ -174,6 +179,8 @@ impl Machine {
             restored: Vec::new(),
             mirror: tailwater_api::mirror::State::default(),
             whole_copy: None,
+            cells: None,
+            news: state.applied.into(),
             output: Output::default(),
             output_bytes: 0,
         };
@@ -184,6 +191,7 @@ impl Machine {
                 .ok_or_else(|| StorageError::Inconsistent(format!("state row {key:?} can't be read")))?;
         }
         machine.attach_all();
+        machine.find_slot();
         Ok(machine)
     }
 
@@ -220,9 +228,10 @@ impl Machine {
         &self.leases
     }
 
-    /// Returns the initial values for the lease timers: ID, TTL, and seconds left at the last checkpoint.
+    /// Returns the initial values for the lease timers: ID, TTL, and seconds left at the last checkpoint. Copies
+    /// of the home's leases have no timers.
     pub(crate) fn lease_times(&self) -> impl Iterator<Item = (LeaseId, i64, i64)> {
-        self.leases.iter().map(|(id, lease)| (*id, lease.ttl, lease.remaining))
+        self.leases.iter().take_while(|_| self.is_home()).map(|(id, lease)| (*id, lease.ttl, lease.remaining))
     }
 
     /// Alarms that are raised.
@@ -257,6 +266,7 @@ impl Machine {
             facts.push(Fact::ClusterVersion(self.cluster_version.clone()));
         }
         facts.push(Fact::Downgrade(self.downgrade.clone()));
+        facts.extend(self.table().cloned().map(Fact::Cells));
         facts
     }
 
@@ -304,6 +314,7 @@ impl Machine {
         if !self.takes_writes() && changes_data(&command) {
             return Err(ApplyError::WrongPhase.into());
         }
+        self.check_cell(&command)?;
         refuse_for_alarms(&command, |kind| self.raised(kind))?;
         if let Some(caller) = caller {
             self.check_caller(caller, &command)?;
@@ -322,6 +333,7 @@ impl Machine {
             Command::SetDowngrade(request) => Ok(self.set_downgrade(request.target_version)),
             Command::RaiseLevel(request) => self.raise_level(&request),
             Command::Mirror(step) => self.mirror_step(values, *step),
+            Command::Cells(step) => self.cells_step(*step),
             Command::Bootstrap(request) => Ok(self.bootstrap(request)?),
             Command::PublishMember(request) => Ok(self.publish_member(request)),
             Command::MemberAdd(request) => Ok(self.member_add(request)?),
@@ -329,21 +341,9 @@ impl Machine {
             Command::MemberPromote(request) => Ok(self.member_promote(&request)?),
             Command::MemberUpdate(request) => Ok(self.member_update(request)?),
             Command::ForceNewCluster(request) => Ok(self.force_new_cluster(&request)),
-            Command::AuthEnable(_)
-            | Command::AuthDisable(_)
-            | Command::AuthUserAdd(_)
-            | Command::AuthUserDelete(_)
-            | Command::AuthUserChangePassword(_)
-            | Command::AuthUserGrantRole(_)
-            | Command::AuthUserRevokeRole(_)
-            | Command::AuthRoleAdd(_)
-            | Command::AuthRoleDelete(_)
-            | Command::AuthRoleGrantPermission(_)
-            | Command::AuthRoleRevokePermission(_)
-            | Command::AuthTokenSecret(_) => match self.takes_writes() {
-                true => Ok(self.auth(command)?),
-                false => Err(ApplyError::WrongPhase.into()),
-            },
+            command if !changes_auth(&command) => Err(MachineError::Unknown),
+            _ if !self.takes_writes() => Err(ApplyError::WrongPhase.into()),
+            command => Ok(self.auth(command)?),
         }
     }
 
@@ -413,6 +413,25 @@ fn changes_data(command: &Command) -> bool {
             | Command::LeaseGrant(_)
             | Command::LeaseRevoke(_)
             | Command::LeaseExpire(_)
+    )
+}
+
+/// Whether a command may change users, roles or the token secret.
+fn changes_auth(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::AuthEnable(_)
+            | Command::AuthDisable(_)
+            | Command::AuthUserAdd(_)
+            | Command::AuthUserDelete(_)
+            | Command::AuthUserChangePassword(_)
+            | Command::AuthUserGrantRole(_)
+            | Command::AuthUserRevokeRole(_)
+            | Command::AuthRoleAdd(_)
+            | Command::AuthRoleDelete(_)
+            | Command::AuthRoleGrantPermission(_)
+            | Command::AuthRoleRevokePermission(_)
+            | Command::AuthTokenSecret(_)
     )
 }
 

@@ -377,6 +377,7 @@ fn shared(
         misfits: Mutex::default(),
         catch_up: watch::Sender::new(None),
         mirror: watch::Sender::new(MirrorView { state: Arc::new(machine.mirror().clone()), log: state }),
+        cells: crate::handle::cells::CellsState::new(machine),
         told_removed: AtomicBool::new(false),
         stopping: AtomicBool::new(false),
         end: watch::Sender::new(None),

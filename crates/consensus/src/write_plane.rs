@@ -2,11 +2,12 @@
 
 use std::pin::Pin;
 
+use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_model::{LeaseId, MemberId, Position};
+use tailwater_model::{LeaseId, MemberId, Position, Revision};
 
-use crate::{Applied, Consensus, ConsensusStatus, LeaseInfo, ProposeError, Right};
+use crate::{Applied, ApplyError, Consensus, ConsensusStatus, LeaseInfo, ProposeError, Right};
 
 /// A pending response. Dropping it doesn't cancel the request.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, ProposeError>> + Send + 'a>>;
@@ -20,6 +21,18 @@ pub trait WritePlane: Send + Sync {
     /// Proposes a command for a client, or an internal command (`None`). Resolves once the leader has applied it. The
     /// client's permissions are checked when the command is applied.
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied>;
+
+    /// Like [`WritePlane::propose_as`]. In a cluster of several cells, the cell first raises its revision to `floor`.
+    /// The default is that of a cell that stands alone.
+    fn propose_above(&self, _floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        self.propose_as(caller, command)
+    }
+
+    /// Asks the home's leader for its word, or another cell's leader to apply that word. Safe to repeat. The default is
+    /// the answer of a cell that stands alone.
+    fn ask_cells(&self, _request: LeaderRequest) -> Reply<'_, LeaderResponse> {
+        Box::pin(std::future::ready(Err(ApplyError::OtherCell.into())))
+    }
 
     /// Proposes an internal command.
     fn propose(&self, command: Command) -> Reply<'_, Applied> {
@@ -75,7 +88,15 @@ pub trait WritePlane: Send + Sync {
 
 impl WritePlane for Consensus {
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(Self::propose_as(self, caller, command))
+        Box::pin(Self::propose_above(self, Revision(0), caller, command))
+    }
+
+    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        Box::pin(Self::propose_above(self, floor, caller, command))
+    }
+
+    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
+        Box::pin(Self::ask_cells(self, request))
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {

@@ -242,7 +242,7 @@ impl Follower {
     /// Publishes the transferred state and starts the in-memory history at its revision. Earlier events, including
     /// those that groups had shared, must be read from the source.
     fn start_history(&mut self) {
-        let (hub, revision) = (&self.hub, self.store.cursor().revision);
+        let (hub, revision) = (self.hub.clone(), self.store.cursor().revision);
         hub.window.reset(revision);
         self.recent = RecentChunks::default();
         let mut registry = hub.registry.lock();
@@ -255,11 +255,21 @@ impl Follower {
             hub.reads.forget();
             hub.times.clear();
         }
-        hub.published.store(Arc::new(self.store.publish()));
+        self.publish();
         self.start_ring();
         hub.wakeups.published(groups);
         let position = self.store.cursor().position;
         self.reached.send_modify(|reached| (reached.position, reached.ready) = (position, true));
+    }
+
+    /// Publishes the store. If keys have gone to another cell, ends all streams, so that their watchers are routed anew.
+    fn publish(&mut self) {
+        let published = Arc::new(self.store.publish());
+        let cell_count = published.snapshot.cell_count();
+        let before = self.hub.published.swap(published);
+        if before.serves && before.snapshot.cell_count() != cell_count {
+            self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into()));
+        }
     }
 
     /// Starts or restarts the tail that readers of this fanout follow.
@@ -336,7 +346,7 @@ impl Follower {
         hub.window.append(events, segment_bytes(window_bytes_max));
         let groups = self.recent.keep(matched, now);
         hub.memory.shared.store(self.recent.bytes, Ordering::Relaxed);
-        hub.published.store(Arc::new(self.store.publish()));
+        self.publish();
         // Update the ring after publishing. It must never be ahead of the published state, which transfers read rows
         // from.
         if let Some(ring) = &*hub.ring.load() {

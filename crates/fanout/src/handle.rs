@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tailwater_model::{
-    Alarm, AuthFacts, Background, Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Revision, Scope, Source, Term,
+    Alarm, AuthFacts, Background, CellTable, Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Revision, Scope,
+    Slot, Source, Term,
 };
 use tokio::sync::watch;
 
@@ -47,6 +48,21 @@ pub struct ReadSnapshot {
     pub cluster_version: String,
     /// The target version of a downgrade in progress. Empty if there is no downgrade.
     pub downgrade: String,
+    /// The table, if the cell is one of several.
+    pub cells: Option<Arc<CellTable>>,
+}
+
+impl ReadSnapshot {
+    /// Returns the cluster ID for response headers: the home's in a cluster of several cells, and otherwise `own`.
+    #[must_use]
+    pub fn cluster_id_or(&self, own: u64) -> u64 {
+        self.cells.as_ref().map_or(own, |table| table.cells()[Slot::HOME.0].cluster_id)
+    }
+
+    /// The number of cells in the table. Cells are only added, so keys change their cell only when this changes.
+    pub(crate) fn cell_count(&self) -> usize {
+        self.cells.as_ref().map_or(0, |table| table.cells().len())
+    }
 }
 
 /// Handle to a running fanout; clones share it. The threads exit on [`Fanout::stop`] or when the tail ends.
@@ -54,6 +70,8 @@ pub struct ReadSnapshot {
 pub struct Fanout {
     hub: Arc<Hub>,
     reached: watch::Receiver<Reached>,
+    /// False in a simulation, which needs every read on its own thread.
+    has_threads: bool,
 }
 
 impl Fanout {
@@ -94,7 +112,7 @@ impl Fanout {
                 shared.history.run(&shared);
             });
         }
-        fanout
+        Self { has_threads: true, ..fanout }
     }
 
     /// Waits until the state is transferred, or the fanout has stopped.
@@ -164,6 +182,9 @@ impl Fanout {
             && let Some(answer) = plan.read_memory(&self.hub)
         {
             return answer;
+        }
+        if !self.has_threads {
+            return plan.read(&self.hub);
         }
         let hub = self.hub.clone();
         // A panic means a broken invariant. Propagate it, so that the caller doesn't mistake it for a stopped store.
@@ -341,7 +362,7 @@ pub fn assemble(config: FanoutConfig, source: Arc<dyn Source>, clock: Clock) -> 
     let hub = Arc::new(Hub::new(config, source, clock));
     let (sender, reached) = watch::channel(Reached::default());
     let follower = Follower::new(hub.clone(), sender);
-    (Fanout { hub: hub.clone(), reached }, FanoutParts { hub, follower })
+    (Fanout { hub: hub.clone(), reached, has_threads: false }, FanoutParts { hub, follower })
 }
 
 /// Spawns a named thread. Used for all of a fanout's threads.

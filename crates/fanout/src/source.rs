@@ -239,6 +239,10 @@ impl Source for RelaySource {
         self.hub.scope.ranges()
     }
 
+    fn has_jumps(&self) -> bool {
+        self.hub.published.load().snapshot.cells.is_some()
+    }
+
     /// Starts at the end of the ring, which is never ahead of the published state.
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         let ring = self.ring().ok_or_else(|| SourceError::Unavailable("the relay has no state yet".into()))?;

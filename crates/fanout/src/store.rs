@@ -170,12 +170,13 @@ impl Store {
             Fact::Leader(leader, term) => (snapshot.leader, snapshot.term) = (*leader, *term),
             Fact::ClusterVersion(version) => snapshot.cluster_version.clone_from(version),
             Fact::Downgrade(target) => snapshot.downgrade.clone_from(target),
+            Fact::Cells(table) => snapshot.cells = Some(table.clone()),
         }
     }
 
     /// Returns all current facts, for a new or outdated reader.
     pub(crate) fn facts(&self) -> Vec<Fact> {
-        let ReadSnapshot { compacted, leader, term, members, alarms, auth, cluster_version, downgrade, .. } =
+        let ReadSnapshot { compacted, leader, term, members, alarms, auth, cluster_version, downgrade, cells, .. } =
             &self.snapshot;
         let mut facts = vec![
             Fact::Compacted(*compacted),
@@ -185,6 +186,7 @@ impl Store {
             Fact::ClusterVersion(cluster_version.clone()),
             Fact::Downgrade(downgrade.clone()),
         ];
+        facts.extend(cells.clone().map(Fact::Cells));
         // Term 0 means that no leader has been reported yet.
         if *term > Term(0) {
             facts.push(Fact::Leader(*leader, *term));

@@ -63,6 +63,20 @@ pub struct CreateWatch {
     pub fragment: bool,
 }
 
+impl CreateWatch {
+    /// Returns why the watcher is refused, if it is. `denied` is the reason from the auth check, and `is_taken` says
+    /// whether the stream uses its ID already. The checks are in etcd's order.
+    #[must_use]
+    pub fn refusal(&self, denied: Option<String>, is_taken: bool) -> Option<String> {
+        if self.start.0 < 0 {
+            return Some(text::COMPACTED.to_owned());
+        }
+        let invalid =
+            if self.range.is_empty() { Some(text::EMPTY_RANGE) } else { is_taken.then_some(text::DUPLICATE_ID) };
+        denied.or(invalid.map(str::to_owned))
+    }
+}
+
 /// How the server ends a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamEnd {

@@ -35,7 +35,7 @@ impl Gateway {
             format!("{member}alarm:{} ", alarm_type(alarm.kind).as_str_name())
         }));
         Ok(pb::StatusResponse {
-            header: Some(self.header(snapshot.cursor.revision)),
+            header: Some(self.current_header()),
             version: self.config().reported_version.clone(),
             db_size: to_i64(status.disk_bytes),
             leader: status.leader.0,
@@ -78,7 +78,7 @@ impl Gateway {
             .iter()
             .filter(asked)
             .map(|alarm| pb::AlarmMember { member_id: alarm.member.0, alarm: alarm_type(alarm.kind) as i32 });
-        Ok(pb::AlarmResponse { header: Some(self.header(snapshot.cursor.revision)), alarms: alarms.collect() })
+        Ok(pb::AlarmResponse { header: Some(self.current_header()), alarms: alarms.collect() })
     }
 
     /// `grpc.health.v1.Health/Check`. Only the server as a whole has a status, not individual services.

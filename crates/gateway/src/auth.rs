@@ -62,6 +62,11 @@ impl Credentials {
         let peer = head.extensions.get::<PeerIdentity>().filter(|_| !is_proxied);
         Self { token, common_name: peer.and_then(|peer| peer.common_name.clone()) }
     }
+
+    /// The user that the client's certificate names.
+    pub(crate) fn common_name(&self) -> Option<&str> {
+        self.common_name.as_deref()
+    }
 }
 
 /// Returns the value of the header that carries the token.

@@ -13,6 +13,7 @@ use prost::Message;
 use tailwater_api::grpc::{self, FrameDecoder};
 
 use crate::Gateway;
+use crate::cell::ticket;
 use crate::route::position::POSITION_MIN;
 use crate::status::{Code, Fault};
 
@@ -32,7 +33,7 @@ impl Caller {
     pub(crate) fn of(gateway: &Gateway, head: &request::Parts) -> Self {
         let mut headers = head.headers.clone();
         // These headers describe the original call, not its client.
-        for name in [header::CONTENT_LENGTH.as_str(), "grpc-timeout", POSITION_MIN] {
+        for name in [header::CONTENT_LENGTH.as_str(), "grpc-timeout", POSITION_MIN, ticket::TICKET.as_str()] {
             headers.remove(name);
         }
         Self { gateway: gateway.clone(), headers, extensions: head.extensions.clone() }
@@ -47,10 +48,7 @@ impl Caller {
         path: &'static str,
         request: &impl Message,
     ) -> Result<A, Fault> {
-        let mut answers = self.stream(path, request).await?;
-        let answer = answers.next().await?.ok_or(Fault::Stopped)?;
-        answers.end().await?;
-        A::decode(answer).map_err(|error| Fault::Other(Code::Internal, error.to_string()))
+        self.stream(path, request).await?.only().await
     }
 
     /// Makes a call and returns its response stream.
@@ -122,6 +120,25 @@ impl Answers {
                 None => return Ok(None),
             }
         }
+    }
+
+    /// Decodes the next message. Returns `None` at the end.
+    ///
+    /// # Errors
+    /// Fails if the response ended with an error status.
+    pub(crate) async fn decoded<A: Message + Default>(&mut self) -> Result<Option<A>, Fault> {
+        let decoded = self.next().await?.map(A::decode).transpose();
+        decoded.map_err(|error| Fault::Other(Code::Internal, error.to_string()))
+    }
+
+    /// Decodes the response of a unary call.
+    ///
+    /// # Errors
+    /// Fails if the response ended with an error status.
+    pub(crate) async fn only<A: Message + Default>(mut self) -> Result<A, Fault> {
+        let answer = self.decoded().await?.ok_or(Fault::Stopped)?;
+        self.end().await?;
+        Ok(answer)
     }
 
     /// Returns the next raw chunk of the response, or `None` at the end. For callers that parse the framing themselves.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{ApplyError, ProposeError, WritePlane};
-use tailwater_model::{MemberId, Revision};
+use tailwater_consensus::{ApplyError, CELLS_LEVEL, ProposeError, WritePlane};
+use tailwater_model::{MemberId, Revision, stride};
 
 use crate::AutoCompaction;
 
@@ -34,8 +34,9 @@ pub async fn run_auto_compaction(
     };
     loop {
         tokio::time::sleep(interval).await;
-        let leads = write_plane.status().leader == own;
-        let Some(revision) = plan.tick(newest().0, leads) else { continue };
+        let status = write_plane.status();
+        plan.stride = stride(status.format_level >= CELLS_LEVEL);
+        let Some(revision) = plan.tick(newest().0, status.leader == own) else { continue };
         let request = pb::CompactionRequest { revision, physical: false };
         match write_plane.propose(Command::Compact(request)).await {
             Ok(_) => {
@@ -59,6 +60,8 @@ fn sample_interval(period: Duration) -> Duration {
 struct Plan {
     mode: Mode,
     compacted: i64,
+    /// How far the revision rises with one write, at most.
+    stride: i64,
 }
 
 #[derive(Debug)]
@@ -81,18 +84,18 @@ impl Plan {
         let samples = period.as_nanos() / interval.as_nanos() + 1;
         // Cap the period at about 11 years to bound the number of samples.
         let samples_max = usize::try_from(samples).unwrap_or(usize::MAX).min(1_000_000);
-        Self { mode: Mode::Periodic { samples: VecDeque::new(), samples_max, ticks: 0 }, compacted: 0 }
+        Self { mode: Mode::Periodic { samples: VecDeque::new(), samples_max, ticks: 0 }, compacted: 0, stride: 1 }
     }
 
     fn revisions(kept: i64) -> Self {
-        Self { mode: Mode::Revisions { kept }, compacted: 0 }
+        Self { mode: Mode::Revisions { kept }, compacted: 0, stride: 1 }
     }
 
     /// Returns the revision to compact at, if a compaction is due and this member `leads`. `current` is the newest
     /// revision.
     fn tick(&mut self, current: i64, leads: bool) -> Option<i64> {
         let revision = match &mut self.mode {
-            Mode::Revisions { kept } => current - *kept,
+            Mode::Revisions { kept } => current - kept.saturating_mul(self.stride),
             Mode::Periodic { samples, samples_max, ticks } => {
                 samples.push_back(current);
                 *ticks = ticks.saturating_add(1);

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, Applied, ProposeError, WritePlane, check_limits};
+use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, WritePlane, check_limits};
 use tailwater_eventlog::{EventLog, StoreHash};
 use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
 use tailwater_model::{Cursor, Position, Revision};
@@ -18,9 +18,10 @@ use tokio::sync::watch;
 
 use crate::GatewayConfig;
 use crate::auth::{AuthView, Credentials, Passwords, Tokens, VouchForwarder, is_stale};
+use crate::cell::Seen;
 use crate::metrics::Calls;
-use crate::route::Forwarder;
 use crate::route::position::Place;
+use crate::route::{Forwarder, WeakCells};
 use crate::snapshot::{SnapshotPieces, Snapshots};
 use crate::status::{Code, Fault};
 use answered::Answered;
@@ -55,6 +56,11 @@ struct Shared {
     logins: OnceLock<VouchForwarder>,
     /// Forwards requests for keys that the local fanout doesn't hold.
     forwarder: OnceLock<Forwarder>,
+    /// Routes calls once the cell is one of several.
+    cells: OnceLock<WeakCells>,
+    seen: Arc<Seen>,
+    /// Held while a closing command is in flight.
+    closing: tokio::sync::Mutex<()>,
     config: GatewayConfig,
     tokens: Tokens,
     passwords: Passwords,
@@ -100,6 +106,9 @@ impl Gateway {
                 snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
                 forwarder: OnceLock::new(),
+                cells: OnceLock::new(),
+                seen: Arc::default(),
+                closing: tokio::sync::Mutex::default(),
                 config,
                 tokens,
                 passwords,
@@ -229,17 +238,23 @@ impl Gateway {
 
     /// Builds a response header for `revision`.
     pub(crate) fn header(&self, revision: Revision) -> pb::ResponseHeader {
+        let snapshot = self.shared.fanout.snapshot();
+        if snapshot.cells.is_some() {
+            self.shared.seen.raise(revision.0);
+        }
         pb::ResponseHeader {
-            cluster_id: self.shared.config.cluster_id,
+            cluster_id: snapshot.cluster_id_or(self.shared.config.cluster_id),
             member_id: self.shared.config.member_id,
             revision: revision.0,
-            raft_term: self.shared.fanout.snapshot().term.0,
+            raft_term: snapshot.term.0,
         }
     }
 
-    /// Builds a response header for the newest revision visible on this node.
+    /// Builds a response header for the newest revision that this node knows, in any cell.
     pub(crate) fn current_header(&self) -> pb::ResponseHeader {
-        self.header(self.shared.fanout.snapshot().cursor.revision)
+        let snapshot = self.shared.fanout.snapshot();
+        let elsewhere = if snapshot.cells.is_some() { self.seen().get() } else { Revision(0) };
+        self.header(snapshot.cursor.revision.max(elsewhere))
     }
 
     /// Completes a response header from the write plane, which only sets the revision.
@@ -310,6 +325,18 @@ impl Gateway {
         assert!(self.shared.forwarder.set(forwarder).is_ok(), "a gateway forwards in one way");
     }
 
+    pub(crate) fn cells(&self) -> &OnceLock<WeakCells> {
+        &self.shared.cells
+    }
+
+    pub(crate) fn seen(&self) -> &Arc<Seen> {
+        &self.shared.seen
+    }
+
+    pub(crate) fn closing(&self) -> &tokio::sync::Mutex<()> {
+        &self.shared.closing
+    }
+
     pub(crate) fn forwarder(&self) -> Option<&Forwarder> {
         self.shared.forwarder.get()
     }
@@ -359,32 +386,42 @@ impl Gateway {
         }
         check_limits(&command)?;
         let (caller, view) = self.authorize_command(credentials, &command).await?;
-        // The resulting position belongs to the past in which the command was proposed.
-        let past = self.fanout().snapshot().past;
-        if !view.rules.is_enabled() {
-            return self.settle_proposal(past, self.shared.write_plane.propose_as(Some(caller), command).await).await;
+        let (past, leases) = {
+            // The resulting position belongs to the past in which the command was proposed.
+            let snapshot = self.fanout().snapshot();
+            (snapshot.past, self.leases_of_home(&snapshot, &command))
+        };
+        if !view.rules.is_enabled() && leases.is_empty() {
+            return self.settle_proposal(past, self.propose_for(caller, command).await).await;
         }
-        Box::pin(self.propose_with_retry(credentials, caller, command, past)).await
+        Box::pin(self.propose_with_retry(credentials, caller, command, (past, leases))).await
     }
 
-    /// Proposes a command while auth is enabled. Users or roles may have changed without this node knowing yet. The
-    /// command then has no effect, and is retried.
+    /// Proposes a command that may be refused for a reason that passes. Users or roles may have changed without this
+    /// node knowing yet, and the cell may not have heard of one of the home's `leases`. The command then has no effect,
+    /// and is retried.
     async fn propose_with_retry(
         &self,
         credentials: &Credentials,
-        caller: Caller,
+        mut caller: Caller,
         command: Command,
-        past: u64,
+        (past, leases): (u64, Vec<i64>),
     ) -> Result<Answer, Fault> {
-        let again = command.clone();
-        match self.shared.write_plane.propose_as(Some(caller), command).await {
-            Err(error) if is_stale(&error) => {
-                self.settle(false).await?;
-                let (caller, _) = self.authorize_command(credentials, &again).await?;
-                self.settle_proposal(past, self.shared.write_plane.propose_as(Some(caller), again).await).await
-            }
-            proposed => self.settle_proposal(past, proposed).await,
+        let mut proposed = self.propose_for(caller.clone(), command.clone()).await;
+        if proposed.as_ref().is_err_and(is_stale) {
+            self.settle(false).await?;
+            (caller, _) = self.authorize_command(credentials, &command).await?;
+            proposed = self.propose_for(caller.clone(), command.clone()).await;
         }
+        if !leases.is_empty() && matches!(proposed, Err(ProposeError::Refused(ApplyError::LeaseNotFound))) {
+            self.hear_home(leases).await?;
+            proposed = self.propose_for(caller, command).await;
+        }
+        self.settle_proposal(past, proposed).await
+    }
+
+    fn propose_for(&self, caller: Caller, command: Command) -> Reply<'_, Applied> {
+        self.shared.write_plane.propose_above(self.seen().get(), Some(caller), command)
     }
 
     /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked

@@ -114,7 +114,12 @@ impl Gateway {
     }
 
     /// Checks the caller's permission for a lease's keys. This is delegated to the write plane, which knows those keys.
-    async fn check_lease(&self, credentials: &Credentials, right: Right, id: Option<LeaseId>) -> Result<(), Fault> {
+    pub(crate) async fn check_lease(
+        &self,
+        credentials: &Credentials,
+        right: Right,
+        id: Option<LeaseId>,
+    ) -> Result<(), Fault> {
         let Some(caller) = self.limited_caller(credentials).await? else { return Ok(()) };
         match self.write_plane().check_lease(caller, right, id).await {
             Err(error) if is_stale(&error) => {

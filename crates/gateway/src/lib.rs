@@ -7,6 +7,9 @@
 //! Calls are read directly from gRPC's framing, without a codec, so that limits and error messages match etcd's. Lists
 //! and watches are served from pre-encoded bytes, without building `mvccpb` messages.
 //!
+//! In a cluster of several cells, [`Cells`] stands in front of all that. It sends each call to the cells that hold its
+//! keys, and joins their answers.
+//!
 //! Invariants:
 //!
 //! * The gateway never goes back below the highest position that its clients have seen. This holds for reads, for the
@@ -18,6 +21,7 @@ mod admin;
 mod auth;
 mod body;
 mod caller;
+mod cell;
 mod checks;
 mod clean_path;
 mod compactor;
@@ -54,6 +58,6 @@ pub use config::{AutoCompaction, GatewayConfig};
 pub use gateway::{Gateway, HashForwarder, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
 pub use route::headers::HEADERS_BYTES_MAX;
-pub use route::{Forwarder, ReplicaInfo};
+pub use route::{Cells, Forwarder, ReplicaInfo};
 pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, restore};
 pub use status::{Code, Fault};

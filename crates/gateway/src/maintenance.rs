@@ -41,6 +41,7 @@ impl Gateway {
 
     async fn store_hash(&self, at: Option<Revision>, method: &'static str) -> Result<StoreHash, Fault> {
         self.settle(true).await?;
+        self.raise(at.unwrap_or_default().min(self.seen().get())).await?;
         match (self.storage().cloned(), self.hashes()) {
             (Some(storage), _) => {
                 let begin = Instant::now();

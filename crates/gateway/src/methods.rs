@@ -1,4 +1,4 @@
-//! Every method of the services that etcd registers, and our own for `tailwater move`.
+//! Every method of the services that etcd registers, and our own for `tailwater move` and for cells.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -96,6 +96,8 @@ pub(crate) const METHODS: &[(&str, Kind)] = &[
     ("/grpc.health.v1.Health/Check", Kind::Unary),
     ("/grpc.health.v1.Health/Watch", Kind::ServerStream),
     ("/tailwater.mirror.v1.Mirror/Move", Kind::Unary),
+    ("/tailwater.cells.v1.Cells/Consult", Kind::Unary),
+    ("/tailwater.cells.v1.Cells/Steer", Kind::Unary),
 ];
 
 /// Returns the paths of the methods that etcd has too. Only their messages can be JSON.

@@ -15,7 +15,7 @@ use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_consensus::{Auth, Right};
 use tailwater_fanout::{ListPermit, RangeAnswer, RangeQuery, SortBy};
-use tailwater_model::{Event, KeyRange, Revision};
+use tailwater_model::{CellTable, Event, KeyRange, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;
@@ -69,13 +69,15 @@ impl Gateway {
     }
 
     async fn list(&self, credentials: &Credentials, request: &pb::RangeRequest) -> Result<RangeMessage, Fault> {
-        self.settle(request.serializable).await?;
+        let owners = |table: &CellTable| table.owners(&request.key, &request.range_end);
+        self.settle_keys(request.serializable, request.revision, owners).await?;
         let may =
             |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &request.key, &request.range_end);
         let (_, view) = self.authorize_settled(credentials, may).await?;
         let revision = (request.revision > 0).then_some(Revision(request.revision));
         let answer = self.read(request, revision, 0).await?;
         self.recheck(&view, credentials, may)?;
+        self.check_cell(owners)?;
         // The snapshot that was read is no newer than the one that is visible now.
         self.remember(&self.fanout().snapshot());
         let header = self.header(answer.header_revision);
@@ -116,16 +118,17 @@ impl Gateway {
 
 /// How a request's limit and sort order are applied.
 #[derive(Debug, PartialEq, Eq)]
-struct Plan {
-    limit: usize,
-    sort: Option<(SortBy, bool)>,
+pub(crate) struct Plan {
+    pub(crate) limit: usize,
+    /// The field to sort by, and whether the order is descending.
+    pub(crate) sort: Option<(SortBy, bool)>,
     /// Set if there is a sort target but no sort order. etcd then reads the lowest `limit + 1` *keys* and sorts only
     /// those.
-    sort_after: Option<SortBy>,
+    pub(crate) sort_after: Option<SortBy>,
 }
 
 impl Plan {
-    fn of(request: &pb::RangeRequest) -> Self {
+    pub(crate) fn of(request: &pb::RangeRequest) -> Self {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let by = match SortTarget::try_from(request.sort_target) {
             Ok(SortTarget::Version) => SortBy::Version,

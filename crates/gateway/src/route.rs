@@ -2,8 +2,8 @@
 //!
 //! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Writes, lease calls and the like go
 //! to any replica, which forwards them to the leader. A read goes to one replica that holds all of its ranges. Results
-//! from several replicas are never merged. A watch stream is split up by [`watch`], since its watchers may need
-//! different replicas.
+//! from several replicas of a cell are never merged ([`Cells`] joins those of several cells). A watch stream is split up
+//! by [`watch`], since its watchers may need different replicas.
 //!
 //! Every forwarded call and response carries the highest position served so far. So a lagging replica never returns an
 //! older state than any client of this gateway has already seen.
@@ -12,12 +12,12 @@
 //! consumes them.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::Full;
 use metrics::{counter, gauge};
 use parking_lot::RwLock;
@@ -30,11 +30,12 @@ use tokio::sync::watch as signal;
 use crate::caller::Answering;
 use crate::methods::{self, Kind, Method};
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::rpc::{http_refusal, refusal};
+use crate::rpc::{not_post, refusal};
 use crate::status::{Code, Fault};
 use crate::{AccessControl, Gateway, inflate, json};
 
 mod body;
+mod cells;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
 pub(crate) mod position;
@@ -45,6 +46,8 @@ mod wanted;
 mod watch;
 
 use body::ForwardedBody;
+pub use cells::Cells;
+pub(crate) use cells::WeakCells;
 use position::Answered;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica};
@@ -62,6 +65,7 @@ const READS: &[&str] = &[
     "/etcdserverpb.Lease/LeaseLeases",
     "/etcdserverpb.Cluster/MemberList",
     "/etcdserverpb.Maintenance/Status",
+    cells::CONSULT,
 ];
 
 /// Forwards gRPC calls. Clones share the list of replicas.
@@ -80,6 +84,12 @@ struct Shared {
     replicas: RwLock<Vec<Arc<Replica>>>,
     /// The fanout in this process, if any.
     here: OnceLock<Arc<Replica>>,
+    /// Takes over all calls once the cell is one of several.
+    cells: OnceLock<WeakCells>,
+    /// Whether the metrics count this forwarder's replicas.
+    is_counted: bool,
+    /// Whether the replicas have been looked for at least once.
+    is_updated: AtomicBool,
     answered: Answered,
     serving: signal::Sender<bool>,
     /// Round-robin counter for choosing among equally loaded replicas.
@@ -97,7 +107,14 @@ impl Forwarder {
         for state in ["known", "ready"] {
             gauge!(REPLICAS, "state" => state).increment(0.0);
         }
+        Self::with(message_bytes_max, tls, true)
+    }
+
+    fn with(message_bytes_max: usize, tls: Option<ClientTls>, is_counted: bool) -> Self {
         let shared = Shared {
+            cells: OnceLock::new(),
+            is_counted,
+            is_updated: AtomicBool::new(false),
             message_bytes_max,
             tls,
             replicas: RwLock::default(),
@@ -134,15 +151,35 @@ impl Forwarder {
             replica.refresh(&info);
             replicas.push(replica);
         }
+        self.shared.is_updated.store(true, Ordering::Relaxed);
+        if !self.shared.is_counted {
+            return;
+        }
         let ready = replicas.iter().filter(|replica| replica.is_ready()).count();
         gauge!(REPLICAS, "state" => "ready").set(u32::try_from(ready).unwrap_or(u32::MAX));
         gauge!(REPLICAS, "state" => "known").set(u32::try_from(replicas.len()).unwrap_or(u32::MAX));
     }
 
-    /// Whether any call can be forwarded.
+    /// Adds a replica that `serve` reaches without a socket. The simulator uses this.
+    #[doc(hidden)]
+    pub fn add_served(&self, id: u64, serve: impl Fn(Request<Body>) -> Answering + Send + Sync + 'static) {
+        self.shared.replicas.write().push(Arc::new(Replica::served(id, Box::new(serve))));
+        self.shared.is_updated.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether any call can be forwarded, to any cell.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        *self.shared.serving.borrow() && self.shared.replicas.read().iter().any(|replica| replica.is_ready())
+        let is_any_cell_ready = || self.routes().is_some_and(|routes| routes.has_replica());
+        *self.shared.serving.borrow() && (self.has_replica() || is_any_cell_ready())
+    }
+
+    fn has_replica(&self) -> bool {
+        self.shared.replicas.read().iter().any(|replica| replica.is_ready())
+    }
+
+    fn routes(&self) -> Option<Arc<cells::Routes>> {
+        self.shared.cells.get()?.upgrade()?.routes()
     }
 
     /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
@@ -185,33 +222,35 @@ impl Forwarder {
         };
         let (head, body) = request.into_parts();
         if head.method != http::Method::POST {
-            let text = format!("Received a HEADERS frame with :method {:?} which should be POST", head.method.as_str());
-            return http_refusal(StatusCode::METHOD_NOT_ALLOWED, text);
+            return not_post(&head);
         }
         let method = match methods::find(head.uri.path()) {
             Ok(method) => method,
             Err(text) => return refusal(&Fault::Other(Code::Unimplemented, text)),
         };
-        let answer = self.forward(&method, &head, body).await;
+        let answer = match self.routes() {
+            Some(routes) => routes.route(&method, &head, body).await,
+            None => self.forward(&method, &head.headers, body).await,
+        };
         let outcome = if answer.is_ok() { "forwarded" } else { "refused" };
         counter!(FORWARDED, "outcome" => outcome).increment(1);
         answer.unwrap_or_else(|fault| refusal(&fault))
     }
 
-    async fn forward(&self, method: &Method, head: &request::Parts, body: Body) -> Result<Response<Body>, Fault> {
-        headers::check_size(&head.headers)?;
+    async fn forward(&self, method: &Method, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
+        headers::check_size(headers)?;
         if method.path == WATCH {
-            return Ok(watch::open(self, call_headers(&head.headers), body));
+            return Ok(watch::open(self, None, call_headers(headers), body));
         }
         if method.kind == Kind::BidiStream {
             let replica = self.pick(&[], &[]).ok_or_else(no_replica)?;
-            let call = self.request(method.path, &head.headers, body);
+            let call = self.request(method.path, headers, body);
             return Ok(self.deliver(replica.call(call).await?));
         }
         let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
         let ranges = wanted::ranges(method, &message)?;
         let is_read = READS.contains(&method.path) || ranges.is_read;
-        self.forward_message(method.path, &head.headers, &message, &ranges.ranges, is_read).await
+        self.forward_message(method.path, headers, &message, &ranges.ranges, is_read).await
     }
 
     /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.

@@ -13,6 +13,7 @@ use tailwater_model::MemberId;
 use crate::admin::HealthWatch;
 use crate::auth::Credentials;
 use crate::body::{Answer, CallBody};
+use crate::cell::ticket;
 use crate::lease::KeepAliveCall;
 use crate::methods::{self, Kind, Method};
 use crate::metrics::Observation;
@@ -48,6 +49,9 @@ impl Gateway {
             if inflate::names_encoding(request.headers()) {
                 return Box::pin(self.serve_inflated(request)).await;
             }
+            if let Some(routes) = self.routes().filter(|_| !request.headers().contains_key(ticket::TICKET)) {
+                return Box::pin(routes.call(request)).await;
+            }
             // Never forward a call that has already been forwarded, because that could cause a loop.
             let is_first = !request.headers().contains_key(POSITION_MIN);
             return match self.forwarder().filter(|_| is_first && is_routed(request.uri().path())) {
@@ -75,10 +79,22 @@ impl Gateway {
 
     /// Serves a gRPC call using the local fanout and the write plane.
     pub(crate) async fn call(&self, request: Request<Body>) -> Response<Body> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        let has_ticket = head.headers.contains_key(ticket::TICKET);
+        if has_ticket && let Err(fault) = self.accept_ticket(&mut head) {
+            return refusal(&fault);
+        }
+        let mut response = self.call_here(&head, body).await;
+        if has_ticket {
+            ticket::tell(response.headers_mut(), self.current_header().revision);
+        }
+        response
+    }
+
+    /// Like [`Gateway::call`], for a call whose ticket has been checked, or that needs none.
+    pub(crate) async fn call_here(&self, head: &Parts, body: Body) -> Response<Body> {
         if head.method != http::Method::POST {
-            let text = format!("Received a HEADERS frame with :method {:?} which should be POST", head.method.as_str());
-            return http_refusal(StatusCode::METHOD_NOT_ALLOWED, text);
+            return not_post(head);
         }
         let limit = match timeout(&head.headers) {
             Ok(limit) => limit,
@@ -93,10 +109,10 @@ impl Gateway {
         let mut observation = Observation::start(self.clone(), method);
         let answer = match limit {
             Some(limit) if method.kind == Kind::Unary => {
-                let answer = self.answer(&method, &head, body, &mut observation);
+                let answer = self.answer(&method, head, body, &mut observation);
                 tokio::time::timeout(limit, answer).await.unwrap_or(Err(Fault::DeadlineExceeded))
             }
-            _ => self.answer(&method, &head, body, &mut observation).await,
+            _ => self.answer(&method, head, body, &mut observation).await,
         };
         match answer {
             Ok(answer) => {
@@ -151,7 +167,8 @@ impl Gateway {
             return Ok(Answer::Stream(match method.path {
                 "/etcdserverpb.Watch/Watch" => {
                     let peer = head.extensions.get::<SocketAddr>().copied();
-                    Box::new(WatchCall::open(self.clone(), *method, credentials, body, requires_leader, peer))
+                    let call = WatchCall::open(self.clone(), *method, credentials, body, requires_leader, peer);
+                    Box::new(call.with_floors(headers.contains_key(ticket::TICKET)))
                 }
                 _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials, body)),
             }));
@@ -174,6 +191,9 @@ impl Gateway {
             _ => match method.service() {
                 "v3electionpb.Election" | "v3lockpb.Lock" => {
                     Box::pin(self.dispatch_recipe(method, head, message)).await?
+                }
+                "tailwater.cells.v1.Cells" if method.name() == "Consult" => {
+                    Answer::message(&Box::pin(self.consult(head, decode(message)?)).await?)?
                 }
                 _ => Box::pin(self.dispatch(method, by, message)).await?,
             },
@@ -240,6 +260,7 @@ impl Gateway {
             "/tailwater.mirror.v1.Mirror/Move" => {
                 Answer::message(&self.write_plane().steer_move(decode(message)?).await?)?
             }
+            "/tailwater.cells.v1.Cells/Steer" => Answer::message(&self.steer(decode(message)?).await?)?,
             "/grpc.health.v1.Health/Check" => Answer::message(&self.health_check(&decode(message)?)?)?,
             "/grpc.health.v1.Health/Watch" => Answer::Stream(Box::new(HealthWatch::open(self, &decode(message)?))),
             _ => return Err(Fault::unserved(method.service(), method.name())),
@@ -279,11 +300,11 @@ impl Gateway {
     }
 }
 
-fn decode<M: Message + Default>(message: bytes::Bytes) -> Result<M, Fault> {
+pub(crate) fn decode<M: Message + Default>(message: bytes::Bytes) -> Result<M, Fault> {
     M::decode(message).map_err(|error| Fault::malformed(&error))
 }
 
-fn mark_as_grpc(headers: &mut HeaderMap) {
+pub(crate) fn mark_as_grpc(headers: &mut HeaderMap) {
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
 }
 
@@ -294,6 +315,12 @@ pub(crate) fn refusal(fault: &Fault) -> Response<Body> {
     *response.headers_mut() = grpc::trailers(code as i32, text);
     mark_as_grpc(response.headers_mut());
     response
+}
+
+/// Builds the response to a request that has gRPC's content type, but another HTTP method.
+pub(crate) fn not_post(head: &Parts) -> Response<Body> {
+    let text = format!("Received a HEADERS frame with :method {:?} which should be POST", head.method.as_str());
+    http_refusal(StatusCode::METHOD_NOT_ALLOWED, text)
 }
 
 /// Builds the error response for a request that violates gRPC's transport rules.

@@ -13,19 +13,21 @@ use bytes::{Bytes, BytesMut};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_consensus::StoredState;
 use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
-use tailwater_model::{Background, Event, EventKind};
+use tailwater_model::{Background, EventKind};
 use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::body::{Chunks, framed};
 use crate::metrics::SNAPSHOT_SECONDS;
 use crate::status::{Code, Fault};
 
 mod facts;
+mod merged;
 mod restore;
 
 use facts::{check_names, facts};
+pub(crate) use merged::merge;
 pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
 
 /// Snapshot bytes per message, as in etcd.
@@ -78,29 +80,42 @@ impl Snapshots {
         let slot = Arc::clone(&self.slots).try_acquire_owned();
         let slot =
             slot.map_err(|_| Fault::Other(Code::ResourceExhausted, Fault::TooManyRequests.status().1.to_owned()))?;
-        let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let thread = SnapshotThread { log: self.log.clone(), pieces, runtime: Handle::current(), _slot: slot };
-        let spawned = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
-            Background::Transfer.lower_this_thread();
-            thread.run();
-        });
-        spawned.map_err(|error| Fault::Other(Code::ResourceExhausted, format!("no thread for a snapshot: {error}")))?;
-        Ok(receiver)
+        let log = self.log.clone();
+        SnapshotThread::start(move |thread| {
+            let _slot = slot;
+            let mut attempts = 1;
+            loop {
+                match Planned::of_store(&log) {
+                    Err(Ended::Moved(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                    planned => return thread.send(&planned?),
+                }
+            }
+        })
     }
 }
 
 struct SnapshotThread {
-    log: EventLog,
     pieces: mpsc::Sender<Result<pb::SnapshotResponse, Fault>>,
     runtime: Handle,
-    _slot: OwnedSemaphorePermit,
 }
 
 impl SnapshotThread {
-    fn run(self) {
+    /// Runs `send` on a new thread. It returns the size of the snapshot.
+    fn start(send: impl FnOnce(&Self) -> Result<u64, Ended> + Send + 'static) -> Result<SnapshotPieces, Fault> {
+        let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+        let thread = Self { pieces, runtime: Handle::current() };
+        let spawned = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
+            Background::Transfer.lower_this_thread();
+            thread.run(send);
+        });
+        spawned.map_err(|error| Fault::Other(Code::ResourceExhausted, format!("no thread for a snapshot: {error}")))?;
+        Ok(receiver)
+    }
+
+    fn run(self, send: impl FnOnce(&Self) -> Result<u64, Ended>) {
         tracing::info!("sending database snapshot to client");
         let begin = Instant::now();
-        let fault = match self.send() {
+        let fault = match send(&self) {
             Ok(bytes) => {
                 metrics::histogram!(SNAPSHOT_SECONDS).record(begin.elapsed());
                 return tracing::info!(bytes, took = ?begin.elapsed(), "sent database snapshot to client");
@@ -114,14 +129,7 @@ impl SnapshotThread {
         let _ = self.runtime.block_on(self.pieces.send_timeout(Err(fault), STALL_MAX));
     }
 
-    fn send(&self) -> Result<u64, Ended> {
-        let mut attempts = 1;
-        let planned = loop {
-            match Planned::new(&self.log) {
-                Err(Ended::Moved(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
-                other => break other?,
-            }
-        };
+    fn send(&self, planned: &Planned<impl Rows>) -> Result<u64, Ended> {
         let sink = Pieces { thread: self, buffer: BytesMut::new(), left: planned.plan.database_bytes() };
         let mut sink = planned.write(sink)?;
         sink.send().map_err(|_| Ended::Gone)?;
@@ -135,42 +143,64 @@ impl SnapshotThread {
     }
 }
 
+/// A change of a key, as a snapshot stores it.
+#[derive(Clone, Copy)]
+enum Row<'a> {
+    /// The encoded `KeyValue`.
+    Put(&'a [u8]),
+    /// The key.
+    Delete(&'a [u8]),
+}
+
+/// The history in a snapshot.
+trait Rows {
+    /// Passes each row to `each`, in order. Every call yields the same rows.
+    fn each(&self, each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended>;
+}
+
 /// A snapshot after its first pass, which computes the sizes.
-struct Planned {
-    backup: Backup,
+struct Planned<R> {
+    rows: R,
+    revision: i64,
     facts: Facts,
     leases: Vec<Lease>,
     plan: SnapshotPlan,
 }
 
-impl Planned {
-    fn new(log: &EventLog) -> Result<Self, Ended> {
+impl Planned<Backup> {
+    fn of_store(log: &EventLog) -> Result<Self, Ended> {
         let backup = log.backup(&BackupConfig::default())?;
         let numbers = *backup.numbers();
         let stored = StoredState::from_rows(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
         let (facts, leases) = facts(&stored, &numbers);
         check_names(&facts.auth).map_err(Ended::Failed)?;
+        Self::new(backup, numbers.revision.0, facts, leases)
+    }
+}
+
+impl<R: Rows> Planned<R> {
+    fn new(rows: R, revision: i64, facts: Facts, leases: Vec<Lease>) -> Result<Self, Ended> {
         let mut planner = SnapshotPlanner::new(&facts)?;
-        each_event(&backup, |at, event| match event.kind() {
-            EventKind::Put => planner.put(at, event.key_value().len()),
-            EventKind::Delete => planner.delete(at, event.key().len()),
+        rows.each(|at, row| match row {
+            Row::Put(key_value) => planner.put(at, key_value.len()),
+            Row::Delete(key) => planner.delete(at, key.len()),
         })?;
-        planner.end_history(numbers.revision.0)?;
+        planner.end_history(revision)?;
         for lease in &leases {
             planner.lease(lease)?;
         }
         let plan = planner.finish()?;
-        Ok(Self { backup, facts, leases, plan })
+        Ok(Self { rows, revision, facts, leases, plan })
     }
 
     /// Runs the second pass, which writes the file.
     fn write<W: Write>(&self, sink: W) -> Result<W, Ended> {
         let mut writer = SnapshotWriter::new(sink, self.plan, &self.facts)?;
-        each_event(&self.backup, |at, event| match event.kind() {
-            EventKind::Put => writer.put(at, &event.key_value()),
-            EventKind::Delete => writer.delete(at, event.key()),
+        self.rows.each(|at, row| match row {
+            Row::Put(key_value) => writer.put(at, key_value),
+            Row::Delete(key) => writer.delete(at, key),
         })?;
-        writer.end_history(self.backup.numbers().revision.0)?;
+        writer.end_history(self.revision)?;
         for lease in &self.leases {
             writer.lease(lease)?;
         }
@@ -178,16 +208,18 @@ impl Planned {
     }
 }
 
-fn each_event(
-    backup: &Backup,
-    mut each: impl FnMut(RowRevision, &Event) -> Result<(), WriteError>,
-) -> Result<(), Ended> {
-    let mut events = backup.events().map_err(CopyError::from)?;
-    while let Some(event) = events.next()? {
-        let at = RowRevision { main: event.revision().0, sub: i64::from(event.sub()) };
-        each(at, &event)?;
+impl Rows for Backup {
+    fn each(&self, mut each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended> {
+        let mut events = self.events().map_err(CopyError::from)?;
+        while let Some(event) = events.next()? {
+            let at = RowRevision { main: event.revision().0, sub: i64::from(event.sub()) };
+            match event.kind() {
+                EventKind::Put => each(at, Row::Put(&event.key_value()))?,
+                EventKind::Delete => each(at, Row::Delete(event.key()))?,
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// A sink that splits a snapshot into messages. The trailer gets a separate message.

@@ -278,6 +278,11 @@ impl Fault {
         Self::Other(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
     }
 
+    /// A cell was asked for what another cell holds. The call had no effect.
+    pub(crate) fn other_cell() -> Self {
+        Self::Other(Code::Unavailable, errors::OTHER_CELL.to_owned())
+    }
+
     /// Like `malformed`, with the wording that grpc-go uses for streams.
     #[must_use]
     pub fn malformed_in_stream(error: &prost::DecodeError) -> Self {
@@ -302,6 +307,8 @@ impl From<ApplyError> for Fault {
             ApplyError::NotLearner => Self::MemberNotLearner,
             ApplyError::TooManyLearners => Self::TooManyLearners,
             ApplyError::WrongPhase => Self::NoLeader,
+            ApplyError::OtherCell => Self::other_cell(),
+            ApplyError::TableRefused(reason) => Self::Other(Code::FailedPrecondition, format!("tailwater: {reason}")),
             ApplyError::Auth(error) => error.into(),
         }
     }

@@ -9,7 +9,7 @@ use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_consensus::Auth;
 use tailwater_fanout::RangeQuery;
-use tailwater_model::{Event, KeyRange, Revision};
+use tailwater_model::{CellTable, Event, KeyRange, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;
@@ -27,11 +27,30 @@ pub(crate) fn is_read_only(request: &pb::TxnRequest) -> bool {
 
 /// Whether the txn can be served without confirmation from the leader. That is the case if all of its range requests
 /// are serializable, or if it has none.
-fn is_serializable(request: &pb::TxnRequest) -> bool {
+pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
     ranges(operations(request)).all(|range| range.serializable)
 }
 
-fn operations(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RequestOp> {
+/// Returns the highest revision that a range in any branch names, or 0.
+pub(crate) fn named_revision(request: &pb::TxnRequest) -> i64 {
+    let named = operations(request).map(|op| match &op.request {
+        Some(pb::request_op::Request::RequestRange(range)) => range.revision,
+        Some(pb::request_op::Request::RequestTxn(inner)) => named_revision(inner),
+        _ => 0,
+    });
+    named.fold(0, i64::max)
+}
+
+/// Whether a comparison holds for all `keys` of its range.
+pub(crate) fn holds_for<'a>(compare: &pb::Compare, mut keys: impl ExactSizeIterator<Item = Compared<'a>>) -> bool {
+    if keys.len() == 0 {
+        // A missing key has no value to compare. Its numeric fields count as 0.
+        return compare.target != CompareTarget::Value as i32 && holds(compare, Compared::default());
+    }
+    keys.all(|key| holds(compare, key))
+}
+
+pub(crate) fn operations(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RequestOp> {
     request.success.iter().chain(&request.failure)
 }
 
@@ -45,7 +64,8 @@ fn ranges<'a>(ops: impl Iterator<Item = &'a pb::RequestOp>) -> impl Iterator<Ite
 impl Gateway {
     /// Serves a read-only txn. All reads use the same current revision, which is reported in the header.
     pub(crate) async fn read_txn(&self, credentials: &Credentials, request: &pb::TxnRequest) -> Result<Answer, Fault> {
-        self.settle(is_serializable(request)).await?;
+        let owners = |table: &CellTable| table.owners_of_txn(request);
+        self.settle_keys(is_serializable(request), named_revision(request), owners).await?;
         let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, request, &|_| None);
         let (_, view) = self.authorize_settled(credentials, may).await?;
         let mut attempts = 0;
@@ -59,6 +79,7 @@ impl Gateway {
                 continue;
             }
             self.recheck(&view, credentials, may)?;
+            self.check_cell(owners)?;
             return answer;
         }
     }
@@ -110,17 +131,13 @@ impl Gateway {
             revision_bounds: (0, 0, 0, 0),
         };
         let answer = self.fanout().range(query).await?;
-        if answer.events.is_empty() {
-            // A missing key has no value to compare. Its numeric fields count as 0.
-            return Ok(compare.target != CompareTarget::Value as i32 && holds(compare, Compared::default()));
-        }
-        Ok(answer.events.iter().all(|event| holds(compare, compared(event))))
+        Ok(holds_for(compare, answer.events.iter().map(|event| compared(event))))
     }
 }
 
 /// Checks the revision of a range inside a txn, as etcd does. etcd's compacted revision is -1 before the first
 /// compaction.
-fn check_revision(asked: i64, current: Revision, compacted: Revision) -> Result<(), Fault> {
+pub(crate) fn check_revision(asked: i64, current: Revision, compacted: Revision) -> Result<(), Fault> {
     let compacted = if compacted.0 == 0 { -1 } else { compacted.0 };
     if asked > current.0 {
         return Err(Fault::FutureRevision);

@@ -8,9 +8,11 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use tailwater_api::cells::WatchFloor;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_create_request::FilterType;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
@@ -31,6 +33,8 @@ use crate::status::Fault;
 const REQUESTS_PER_TURN: usize = 64;
 /// A stream that requires a leader ends after this many election timeouts without one, as in etcd.
 const LEADERLESS_TICKS_MAX: u32 = 3;
+/// Delay before another attempt to raise the cell to a progress request's floor.
+const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
 /// One watch RPC.
 pub(crate) struct WatchCall {
@@ -49,6 +53,11 @@ pub(crate) struct WatchCall {
     stream: Pin<Box<WatchStream>>,
     /// A create request that is waiting for this node to reach the highest position that clients have seen.
     waiting: Option<Waiting>,
+    /// Whether the requests come from a node that routes them to this cell, and so may carry floors.
+    has_floors: bool,
+    /// A progress request that is waiting for the cell to reach its floor, and the floor of the next one.
+    raising: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    progress_floor: Option<Revision>,
     leader: Option<LeaderWatch>,
     /// The error with which the server is ending the stream.
     fault: Option<Fault>,
@@ -92,9 +101,17 @@ impl WatchCall {
             control,
             stream: Box::pin(stream),
             waiting: None,
+            has_floors: false,
+            raising: None,
+            progress_floor: None,
             leader,
             fault: None,
         }
+    }
+
+    /// Sets whether requests may carry floors.
+    pub(crate) fn with_floors(self, has_floors: bool) -> Self {
+        Self { has_floors, ..self }
     }
 
     /// Reads and handles the available requests.
@@ -106,7 +123,7 @@ impl WatchCall {
                     Poll::Ready(reached) => reached?,
                 }
                 if let Some(waiting) = self.waiting.take() {
-                    self.begin(waiting.create);
+                    self.begin(waiting.create)?;
                 }
             }
             if self.half_closed {
@@ -126,33 +143,60 @@ impl WatchCall {
 
     fn request(&mut self, message: Bytes) -> Result<(), Fault> {
         self.gateway.calls().received(&self.method, message.len());
+        let floor = if self.has_floors { WatchFloor::decode(&message[..]).map_or(0, |told| told.floor) } else { 0 };
         let request = pb::WatchRequest::decode(message).map_err(|error| Fault::malformed_in_stream(&error))?;
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(request),
+            Some(RequestUnion::CreateRequest(request)) => self.create(request, Revision(floor))?,
             Some(RequestUnion::CancelRequest(request)) => self.control.cancel(request.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.control.progress(),
+            Some(RequestUnion::ProgressRequest(_)) if floor == 0 => self.control.progress(),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.progress_floor = self.progress_floor.max(Some(Revision(floor)))
+            }
             // Possibly a request type from a newer client. etcd ignores these too.
             None => {}
         }
         Ok(())
     }
 
-    fn create(&mut self, request: pb::WatchCreateRequest) {
+    /// Answers progress requests once the cell has reached their floor. The routing node waits for the answer, so this
+    /// tries until the cell has a leader.
+    fn poll_floors(&mut self, cx: &mut Context<'_>) {
+        loop {
+            if let Some(raising) = &mut self.raising {
+                let Poll::Ready(()) = raising.as_mut().poll(cx) else { return };
+                self.raising = None;
+                self.control.progress();
+            }
+            let Some(floor) = self.progress_floor.take() else { return };
+            let gateway = self.gateway.clone();
+            self.raising = Some(Box::pin(async move {
+                while gateway.raise(floor).await.is_err() {
+                    tokio::time::sleep(RAISE_PAUSE).await;
+                }
+            }));
+        }
+    }
+
+    fn create(&mut self, request: pb::WatchCreateRequest, floor: Revision) -> Result<(), Fault> {
         let create = decode_create(request);
         let answered = self.gateway.answered();
-        if self.gateway.is_visible(answered) {
-            self.begin(create);
-            return;
+        if self.gateway.is_visible(answered) && floor == Revision(0) {
+            return self.begin(create);
         }
         let gateway = self.gateway.clone();
-        let reached = Box::pin(async move { gateway.reach(answered).await });
+        let reached = Box::pin(async move {
+            gateway.reach(answered).await?;
+            gateway.raise(floor).await
+        });
         self.waiting = Some(Waiting { reached, create });
+        Ok(())
     }
 
     /// Starts a watcher if the client currently has permission to read its range.
-    fn begin(&mut self, create: CreateWatch) {
+    fn begin(&mut self, create: CreateWatch) -> Result<(), Fault> {
         self.recheck();
         let (key, range_end) = create.range.to_etcd();
+        self.gateway.check_cell(|table| table.owners(&key, &range_end))?;
         let may = |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &key, &range_end);
         let denied = match self.gateway.authorize_here(&self.credentials, may) {
             Ok((caller, _)) => {
@@ -162,6 +206,7 @@ impl WatchCall {
             Err(fault) => Some(fault.in_band()),
         };
         self.control.create(create, denied);
+        Ok(())
     }
 
     /// Cancels watchers that have lost read permission, before they receive more events. Uses the auth state that is
@@ -201,6 +246,7 @@ impl Chunks for WatchCall {
             self.fault = Some(fault);
             return Poll::Ready(None);
         }
+        self.poll_floors(cx);
         self.recheck();
         self.stream.as_mut().poll_next(cx)
     }
@@ -214,7 +260,7 @@ impl Chunks for WatchCall {
 }
 
 /// Converts a create request from its wire form. An empty key means the lowest possible key.
-fn decode_create(request: pb::WatchCreateRequest) -> CreateWatch {
+pub(crate) fn decode_create(request: pb::WatchCreateRequest) -> CreateWatch {
     let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
     let has = |kind: FilterType| request.filters.contains(&(kind as i32));
     CreateWatch {

@@ -5,10 +5,11 @@ mod pass_on;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId, Position};
+use tailwater_model::{LeaseId, MemberId, Position, Revision};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
@@ -42,9 +43,17 @@ impl Mirror {
 
 impl WritePlane for Mirror {
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        self.propose_above(Revision(0), caller, command)
+    }
+
+    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
+        WritePlane::ask_cells(&self.shared.consensus, request)
+    }
+
+    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
         match Kind::of(&command, caller.is_some()) {
             Kind::Data | Kind::Auth if !self.is_ordinary() => Box::pin(self.shared.propose(caller, command)),
-            _ => Box::pin(self.shared.consensus.propose_as(caller, command)),
+            _ => Box::pin(self.shared.consensus.propose_above(floor, caller, command)),
         }
     }
 

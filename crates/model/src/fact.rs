@@ -1,8 +1,11 @@
 //! Facts: changes that are ordered with the events but have no revision, such as a new leader or an alarm.
 
-use bytes::Bytes;
+use std::sync::Arc;
 
-use crate::{MemberId, Revision, Term};
+use bytes::Bytes;
+use tailwater_api::tail::AuthState;
+
+use crate::{CellTable, MemberId, Revision, Term};
 
 /// A change that tail readers must see in order, besides the events.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +24,8 @@ pub enum Fact {
     ClusterVersion(String),
     /// The target version of a downgrade in progress, as "major.minor.0". Empty if there is no downgrade.
     Downgrade(String),
+    /// The table of a cluster that has several cells.
+    Cells(Arc<CellTable>),
 }
 
 impl Fact {
@@ -33,6 +38,7 @@ impl Fact {
             Self::Alarms(alarms) => alarms.len() * size_of::<Alarm>(),
             Self::Members(members) => members.iter().map(Member::memory_bytes).sum(),
             Self::ClusterVersion(version) | Self::Downgrade(version) => version.len(),
+            Self::Cells(table) => table.cells().len() * 1024,
         };
         size_of::<Self>() + held
     }
@@ -42,7 +48,7 @@ impl Fact {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatestFacts {
     /// One slot per variant of [`Fact`], in declaration order.
-    places: [Option<Fact>; 7],
+    places: [Option<Fact>; 8],
 }
 
 impl LatestFacts {
@@ -57,6 +63,7 @@ impl LatestFacts {
                 Fact::Leader(..) => 4,
                 Fact::ClusterVersion(_) => 5,
                 Fact::Downgrade(_) => 6,
+                Fact::Cells(_) => 7,
             };
             self.places[place] = Some(fact.clone());
         }
@@ -84,6 +91,18 @@ pub struct AuthFacts {
     /// Whether the password hashes and the token secret are replaced by marks. A mark is a placeholder that changes
     /// with the secret but doesn't reveal it.
     pub has_marks: bool,
+}
+
+impl From<AuthState> for AuthFacts {
+    fn from(AuthState { enabled, revision, users, roles, token_secret, has_marks }: AuthState) -> Self {
+        Self { enabled, revision, users, roles, token_secret, has_marks }
+    }
+}
+
+impl From<AuthFacts> for AuthState {
+    fn from(AuthFacts { enabled, revision, users, roles, token_secret, has_marks }: AuthFacts) -> Self {
+        Self { enabled, revision, users, roles, token_secret, has_marks }
+    }
 }
 
 /// A raised alarm.

@@ -11,6 +11,7 @@
 //! * The positions and revisions in a tail never decrease.
 //! * At and above the compacted revision, every source returns complete records with identical bytes.
 
+mod cells;
 mod cursor;
 pub mod defaults;
 mod event;
@@ -29,6 +30,7 @@ mod tail;
 mod terms;
 mod tree;
 
+pub use cells::{CELLS_MAX, CellTable, Slot, Slots, stride};
 pub use cursor::Cursor;
 pub use event::{Envelope, Event, EventKind, RowError};
 pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};

@@ -4,6 +4,7 @@ pub(crate) mod bench;
 pub(crate) mod cells;
 pub(crate) mod completion;
 pub(crate) mod dev;
+mod endpoints;
 pub(crate) mod moving;
 pub(crate) mod proxy;
 pub(crate) mod snapshot;

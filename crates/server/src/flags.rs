@@ -1,6 +1,7 @@
 //! The command line. Flags use etcd's names where possible. A flag overrides `TAILWATER_*`, which overrides `ETCD_*`.
 //! When the program runs as `etcd`, etcd's rules apply first (see `etcd_name`).
 
+mod cells;
 mod connect;
 mod discovery;
 mod environment;
@@ -19,6 +20,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+pub(crate) use self::cells::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, SpanFlags};
 pub(crate) use self::connect::ConnectFlags;
 pub(crate) use self::discovery::DiscoveryFlags;
 use self::environment::Environment;
@@ -71,8 +73,8 @@ enum Command {
     /// Run three members and two fanouts on this machine, for trying things out.
     #[command(args_override_self = true)]
     Dev(DevFlags),
-    /// Print the kube-apiserver flags that store some resources in separate clusters.
-    Cells(CellsFlags),
+    /// Join several clusters behind one endpoint, each with its own keys.
+    Cells(Box<CellsFlags>),
     /// Load-test any etcd v3 endpoint: measure throughput and latency, and verify the responses.
     Bench(Box<BenchFlags>),
 }
@@ -97,17 +99,6 @@ pub(crate) struct StatusFlags {
     pub(crate) write_out: String,
 }
 
-/// Flags of `tailwater cells`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct CellsFlags {
-    /// Client URLs of the cluster that stores all other resources, separated by commas
-    #[arg(long)]
-    pub(crate) servers: String,
-    /// Resources, named as in kubectl, and the client URLs of the cluster that stores them: events,leases.coordination.k8s.io=URL,URL
-    #[arg(long, required = true, value_name = "RESOURCE,…=URL,…")]
-    pub(crate) cell: Vec<String>,
-}
-
 /// The action that a command line asks for.
 pub(crate) enum Parsed {
     /// `tailwater serve`, or this program run under the name `etcd`.
@@ -117,7 +108,7 @@ pub(crate) enum Parsed {
     /// `tailwater dev`.
     Dev(DevFlags),
     /// `tailwater cells`.
-    Cells(CellsFlags),
+    Cells(Box<CellsFlags>),
     /// `tailwater move`.
     Move(MoveFlags),
     /// `tailwater snapshot`.

@@ -1,6 +1,7 @@
 //! Traffic between nodes: the services on the peer URLs, and calls to other nodes.
 
 pub(crate) mod address;
+pub(crate) mod cells;
 pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod hashes;

@@ -2,6 +2,7 @@
 //! addresses are omitted unless the caller may read keys.
 
 use serde::{Deserialize, Serialize};
+use tailwater_api::cells::{Cell, ConsultResponse};
 use tailwater_ctl::without_controls;
 use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
 use tailwater_transport::{Description, NodeDescription, TurnedAway};
@@ -18,6 +19,23 @@ pub(crate) struct Status {
     /// The nodes known to be excluded because their data differs or is missing. May include this node.
     #[serde(default)]
     pub(crate) turned_away: Vec<Away>,
+    /// The cells, if there are several. The home comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cells: Vec<CellStatus>,
+}
+
+/// One of several cells.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CellStatus {
+    pub(crate) name: String,
+    pub(crate) cluster_id: String,
+    /// "ready", "no leader" or "no answer". Empty if the node doesn't ask the cells.
+    pub(crate) state: String,
+    pub(crate) revision: i64,
+    pub(crate) disk_bytes: u64,
+    /// Empty for the home, or if the caller may not see keys.
+    pub(crate) ranges: Vec<Range>,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -103,9 +121,49 @@ impl Node {
     }
 }
 
+impl CellStatus {
+    /// Adds what the cell has told. `None` means that it didn't answer.
+    pub(crate) fn told(self, told: Option<&ConsultResponse>) -> Self {
+        let state = told.map_or("no answer", |told| if told.has_leader { "ready" } else { "no leader" }).to_owned();
+        let (revision, disk_bytes) = told.map_or((0, 0), |told| (told.revision, told.disk_bytes));
+        Self { state, revision, disk_bytes, ..self }
+    }
+
+    /// Describes the cell's keys in a few words.
+    pub(crate) fn keys(&self) -> String {
+        let words = |Range { start, end }: &Range| match end.as_str() {
+            "\\x00" => format!("from {start}"),
+            _ if is_prefix(start, end) => format!("{start}*"),
+            _ => format!("{start} up to {end}"),
+        };
+        self.ranges.iter().map(words).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Whether a range holds exactly the keys that begin with `start`.
+fn is_prefix(start: &str, end: &str) -> bool {
+    let parts = start.as_bytes().split_last().zip(end.as_bytes().split_last());
+    parts.is_some_and(|((last, start), (after, end))| start == end && last.checked_add(1) == Some(*after))
+}
+
+impl From<&Cell> for CellStatus {
+    fn from(cell: &Cell) -> Self {
+        let ranges = cell.spans.iter().map(|span| KeyRange::from(span).to_etcd());
+        let ranges = ranges.map(|(start, end)| Range::new(&start, &end)).collect();
+        Self { name: cell.name.clone(), cluster_id: hex(cell.cluster_id), ranges, ..Self::default() }
+    }
+}
+
 impl Status {
+    /// Adds what the cells have told, by slot.
+    pub(crate) fn with_cells(mut self, told: &[Option<ConsultResponse>]) -> Self {
+        self.cells.iter_mut().zip(told).for_each(|(cell, told)| *cell = cell.clone().told(told.as_ref()));
+        self
+    }
+
     /// Removes keys and client addresses, for callers that may not read keys.
     pub(crate) fn without_keys(mut self) -> Self {
+        self.cells.iter_mut().for_each(|cell| cell.ranges.clear());
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
             node.load.prefixes.clear();
@@ -137,6 +195,7 @@ impl From<Description> for Status {
             leader: description.leader.map(|leader| hex(leader.0)).unwrap_or_default(),
             term: description.term.0,
             turned_away: description.turned_away.into_iter().map(Away::from).collect(),
+            cells: description.cells.iter().flat_map(|table| table.cells()).map(CellStatus::from).collect(),
         }
     }
 }

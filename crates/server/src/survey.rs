@@ -8,17 +8,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
+use tailwater_model::{NodeLoad, PrefixLoad, SlowStream, stride};
 use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
 use tailwater_transport::{LinkConfig, describe, fetch_text};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::flags::{StatusFlags, refuse};
-use crate::status::{self, Away, MemberStatus, Node, Status};
+use crate::status::{self, Away, CellStatus, MemberStatus, Node, Status};
 
 mod apart;
 mod table;
+
+pub(crate) use table::render_cells;
 
 /// Timeouts of `tailwater status`: per node and in total.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -42,6 +44,9 @@ pub(crate) struct Survey {
     /// The state of the mirror in words, if the cell is one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) mirror: String,
+    /// The cells, if there are several. The rest of the survey is about the cell of the endpoints.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) cells: Vec<CellStatus>,
     /// All nodes in tree order, with parents before their children.
     pub(crate) nodes: Vec<Surveyed>,
     /// Endpoints that did not answer, and why.
@@ -332,12 +337,15 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
     }
     let taking_part = nodes.values().filter(|surveyed| !surveyed.stands_aside);
     let revision = taking_part.map(|surveyed| surveyed.node.revision).max().unwrap_or(0);
+    let known = |cells: &&Vec<CellStatus>| (cells.len(), cells.iter().filter(|cell| !cell.state.is_empty()).count());
+    let cells = answers.values().map(|status| &status.cells).max_by_key(known).cloned().unwrap_or_default();
+    let stride = stride(!cells.is_empty());
     for (id, surveyed) in &mut nodes {
         surveyed.is_member = members.contains_key(id.as_str());
         surveyed.is_leader = *id == leader;
         surveyed.is_learner = members.get(id.as_str()).is_some_and(|member| member.is_learner);
         let has_no_lag = surveyed.stands_aside || surveyed.node.is_only_gateway();
-        surveyed.lag_revisions = if has_no_lag { 0 } else { revision - surveyed.node.revision };
+        surveyed.lag_revisions = if has_no_lag { 0 } else { (revision - surveyed.node.revision + stride - 1) / stride };
     }
     let cluster_id = answers.values().next().map(|status| status.node.cluster_id.clone()).unwrap_or_default();
     let turned_away = apart::gather(answers);
@@ -353,6 +361,7 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
         revision,
         format_level,
         mirror,
+        cells,
         nodes: in_tree_order(nodes),
         errors,
         turned_away,

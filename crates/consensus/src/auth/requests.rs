@@ -64,6 +64,7 @@ impl Auth {
             | Command::SetDowngrade(_)
             | Command::RaiseLevel(_)
             | Command::Mirror(_)
+            | Command::Cells(_)
             | Command::Bootstrap(_)
             | Command::PublishMember(_)
             | Command::ForceNewCluster(_)

@@ -73,7 +73,9 @@ impl Consensus {
     /// See [`Consensus::barrier`].
     pub async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, ProposeError> {
         self.barrier().await?;
-        let Some((granted_ttl, remaining_ttl)) = self.shared.lessor.lock().time_to_live(id) else { return Ok(None) };
+        // A copy of the home's lease has keys, but no time.
+        let times = if self.is_home() { self.shared.lessor.lock().time_to_live(id) } else { Some((0, 0)) };
+        let Some((granted_ttl, remaining_ttl)) = times else { return Ok(None) };
         let mut info = LeaseInfo { id, granted_ttl, remaining_ttl, keys: Vec::new() };
         if keys {
             match self.ask_apply(|reply| Question::LeaseKeys(id, reply)).await? {

@@ -261,6 +261,7 @@ impl Machine {
     fn store_auth(&mut self) {
         self.store(encode::AUTH.to_vec(), Some(encode::auth(&self.auth)));
         self.auth_fact = true;
+        self.news.auth = self.state.applied;
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! | key | value after the format byte |
 //! |---|---|
-//! | `lease/` + id (8 bytes) | granted TTL (8 bytes), remaining TTL (8 bytes), seconds |
+//! | `lease/` + id (8 bytes) | granted TTL (8 bytes), remaining TTL (8 bytes), seconds; in the home of several cells, then the position of the grant (8 bytes) |
 //! | `member/` + id (8 bytes) | encoded `tailwater.tail.v1.Member` |
 //! | `removed/` + id (8 bytes) | nothing; the member was removed |
 //! | `alarm/` + member id (8 bytes) + kind (1 byte: 1 NOSPACE, 2 CORRUPT) | nothing |
@@ -20,6 +20,7 @@
 //! | `term/` + position (8 bytes) | the term of the entries from there on (8 bytes); from format level 2 on |
 //! | `mirror` | encoded `tailwater.mirror.v1.State`; from format level 3 on |
 //! | `piece/` + number (8 bytes) | encoded `tailwater.mirror.v1.Piece`, while a mirror copies its source; never loaded |
+//! | `cells` | encoded `tailwater.cells.v1.State`; from format level 4 on |
 //! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and that many ids (8 bytes) |
 //!
 //! Releases that predate format levels must not open a state that has a level. They read every row whose key starts
@@ -29,9 +30,10 @@
 use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
-use tailwater_api::{authpb, mirror, tail};
+use tailwater_api::{authpb, cells, mirror, tail};
 use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
 
+use super::cells::Membership;
 use super::members::{member as decode_member, member_message};
 use super::{LeaseRecord, Machine};
 use crate::Auth;
@@ -46,6 +48,7 @@ pub(super) const COMPACTED_AT_ZERO: &[u8] = b"compacted_at_zero";
 pub(super) const RESTORED: &[u8] = b"restored";
 pub(super) const LEVEL: &[u8] = b"cluster_version/a newer release wrote this: start that one";
 pub(super) const MIRROR: &[u8] = b"mirror";
+pub(super) const CELLS: &[u8] = b"cells";
 const PIECE: &[u8] = b"piece/";
 const TERM: &[u8] = b"term/";
 const LEASE: &[u8] = b"lease/";
@@ -58,7 +61,7 @@ const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
 /// The prefixes that cover all rows that the machine loads.
-pub(crate) const PREFIXES: [&[u8]; 13] = [
+pub(crate) const PREFIXES: [&[u8]; 14] = [
     LEASE,
     MEMBER,
     REMOVED,
@@ -72,6 +75,7 @@ pub(crate) const PREFIXES: [&[u8]; 13] = [
     RESTORED,
     TERM,
     MIRROR,
+    CELLS,
 ];
 
 /// The prefixes of the rows that a copy of a mirror's source replaces.
@@ -111,7 +115,8 @@ pub(super) fn alarm_key(alarm: Alarm) -> Vec<u8> {
 }
 
 pub(super) fn lease(lease: &LeaseRecord) -> Vec<u8> {
-    [&[FORMAT][..], &lease.ttl.to_be_bytes(), &lease.remaining.to_be_bytes()].concat()
+    let granted = if lease.granted == Position(0) { &[][..] } else { &lease.granted.0.to_be_bytes() };
+    [&[FORMAT][..], &lease.ttl.to_be_bytes(), &lease.remaining.to_be_bytes(), granted].concat()
 }
 
 pub(super) fn member(member: &Member) -> Vec<u8> {
@@ -162,7 +167,8 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         let id = LeaseId(i64::from_be_bytes(id.try_into().ok()?));
         let ttl = value.try_get_i64().ok()?;
         let remaining = value.try_get_i64().ok()?;
-        machine.leases.insert(id, LeaseRecord { ttl, remaining, ..Default::default() });
+        let granted = Position(value.try_get_u64().unwrap_or(0));
+        machine.leases.insert(id, LeaseRecord { ttl, remaining, granted, ..Default::default() });
     } else if key.starts_with(MEMBER) {
         let member = decode_member(tail::Member::decode(value).ok()?);
         machine.members.insert(member.id, member);
@@ -203,6 +209,8 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         machine.conf_state = load_conf_state(value)?;
     } else if key == MIRROR {
         machine.mirror = mirror::State::decode(value).ok()?;
+    } else if key == CELLS {
+        machine.cells = Some(Membership::load(cells::State::decode(value).ok()?)?);
     } else if !key.starts_with(PIECE) {
         return None;
     }

@@ -12,6 +12,8 @@ use crate::{Answer, ApplyError};
 pub(super) struct Step {
     /// The previous revision.
     pub(super) begin: Revision,
+    /// The revision of the events.
+    next: Revision,
     /// Sub-revision of the next event; also the number of events so far.
     pub(super) sub: u32,
 }
@@ -19,14 +21,14 @@ pub(super) struct Step {
 impl Step {
     /// The revision that reads within this step see: the new revision once anything has been written.
     pub(super) fn revision(&self) -> Revision {
-        if self.sub == 0 { self.begin } else { self.begin.next() }
+        if self.sub == 0 { self.begin } else { self.next }
     }
 }
 
 impl Machine {
     /// Starts building a revision.
     pub(super) fn begin(&self) -> Step {
-        Step { begin: self.state.revision, sub: 0 }
+        Step { begin: self.state.revision, next: self.next_revision(), sub: 0 }
     }
 
     /// Finishes the revision being built. It becomes the current revision only if it contains an event.
@@ -74,7 +76,7 @@ impl Machine {
         request: pb::PutRequest,
         waiting: bool,
     ) -> Result<pb::PutResponse, StorageError> {
-        let previous = self.index.get_shared(&request.key, step.begin.next());
+        let previous = self.index.get_shared(&request.key, step.next);
         let mut value = request.value;
         let mut lease = LeaseId(request.lease);
         let mut response = pb::PutResponse::default();
@@ -92,7 +94,7 @@ impl Machine {
                 }
             }
         }
-        let revision = step.begin.next();
+        let revision = step.next;
         let envelope = Envelope {
             kind: EventKind::Put,
             revision,
@@ -132,7 +134,7 @@ impl Machine {
         waiting: bool,
     ) -> Result<pb::DeleteRangeResponse, StorageError> {
         let range = KeyRange::from_etcd(request.key, request.range_end);
-        let found = self.index.range(&range, step.begin.next(), 0);
+        let found = self.index.range(&range, step.next, 0);
         let mut response = pb::DeleteRangeResponse::default();
         // Read before the first delete, so that a failed read leaves no partial changes.
         if request.prev_kv && waiting {
@@ -151,7 +153,7 @@ impl Machine {
     /// Deletes one live key.
     pub(super) fn delete_key(&mut self, step: &mut Step, meta: &KeyMeta) {
         let prev = self.before(step, meta);
-        let event = Event::delete(step.begin.next(), step.sub, &meta.key, prev);
+        let event = Event::delete(step.next, step.sub, &meta.key, prev);
         self.index.insert(&event);
         self.record(event);
         step.sub += 1;

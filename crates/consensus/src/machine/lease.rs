@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write;
-use tailwater_model::LeaseId;
+use tailwater_model::{LeaseId, Position};
 
 use super::{Machine, MachineError, encode, header};
 use crate::{Answer, ApplyError};
@@ -21,6 +21,8 @@ pub(crate) struct LeaseRecord {
     pub(crate) ttl: i64,
     /// Seconds left at the last checkpoint; 0 if there is no checkpoint.
     pub(crate) remaining: i64,
+    /// The position of the grant, if the cell was the home of several then; otherwise 0.
+    pub(crate) granted: Position,
     /// Attached keys.
     pub(crate) keys: BTreeSet<Bytes>,
 }
@@ -49,7 +51,8 @@ impl Machine {
         if self.leases.contains_key(&id) {
             return Err(ApplyError::LeaseExists.into());
         }
-        let lease = LeaseRecord { ttl: request.ttl, ..Default::default() };
+        let granted = if self.cells.is_some() { self.state.applied } else { Position(0) };
+        let lease = LeaseRecord { ttl: request.ttl, granted, ..Default::default() };
         self.store(encode::lease_key(id), Some(encode::lease(&lease)));
         self.leases.insert(id, lease);
         self.output.leases.push(LeaseChange::Granted(id, request.ttl));
@@ -95,6 +98,7 @@ impl Machine {
         self.end(&step);
         self.store(encode::lease_key(id), None);
         self.output.leases.push(LeaseChange::Gone(id));
+        self.note_ended(id);
         true
     }
 

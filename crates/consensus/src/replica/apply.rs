@@ -238,7 +238,7 @@ impl Applier {
     }
 
     fn command(&mut self, position: Position, command: write::Command) -> Result<(), MachineError> {
-        let write::Command { proposal_id, proposer_id, caller, command } = command;
+        let write::Command { proposal_id, proposer_id, caller, floor, command } = command;
         let own = proposer_id == self.shared.proposer_id;
         let waiter = if own { self.shared.take_waiter(proposal_id) } else { None };
         let fold_wanted = match &command {
@@ -246,7 +246,11 @@ impl Applier {
             _ => None,
         };
         let cost = command.as_ref().map_or(0, quota::cost);
-        let mut answer = match self.machine.apply(&self.events, caller.as_ref(), command, waiter.is_some()) {
+        let applied = match self.machine.raise_to(Revision(floor)) {
+            Ok(()) => self.machine.apply(&self.events, caller.as_ref(), command, waiter.is_some()),
+            Err(refused) => Err(refused.into()),
+        };
+        let mut answer = match applied {
             Ok(answer) => Ok(answer),
             Err(MachineError::Refused(refused)) => Err(refused),
             Err(error) => return Err(error),
@@ -288,6 +292,7 @@ impl Applier {
                 output.leases.into_iter().for_each(|change| lessor.apply(change));
             }
             self.shared.note_mirror(&self.machine);
+            self.shared.cells.note(&self.machine);
             self.shared.shown.store(state.applied.0, Ordering::Release);
             match &self.tail {
                 Some(tail) => tail.publish(vec![Arc::new(Frame {
@@ -367,6 +372,7 @@ impl Applier {
         let state = self.machine.state();
         self.shared.lessor.lock().replace(self.machine.lease_times());
         self.shared.note_mirror(&self.machine);
+        self.shared.cells.note(&self.machine);
         self.shared.shown.store(state.applied.0, Ordering::Release);
         match &self.tail {
             Some(tail) => {

@@ -108,9 +108,9 @@ fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
 /// depth. Those releases stop at such an entry and never skip it, so applying the txn here can't make members diverge.
 pub(crate) fn decode(command: &Bytes) -> Result<write::Command, DecodeError> {
     write::Command::decode(command.clone()).or_else(|error| {
-        let EncodedTxn { proposal_id, proposer_id, caller, txn } = EncodedTxn::decode(command.clone())?;
+        let EncodedTxn { proposal_id, proposer_id, caller, floor, txn } = EncodedTxn::decode(command.clone())?;
         let txn = pb::TxnRequest::decode(txn.ok_or(error)?)?;
-        Ok(write::Command { proposal_id, proposer_id, caller, command: Some(Command::Txn(txn)) })
+        Ok(write::Command { proposal_id, proposer_id, caller, floor, command: Some(Command::Txn(txn)) })
     })
 }
 
@@ -130,6 +130,8 @@ struct EncodedTxn {
     proposer_id: u64,
     #[prost(message, optional, tag = "3")]
     caller: Option<Caller>,
+    #[prost(int64, tag = "4")]
+    floor: i64,
     #[prost(bytes = "bytes", optional, tag = "12")]
     txn: Option<Bytes>,
 }

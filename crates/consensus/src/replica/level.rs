@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tailwater_api::write::{RaiseLevel, command::Command};
 
 use super::driver::Driver;
-use crate::machine::USUAL_LEVEL;
+use crate::machine::{CELLS_LEVEL, USUAL_LEVEL};
 
 /// How many election timeouts the leader waits before it raises the level.
 const STEADY_TIMEOUTS: u64 = 5;
@@ -18,7 +18,9 @@ impl Driver {
     /// Proposes the next level if it is due. Called once per tick, and when this member starts serving as leader.
     pub(super) fn raise_level(&mut self) {
         let next = self.shared.level.load(Ordering::Relaxed) + 1;
-        if next > USUAL_LEVEL {
+        // An operator who sets up cells has asked for their level, so nobody is about to roll back.
+        let is_asked = self.shared.cells.wants_level();
+        if next > if is_asked { CELLS_LEVEL } else { USUAL_LEVEL } {
             return;
         }
         if !self.core.is_whole(|member| self.peers.format_level(member) >= next) {
@@ -30,7 +32,7 @@ impl Driver {
         // A lone member doesn't need to wait.
         let due = if self.core.serves_alone() { 1 } else { patience };
         // Repeat the proposal periodically in case it is lost.
-        if self.steady_ticks >= due && (self.steady_ticks - due).is_multiple_of(patience) {
+        if is_asked || self.steady_ticks >= due && (self.steady_ticks - due).is_multiple_of(patience) {
             self.propose_own(Command::RaiseLevel(RaiseLevel { level: next }));
         }
     }

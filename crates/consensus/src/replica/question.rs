@@ -1,6 +1,7 @@
 //! Questions about the applied state that only the apply thread can answer.
 
 use bytes::Bytes;
+use tailwater_api::cells::{Cell, Word, WordRequest};
 use tailwater_api::mirror::Lease;
 use tailwater_api::write::Caller;
 use tailwater_model::{LeaseId, Revision};
@@ -15,6 +16,10 @@ pub(crate) enum Question {
     LeaseKeys(LeaseId, oneshot::Sender<Option<Vec<Bytes>>>),
     /// The revision, and all leases at that revision.
     LeaseTable(oneshot::Sender<(Revision, Vec<Lease>)>),
+    /// What this cell asks its home.
+    WordRequest(oneshot::Sender<Option<WordRequest>>),
+    /// The home's word, and the cells whose peer URLs have changed.
+    Word(WordRequest, oneshot::Sender<Result<(Word, Vec<Cell>), ApplyError>>),
     /// Whether a client may access the keys of one lease, or of all leases (`None`).
     CheckLease(Caller, Right, Option<LeaseId>, oneshot::Sender<Result<(), ApplyError>>),
 }
@@ -28,6 +33,8 @@ impl Question {
                 let leases = machine.lease_times().map(|(id, ttl, _)| Lease { id: id.0, ttl }).collect();
                 drop(reply.send((machine.state().revision, leases)));
             }
+            Self::WordRequest(reply) => drop(reply.send(machine.word_request())),
+            Self::Word(request, reply) => drop(reply.send(machine.word(&request))),
             Self::CheckLease(caller, right, lease, reply) => {
                 drop(reply.send(machine.check_lease_caller(&caller, right, lease)));
             }

@@ -17,6 +17,7 @@ use super::driver::REMOVED;
 use super::lessor::Lessor;
 use super::progress::Progress;
 use super::question::Question;
+use crate::handle::cells::CellsState;
 use crate::machine::{Cell, Machine};
 use crate::past::Heard;
 use crate::turned_away::Misfits;
@@ -112,6 +113,7 @@ pub(crate) struct Shared {
     /// The state copy that this member needs before it can continue.
     pub(crate) catch_up: watch::Sender<Option<CatchUp>>,
     pub(crate) mirror: watch::Sender<MirrorView>,
+    pub(crate) cells: CellsState,
     /// Whether a peer has reported that this member was removed.
     pub(crate) told_removed: AtomicBool,
     pub(crate) stopping: AtomicBool,

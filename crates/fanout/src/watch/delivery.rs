@@ -22,7 +22,7 @@ use tailwater_model::{HistoryPoint, KeyRange, Revision};
 use crate::hub::{Hub, WatcherState};
 use crate::metrics::Ended;
 use crate::store::Published;
-use crate::watch::encode::{HEAD_BYTES_MAX, Head};
+use crate::watch::encode::{HEAD_BYTES_MAX, Head, NodeIds};
 use crate::watch::group::{GroupKey, SharedGroup, Take, Taken};
 use crate::watch::inbox::{Inbox, Mail};
 use crate::{CreateWatch, StreamEnd};
@@ -38,7 +38,7 @@ use watchers::Watchers;
 
 /// Error texts sent to clients. Most are etcd's.
 pub(crate) mod text {
-    pub(crate) use tailwater_api::errors::{COMPACTED, HISTORY_UNAVAILABLE, STOPPED, TOO_MANY_REQUESTS};
+    pub(crate) use tailwater_api::errors::{COMPACTED, HISTORY_UNAVAILABLE, OTHER_CELL, STOPPED, TOO_MANY_REQUESTS};
 
     pub(crate) const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
     pub(crate) const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -130,6 +130,9 @@ pub(crate) struct Delivery {
     slices: Vec<Bytes>,
     /// The value of [`crate::ReadSnapshot::past`] when the stream was opened.
     past: u64,
+    ids: NodeIds,
+    /// The number of cells when the stream was opened.
+    cell_count: usize,
     /// Watchers that ended because the fanout discarded its state, and whose cancel responses are still unsent.
     given_up: Vec<i64>,
     closed: bool,
@@ -137,10 +140,12 @@ pub(crate) struct Delivery {
 
 impl Delivery {
     pub(crate) fn new(hub: Arc<Hub>, inbox: Arc<Inbox>) -> Self {
-        let past = hub.published.load().snapshot.past;
+        let snapshot = hub.published.load().snapshot.clone();
+        let ids = NodeIds { cluster_id: snapshot.cluster_id_or(hub.ids().cluster_id), ..hub.ids() };
         Self {
             hub,
             inbox,
+            ids,
             watchers: Watchers::default(),
             ended: BTreeSet::new(),
             next_id: 0,
@@ -151,7 +156,8 @@ impl Delivery {
             job: None,
             progress: Progress::default(),
             slices: Vec::new(),
-            past,
+            past: snapshot.past,
+            cell_count: snapshot.cell_count(),
             given_up: Vec::new(),
             closed: false,
         }
@@ -167,16 +173,7 @@ impl Delivery {
             return self.inbox.end(StreamEnd::Status(UNAVAILABLE, text::OUT_OF_SCOPE.into()));
         }
         let published = self.hub.published.load_full();
-        let refused = if create.start.0 < 0 {
-            Some(text::COMPACTED.to_owned())
-        } else if let Some(reason) = denied {
-            Some(reason)
-        } else if create.range.is_empty() {
-            Some(text::EMPTY_RANGE.to_owned())
-        } else {
-            let taken = create.watch_id != 0 && self.is_in_use(create.watch_id);
-            taken.then(|| text::DUPLICATE_ID.to_owned())
-        };
+        let refused = create.refusal(denied, create.watch_id != 0 && self.is_in_use(create.watch_id));
         let mut head = answer(&published, NO_WATCH);
         head.created = true;
         if let Some(reason) = refused {
@@ -375,7 +372,13 @@ impl Delivery {
         }
         // Load before draining, so that progress at this revision is correct once everything has been sent.
         let published = self.hub.published.load_full();
-        if mail.tick {
+        if published.snapshot.cell_count() != self.cell_count && self.under_way.is_empty() && self.message.is_none() {
+            // Some of the watched keys may be in another cell now, so nothing more may be said about them.
+            let end = StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into());
+            self.close(Ended::by(&end));
+            return Next::Ended(end);
+        }
+        if mail.tick && published.snapshot.cell_count() == self.cell_count {
             self.tick(&published);
         }
         let chunk = self.hub.chunk_bytes();
@@ -392,6 +395,8 @@ impl Delivery {
                     }
                 }
                 self.continue_message(&published, chunk)
+            } else if published.snapshot.cell_count() != self.cell_count {
+                break;
             } else {
                 self.put_answers(&mut out, chunk);
                 self.put_progress(&published);
@@ -448,7 +453,7 @@ impl Delivery {
     fn put_answers(&mut self, out: &mut BytesMut, chunk: usize) {
         while out.len() < chunk {
             let Some(head) = self.answers.pop_front() else { return };
-            head.put(out, self.hub.ids(), 0);
+            head.put(out, self.ids, 0);
         }
     }
 
@@ -539,7 +544,7 @@ impl Delivery {
         let bytes = taken.bytes;
         // Reserve the full size up front, to avoid several allocations per response.
         out.reserve(HEAD_BYTES_MAX + if bytes <= COPY_BYTES_MAX { bytes } else { 0 });
-        answer(published, watch_id).put(out, self.hub.ids(), bytes);
+        answer(published, watch_id).put(out, self.ids, bytes);
         if bytes <= COPY_BYTES_MAX {
             self.slices.drain(..).for_each(|slice| out.extend_from_slice(&slice));
         } else {

@@ -48,6 +48,8 @@ const OPEN: &[(&str, Access)] = &[
     ("/v3electionpb.Election/Resign", Access::Own),
     ("/v3lockpb.Lock/Lock", Access::Own),
     ("/v3lockpb.Lock/Unlock", Access::Own),
+    // Needs the ticket of a node.
+    ("/tailwater.cells.v1.Cells/Consult", Access::Own),
     ("/grpc.health.v1.Health/Check", Access::Anybody),
     ("/grpc.health.v1.Health/Watch", Access::Anybody),
 ];
@@ -71,7 +73,7 @@ mod tests {
         let names: Vec<_> = root.iter().map(|path| path.rsplit('/').next().expect("it has a name")).collect();
         let expected = "Compact MemberRemove MemberPromote Defragment Hash HashKV Snapshot MoveLeader Downgrade AuthEnable \
                         AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
-                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move";
+                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Steer";
         assert_eq!(names.join(" "), expected);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_consensus::{ConsensusStatus, LeaseInfo, Reply, Right};
+use tailwater_consensus::{ConsensusStatus, LeaseInfo, Right};
 use tailwater_eventlog::{EventLogConfig, LocalSource};
 use tailwater_fanout::FanoutConfig;
 use tailwater_model::{

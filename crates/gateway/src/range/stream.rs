@@ -13,7 +13,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::Caller;
 use tailwater_consensus::{Auth, AuthError, Right};
 use tailwater_fanout::{ListChunk, ListQuery, ListStream};
-use tailwater_model::{KeyRange, Revision};
+use tailwater_model::{CellTable, KeyRange, Revision};
 
 use super::{RangeChunks, RangeMessage};
 use crate::Gateway;
@@ -37,8 +37,9 @@ impl Gateway {
     }
 
     async fn begin_list(&self, credentials: &Credentials, request: pb::RangeRequest) -> Result<RangeStreamCall, Fault> {
-        self.settle(request.serializable).await?;
         let range = (request.key.clone(), request.range_end.clone());
+        let owners = |table: &CellTable| table.owners(&range.0, &range.1);
+        self.settle_keys(request.serializable, request.revision, owners).await?;
         let (caller, view) = self.authorize_settled(credentials, may_read(&range)).await?;
         let keys_only = request.keys_only;
         let list = self.fanout().list(ListQuery {
@@ -48,6 +49,7 @@ impl Gateway {
             keys_only,
             count_only: request.count_only,
         })?;
+        self.check_cell(owners)?;
         // The snapshot that the list started from is no newer than the current one.
         self.remember(&self.fanout().snapshot());
         let guard = Guard { credentials: credentials.clone(), caller, range, view };

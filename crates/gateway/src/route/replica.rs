@@ -16,6 +16,7 @@ use tower::{Service, ServiceExt};
 
 use super::position::Place;
 use crate::Gateway;
+use crate::caller::Answering;
 use crate::status::{Code, Fault};
 
 /// Number of connections per replica. Calls are spread across them.
@@ -48,12 +49,16 @@ pub struct ReplicaInfo {
     pub streams: u64,
 }
 
+type Serve = Box<dyn Fn(Request<Body>) -> Answering + Send + Sync>;
+
 /// How a replica is reached.
 enum Link {
     /// A fanout in this process, which holds some of the keys.
     Here(Gateway),
     /// A remote replica, with our connections to it.
     Remote(Vec<Channel>),
+    /// A function that stands for the connections. It is always ready.
+    Served(Serve),
 }
 
 /// Why a call got no response. Only a broken connection indicates a problem with the replica. The other causes affect
@@ -163,13 +168,21 @@ impl Replica {
 
     /// Creates a replica for `gateway`'s in-process fanout.
     pub(super) fn here(gateway: Gateway) -> Self {
-        let scope = gateway.fanout().scope().clone();
+        Self::without_url(gateway.config().member_id, gateway.fanout().scope().clone(), Link::Here(gateway))
+    }
+
+    /// Creates a replica that holds all keys, and that `serve` reaches.
+    pub(super) fn served(id: u64, serve: Serve) -> Self {
+        Self::without_url(id, Scope::default(), Link::Served(serve))
+    }
+
+    fn without_url(id: u64, scope: Scope, link: Link) -> Self {
         Self {
-            id: gateway.config().member_id,
+            id,
             url: String::new(),
             ranges: scope.ranges().to_vec(),
             scope,
-            link: Link::Here(gateway),
+            link,
             turn: AtomicUsize::new(0),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
@@ -182,7 +195,7 @@ impl Replica {
     pub(super) fn place_here(&self) -> Option<Place> {
         match &self.link {
             Link::Here(gateway) => Some(gateway.place()),
-            Link::Remote(_) => None,
+            Link::Remote(_) | Link::Served(_) => None,
         }
     }
 
@@ -209,6 +222,7 @@ impl Replica {
     pub(super) fn is_ready(&self) -> bool {
         match &self.link {
             Link::Here(gateway) => gateway.unready().is_none(),
+            Link::Served(_) => true,
             Link::Remote(_) => self.is_ready.load(Ordering::Relaxed),
         }
     }
@@ -240,6 +254,7 @@ impl Replica {
         let guard = ActiveCall::begin(&self.active);
         let channels = match &self.link {
             Link::Here(gateway) => return Ok(Call { response: Box::pin(gateway.call(request)).await, guard }),
+            Link::Served(serve) => return Ok(Call { response: serve(request).await, guard }),
             Link::Remote(channels) => channels,
         };
         // The replica sees this process's certificate, which must not be used to identify the user.

@@ -11,53 +11,56 @@
 //! * The fragments of a response are contiguous.
 //! * A progress notification is correct for every watcher that it covers (see `progress`).
 //!
+//! Among several cells, a watcher whose range lies in more than one has streams of its own, and their events are merged
+//! (see `merge`).
+//!
 //! When a replica's stream ends, the client's stream ends with the same status, and the client resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
-use http_body::{Body as _, Frame};
+use http_body::Frame;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
-use tailwater_api::grpc::{self, FrameDecoder, FrameError, RequestStream};
-use tailwater_api::health::HealthCheckRequest;
-use tailwater_model::KeyRange;
+use tailwater_api::grpc::{self, FrameError, RequestStream};
+use tailwater_model::{KeyRange, Slot};
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
 
-use super::replica::{ActiveCall, Replica};
-use super::requests::{RequestSender, channel};
+use super::Forwarder;
+use super::cells::Client;
 use super::response::{ResponseHead, with_id};
-use super::{ATTEMPTS_MAX, Forwarder, WATCH, is_elsewhere, no_replica};
-use crate::body::framed;
 use crate::status::{Code, Fault};
 
+mod create;
+mod link;
+mod merge;
 mod progress;
 
+use link::Link;
+use merge::Merge;
 use progress::Progress;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
-/// Maximum size of a response from a replica. It is large because a revision is never split.
-const RESPONSE_BYTES_MAX: usize = 1 << 30;
-/// The method used to wait until a replica reaches a position. It needs no credentials, which matters because a stream
-/// may outlive its token.
-const CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// The gRPC code and message that end a stream.
 type End = (i32, String);
 
-/// Opens the client's stream. No replica is contacted until the first request arrives.
-pub(super) fn open(forwarder: &Forwarder, headers: HeaderMap, body: Body) -> Response<Body> {
+/// Opens the client's stream. No replica is contacted until the first request arrives. `cells` is set in a
+/// cluster of several cells.
+pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: HeaderMap, body: Body) -> Response<Body> {
     let watch = WatchBody {
         forwarder: forwarder.clone(),
+        cells,
+        is_admitted: false,
+        header: None,
         headers,
         client: RequestStream::new(body, forwarder.shared.message_bytes_max),
         is_half_closed: false,
@@ -82,21 +85,23 @@ pub(super) fn open(forwarder: &Forwarder, headers: HeaderMap, body: Body) -> Res
     response
 }
 
-/// A stream to one replica.
+/// Where an upstream's responses come from.
+enum Lane {
+    /// A replica of this cell, which serves any number of watchers.
+    Replica(Slot, Box<Link>),
+    /// Several cells, for one watcher at a time.
+    Cells(Box<Merge>),
+}
+
+/// A source of responses, and its watchers.
 struct Upstream {
-    replica: Arc<Replica>,
-    requests: RequestSender,
-    body: Body,
-    decoder: FrameDecoder,
+    lane: Lane,
     /// Maps our watch IDs to the client's.
     ids: BTreeMap<i64, i64>,
     /// Like `ids`, for watchers ended by a compaction. As in etcd, they keep their IDs until the client cancels them.
     ended: BTreeMap<i64, i64>,
     /// The replica's latest progress revision and response, kept until the other replicas have responded too.
     progress: Option<(i64, Bytes)>,
-    /// The highest position that the replica is known to have reached.
-    reached: u64,
-    _call: ActiveCall,
 }
 
 /// A create request that is waiting for the replica's response.
@@ -112,8 +117,10 @@ type Step = Pin<Box<dyn Future<Output = Result<Done, End>> + Send>>;
 
 /// The result of a step.
 enum Done {
-    Opened(Box<Upstream>),
+    Opened(Lane),
     Reached(usize, u64),
+    /// The cells were asked about the start revision of the deferred create request.
+    Admitted,
 }
 
 /// The outcome of trying to handle a request.
@@ -125,6 +132,11 @@ enum Turn {
 
 struct WatchBody {
     forwarder: Forwarder,
+    cells: Option<Client>,
+    /// Whether the deferred create request needs no [`Done::Admitted`] any more.
+    is_admitted: bool,
+    /// The header of the last create response, if `cells` is set.
+    header: Option<pb::ResponseHeader>,
     headers: HeaderMap,
     client: RequestStream<Body>,
     is_half_closed: bool,
@@ -157,10 +169,13 @@ impl WatchBody {
                 let Poll::Ready(done) = step.as_mut().poll(cx) else { return Ok(()) };
                 self.step = None;
                 match done? {
-                    Done::Opened(upstream) => self.upstreams.push(*upstream),
+                    Done::Opened(lane) => self.upstreams.push(Upstream::new(lane)),
                     Done::Reached(at, position) => {
-                        self.upstreams[at].reached = self.upstreams[at].reached.max(position);
+                        if let Lane::Replica(_, link) = &mut self.upstreams[at].lane {
+                            link.reached = link.reached.max(position);
+                        }
                     }
+                    Done::Admitted => self.is_admitted = true,
                 }
             }
             let request = match self.deferred.take() {
@@ -215,138 +230,33 @@ impl WatchBody {
         }
     }
 
-    fn create(&mut self, create: pb::WatchCreateRequest, cx: &Context<'_>) -> Turn {
-        let later = |create| Turn::Later(RequestUnion::CreateRequest(create));
-        if create.watch_id != 0 && !self.pending.is_empty() {
-            // We only know whether the ID is free once the pending creates have completed.
-            return later(create);
-        }
-        let taken = self.watches.get(&create.watch_id).copied().filter(|_| create.watch_id != 0);
-        let at = match taken {
-            Some((at, _)) => at,
-            None => match self.upstream_for(&create) {
-                Some(at) => at,
-                None => return later(create),
-            },
-        };
-        if !self.pending.is_empty() && self.pending_at != at {
-            return later(create);
-        }
-        let answered = self.forwarder.shared.answered.place().position.0;
-        if self.upstreams[at].reached < answered {
-            self.step = Some(self.reach(at));
-            return later(create);
-        }
-        if !self.upstreams[at].requests.has_room(cx) {
-            return later(create);
-        }
-        let used = match taken {
-            // Send the duplicate ID, so that the replica rejects it with its own error message.
-            Some((_, used)) => used,
-            None => {
-                self.id_to_use += 1;
-                self.id_to_use - 1
-            }
-        };
-        self.pending.push_back(Pending { wanted: create.watch_id, used: taken.is_none().then_some(used) });
-        self.pending_at = at;
-        let mut create = pb::WatchCreateRequest { watch_id: used, ..create };
-        if !self.upstreams[at].replica.covers(&[range_of(&create)]) {
-            // The request must be rejected for its duplicate ID, not for a range that the replica doesn't hold.
-            (create.key, create.range_end) = (self.upstreams[at].replica.a_key(), Bytes::new());
-        }
-        self.send(at, RequestUnion::CreateRequest(create));
-        Turn::Done
-    }
-
-    /// Returns the index of the upstream stream for a new watcher. If no stream is suitable, starts opening one and
-    /// returns `None`.
-    fn upstream_for(&mut self, create: &pb::WatchCreateRequest) -> Option<usize> {
-        let range = range_of(create);
-        let covers = |upstream: &Upstream| upstream.replica.covers(std::slice::from_ref(&range));
-        let found = self.upstreams.iter().position(covers);
-        if found.is_none() {
-            self.step = Some(self.open_upstream(vec![range]));
-        }
-        found
-    }
-
     fn cancel(&mut self, cancel: pb::WatchCancelRequest, cx: &Context<'_>) -> Turn {
         let Some(&(at, watch_id)) = self.watches.get(&cancel.watch_id) else {
             // The ID may belong to a pending create.
             let is_known = self.pending.is_empty();
             return if is_known { Turn::Done } else { Turn::Later(RequestUnion::CancelRequest(cancel)) };
         };
-        if !self.upstreams[at].requests.has_room(cx) {
+        if !self.upstreams[at].has_room(cx) {
             return Turn::Later(RequestUnion::CancelRequest(cancel));
         }
         self.send(at, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         Turn::Done
     }
 
-    fn send(&self, at: usize, request: RequestUnion) {
-        self.upstreams[at].requests.send(framed(&pb::WatchRequest { request_union: Some(request) }));
-    }
-
-    /// Opens a stream to a replica that covers these ranges.
-    fn open_upstream(&self, ranges: Vec<KeyRange>) -> Step {
-        let (forwarder, headers) = (self.forwarder.clone(), self.headers.clone());
-        Box::pin(async move {
-            let mut asked = Vec::new();
-            let mut last = end_of(&no_replica());
-            while asked.len() < ATTEMPTS_MAX {
-                let Some(replica) = forwarder.pick(&ranges, &asked) else { break };
-                asked.push(replica.id());
-                let (requests, body) = channel();
-                let mut call = match replica.call(forwarder.request(WATCH, &headers, Body::new(body))).await {
-                    Ok(call) => call,
-                    Err(fault @ Fault::DeadlineExceeded) => return Err(end_of(&fault)),
-                    Err(fault) => {
-                        last = end_of(&fault);
-                        continue;
-                    }
-                };
-                if let Some(end) = status_of(call.response.headers()) {
-                    last = end;
-                    if is_elsewhere(call.response.headers()) {
-                        continue;
-                    }
-                    return Err(last);
-                }
-                let shown = forwarder.shared.answered.remember(call.response.headers_mut());
-                return Ok(Done::Opened(Box::new(Upstream {
-                    replica,
-                    requests,
-                    body: call.response.into_body(),
-                    decoder: FrameDecoder::new(RESPONSE_BYTES_MAX),
-                    ids: BTreeMap::new(),
-                    ended: BTreeMap::new(),
-                    progress: None,
-                    reached: shown.map_or(0, |shown| shown.position.0),
-                    _call: call.guard,
-                })));
+    fn send(&mut self, at: usize, request: RequestUnion) {
+        let seen = self.cells.as_ref().map_or(0, |client| client.seen().get().0);
+        let floor = match &request {
+            // Whatever is written after the watcher was created must come after its start.
+            RequestUnion::CreateRequest(create) if create.start_revision != 0 => {
+                seen.min(create.start_revision.max(1) - 1)
             }
-            Err(last)
-        })
-    }
-
-    /// Waits until the replica reaches the highest position served so far. A watcher without a start revision must not
-    /// start before that position.
-    fn reach(&self, at: usize) -> Step {
-        let replica = Arc::clone(&self.upstreams[at].replica);
-        let (forwarder, headers) = (self.forwarder.clone(), self.headers.clone());
-        let body = Body::from(framed(&HealthCheckRequest::default()));
-        Box::pin(async move {
-            let wanted = forwarder.shared.answered.place();
-            let mut call =
-                replica.call(forwarder.request(CHECK, &headers, body)).await.map_err(|fault| end_of(&fault))?;
-            if let Some(end) = status_of(call.response.headers()).filter(|(code, _)| *code != 0) {
-                return Err(end);
-            }
-            let shown = forwarder.shared.answered.remember(call.response.headers_mut());
-            // A replica in another history has nothing to wait for, so count the position as reached.
-            Ok(Done::Reached(at, shown.map_or(0, |shown| shown.position.0).max(wanted.position.0)))
-        })
+            RequestUnion::CreateRequest(_) | RequestUnion::ProgressRequest(_) => seen,
+            RequestUnion::CancelRequest(_) => 0,
+        };
+        match &mut self.upstreams[at].lane {
+            Lane::Replica(_, link) => link.send(request, floor),
+            Lane::Cells(merge) => merge.send(request),
+        }
     }
 
     /// Handles one message from any replica. Returns false if no message is available.
@@ -396,40 +306,9 @@ impl WatchBody {
         Ok(())
     }
 
-    fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), End> {
-        let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
-        let Some(Pending { wanted, used }) = pending else {
-            return Err((
-                Code::Internal as i32,
-                "tailwater: the replica sent an unexpected watch create response".to_owned(),
-            ));
-        };
-        if head.is_canceled {
-            self.emit(message, head, head.watch_id);
-            return Ok(());
-        }
-        let Some(used) = used.filter(|used| *used == head.watch_id) else {
-            return Err((Code::Internal as i32, "tailwater: the replica returned an unexpected watch id".to_owned()));
-        };
-        let watch_id = if wanted == 0 { self.assign_id() } else { wanted };
-        self.watches.insert(watch_id, (at, used));
-        self.upstreams[at].ids.insert(used, watch_id);
-        // The replica's earlier progress response doesn't cover this watcher.
-        self.upstreams[at].progress = None;
-        self.emit(message, head, watch_id);
-        Ok(())
-    }
-
-    fn assign_id(&mut self) -> i64 {
-        while self.watches.contains_key(&self.id_to_assign) {
-            self.id_to_assign += 1;
-        }
-        self.id_to_assign += 1;
-        self.id_to_assign - 1
-    }
-
     fn emit(&mut self, message: &Bytes, head: &ResponseHead, watch_id: i64) {
         self.progress.told = self.progress.told.max(head.revision);
+        self.cells.iter().for_each(|client| client.seen().raise(head.revision));
         self.out.extend(with_id(message, head, watch_id).into_iter().flatten());
     }
 
@@ -487,26 +366,21 @@ impl http_body::Body for WatchBody {
 }
 
 impl Upstream {
-    /// Polls for the next complete message. An error means that the stream has ended.
+    fn new(lane: Lane) -> Self {
+        Self { lane, ids: BTreeMap::new(), ended: BTreeMap::new(), progress: None }
+    }
+
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
-        loop {
-            match self.decoder.next_message() {
-                Ok(Some(message)) => return Poll::Ready(Ok(message)),
-                Ok(None) => {}
-                Err(error) => return Poll::Ready(Err(end_of(&error.into()))),
-            }
-            let lost = || (Code::Unavailable as i32, "tailwater: the replica was lost".to_owned());
-            match Pin::new(&mut self.body).poll_frame(cx) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
-                    Ok(data) => self.decoder.push(data),
-                    Err(frame) => {
-                        let end = frame.trailers_ref().and_then(status_of).filter(|(code, _)| *code != 0);
-                        return Poll::Ready(Err(end.unwrap_or_else(lost)));
-                    }
-                },
-                Poll::Ready(Some(Err(_)) | None) => return Poll::Ready(Err(lost())),
-            }
+        match &mut self.lane {
+            Lane::Replica(_, link) => link.poll_message(cx),
+            Lane::Cells(merge) => merge.poll_message(cx),
+        }
+    }
+
+    fn has_room(&self, cx: &Context<'_>) -> bool {
+        match &self.lane {
+            Lane::Replica(_, link) => link.requests.has_room(cx),
+            Lane::Cells(_) => true,
         }
     }
 }
@@ -519,11 +393,4 @@ fn range_of(create: &pb::WatchCreateRequest) -> KeyRange {
 
 fn end_of(fault: &Fault) -> End {
     (fault.status().0 as i32, fault.status().1.to_owned())
-}
-
-/// The status that headers or trailers carry.
-fn status_of(headers: &HeaderMap) -> Option<End> {
-    let code = headers.get("grpc-status")?.to_str().ok()?.parse().ok()?;
-    let text = headers.get("grpc-message").map_or(&[][..], HeaderValue::as_bytes);
-    Some((code, grpc::percent_decode(text)))
 }

@@ -23,6 +23,9 @@ pub struct Restoring<'a> {
     pub bump_revision: u64,
 }
 
+/// Says whether a key belongs to the store that is being restored.
+type Part<'a> = &'a dyn Fn(&[u8]) -> bool;
+
 /// The result of a restore.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Restored {
@@ -85,6 +88,19 @@ impl Restoration {
     /// # Errors
     /// See [`restore`].
     pub fn begin<R: ReadAt>(reader: &SnapshotReader<R>, restoring: &Restoring<'_>) -> Result<Self, RestoreError> {
+        Self::begin_part(reader, restoring, None)
+    }
+
+    /// Like [`Restoration::begin`], for one cell of several. If `part` is given, the store gets only the keys that it
+    /// accepts, and no history.
+    ///
+    /// # Errors
+    /// See [`restore`].
+    pub fn begin_part<R: ReadAt>(
+        reader: &SnapshotReader<R>,
+        restoring: &Restoring<'_>,
+        part: Option<Part<'_>>,
+    ) -> Result<Self, RestoreError> {
         let facts = reader.facts()?;
         let shape = Shape::of(reader, &facts)?;
         let revision = match i64::try_from(restoring.bump_revision).ok().and_then(|by| shape.revision.checked_add(by)) {
@@ -92,13 +108,13 @@ impl Restoration {
             Some(revision) if revision < i64::MAX >> 1 => revision,
             _ => return Err(RestoreError::Bump { revision: shape.revision, by: restoring.bump_revision }),
         };
-        let is_raised = restoring.bump_revision > 0;
+        let is_raised = restoring.bump_revision > 0 || part.is_some();
         let (compacted, fold_point) =
             if is_raised { (revision, revision) } else { (shape.compacted, shape.fold_point) };
         let mut founder = Founder::new(restoring.state_dir, Revision(fold_point))?;
         let mut digest = Sha256::new();
         digest.update(restoring.bump_revision.to_be_bytes());
-        let rows = copy_history(reader, &mut founder, &mut digest)?;
+        let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest)?;
         let state = state(reader, &facts, digest)?;
         let is_cut = !is_raised && shape.compacted > facts.compacted().unwrap_or(0);
         Ok(Self { founder, state, revision: Revision(revision), compacted: Revision(compacted), rows, is_cut })
@@ -147,6 +163,7 @@ impl Restoration {
 
 fn copy_history<R: ReadAt>(
     reader: &SnapshotReader<R>,
+    part: Part<'_>,
     founder: &mut Founder,
     digest: &mut Sha256,
 ) -> Result<u64, RestoreError> {
@@ -159,6 +176,8 @@ fn copy_history<R: ReadAt>(
         digest.update(at.sub.to_be_bytes());
         match &change {
             Change::Bump => continue,
+            Change::Delete { key } if !part(key) => continue,
+            Change::Put { key_value, .. } if !part(&key_value.key) => continue,
             Change::Delete { key } => {
                 digest.update([0]);
                 digest.update(key);

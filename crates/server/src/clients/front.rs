@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_fanout::SocketShare;
-use tailwater_gateway::{AccessControl, Code, Forwarder, Gateway, tell_whether_ready};
+use tailwater_gateway::{AccessControl, Cells, Code, Forwarder, Gateway, tell_whether_ready};
 use tailwater_transport::{Description, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -44,6 +44,7 @@ pub(crate) struct Front {
     /// Whether new HTTP/2 connections are rejected.
     is_shut: Arc<AtomicBool>,
     description: Arc<OnceLock<Describe>>,
+    cells: Arc<OnceLock<Cells>>,
     /// The value of `--reported-version`.
     version: String,
     ui: Ui,
@@ -51,8 +52,8 @@ pub(crate) struct Front {
     tracer: Option<Tracer>,
 }
 
-/// Returns the current description of this process.
-type Describe = Box<dyn Fn() -> Description + Send + Sync>;
+/// Returns the current status of this process.
+type Describe = Box<dyn Fn() -> Status + Send + Sync>;
 
 /// Health and metrics of a process that has no gateway.
 pub(crate) trait Plain: Send + Sync {
@@ -87,6 +88,7 @@ impl Front {
             plain,
             is_shut: Arc::default(),
             description,
+            cells: Arc::default(),
             version,
             ui,
             metrics,
@@ -99,7 +101,17 @@ impl Front {
     /// # Panics
     /// Panics if called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> Description + Send + Sync + 'static) {
+        let cells = self.cells.clone();
+        let describe = move || Status::from(describe()).with_cells(&cells.get().map(Cells::told).unwrap_or_default());
         assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");
+    }
+
+    /// Makes `/status` show how the cells are.
+    ///
+    /// # Panics
+    /// Panics if called twice.
+    pub(crate) fn show(&self, cells: Cells) {
+        assert!(self.cells.set(cells).is_ok(), "a process routes in one way");
     }
 
     /// Sets whether new HTTP/2 connections are rejected. A client considers a connection healthy after the HTTP/2
@@ -260,7 +272,7 @@ impl Front {
             return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "this node has no status to report yet\n".into());
         };
         let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
-        let status = Status::from(describe());
+        let status = describe();
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")
     }
@@ -310,7 +322,7 @@ fn surveyor(config: &Config, description: &Arc<OnceLock<Describe>>) -> impl Fn()
     let description = description.clone();
     let lately = Arc::new(Mutex::new(Lately::default()));
     move || {
-        let own = description.get().map(|describe| Status::from(describe()));
+        let own = description.get().map(|describe| describe());
         let knows_members = own.as_ref().is_some_and(|own| !own.members.is_empty());
         let doors = if knows_members { Vec::new() } else { upstream.clone() };
         let (asking, lately) = (asking.clone(), lately.clone());

@@ -1,125 +1,113 @@
-//! `tailwater cells`: prints the kube-apiserver flags that store some resources in separate cells.
-//!
-//! kube-apiserver expects a comma-separated list of `group/resource#url;url`. The name of the core API group is empty.
+//! `tailwater cells`: sets up and shows the table of cells. The command holds no state, and every step is safe to
+//! repeat, so it can be interrupted and run again.
 
-use std::collections::BTreeSet;
+mod overrides;
+
+use std::io::Write as _;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use crate::flags::{CellsFlags, refuse};
+use anyhow::{Context as _, bail, ensure};
+use tailwater_api::cells::{Add, Cell, Init, Join, SteerRequest, SteerResponse, Table, steer_request::Change};
+use tailwater_model::CellTable;
+use tokio::time::{Instant, sleep};
 
-/// The resources of Kubernetes' core group, which are named without a group.
-const CORE: [&str; 15] = [
-    "configmaps",
-    "endpoints",
-    "events",
-    "limitranges",
-    "namespaces",
-    "nodes",
-    "persistentvolumeclaims",
-    "persistentvolumes",
-    "pods",
-    "podtemplates",
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "serviceaccounts",
-    "services",
-];
+use super::endpoints::Endpoints;
+use crate::flags::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, refuse};
+use crate::status::{CellStatus, json};
+use crate::survey::render_cells;
 
-/// Prints the flags.
-#[expect(clippy::print_stdout, reason = "a command for a terminal")]
+const STEER: &str = "/tailwater.cells.v1.Cells/Steer";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a new cell may take to hear that it was added.
+const ADDED_WITHIN: Duration = Duration::from_secs(30);
+const NO_TABLE: &str = "this cluster is a single cell; `tailwater cells init` lets it have more";
+
+/// Runs the command.
 pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
-    match render(&flags.servers, &flags.cell) {
-        Ok(text) => {
-            print!("{text}");
-            ExitCode::SUCCESS
+    let printed = match &flags.command {
+        None => overrides::render(flags.servers.as_deref().unwrap_or_default(), &flags.cell),
+        Some(command) => {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let printed = runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(steer(command)));
+            printed.map_err(|error| format!("{error:#}"))
         }
+    };
+    match printed.and_then(|text| std::io::stdout().write_all(text.as_bytes()).map_err(|error| error.to_string())) {
+        Ok(()) => ExitCode::SUCCESS,
         Err(reason) => refuse(&reason),
     }
 }
 
-/// Renders the flags, one per line.
-///
-/// # Errors
-/// Fails if a URL, a resource or a `--cell` value is invalid, or a resource is listed twice. The message says what to
-/// change.
-fn render(servers: &str, cells: &[String]) -> Result<String, String> {
-    let servers = urls(servers)?.join(",");
-    let mut seen = BTreeSet::new();
-    let mut overrides = Vec::new();
-    for cell in cells {
-        let (resources, cell_servers) =
-            cell.split_once('=').ok_or_else(|| format!("--cell wants RESOURCE,…=URL,…, not {cell:?}"))?;
-        let cell_servers = urls(cell_servers)?.join(";");
-        for resource in resources.split(',') {
-            let place = place(resource.trim())?;
-            if !seen.insert(place.clone()) {
-                return Err(format!("{resource} is in two cells; leave it in one"));
-            }
-            overrides.push(format!("{place}#{cell_servers}"));
+/// Returns the text to print.
+async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
+    match command {
+        CellsCommand::Init { name, cluster } => {
+            let mut cluster = connect(cluster, &cluster.endpoints)?;
+            ask(&mut cluster, Some(Change::Init(Init { name: name.clone(), ..Init::default() }))).await?;
+            Ok(render_cells(&await_ready(&mut cluster, name, 0).await?))
         }
-    }
-    Ok(format!("--etcd-servers={servers}\n--etcd-servers-overrides={}\n", overrides.join(",")))
-}
-
-/// Converts a resource name from kubectl's form (`leases.coordination.k8s.io`) to kube-apiserver's form
-/// (`coordination.k8s.io/leases`).
-fn place(resource: &str) -> Result<String, String> {
-    let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    match resource.split_once('.') {
-        Some((name, group)) if is_name(name) && !group.is_empty() && !group.contains(['/', '#', ';']) => {
-            Ok(format!("{group}/{name}"))
-        }
-        None if CORE.contains(&resource) => Ok(format!("/{resource}")),
-        None if is_name(resource) => Err(format!(
-            "{resource} is not in Kubernetes' core group; name its group too, as in leases.coordination.k8s.io"
-        )),
-        _ => {
-            Err(format!("{resource:?} is not a resource; write it as kubectl does: events, leases.coordination.k8s.io"))
+        CellsCommand::Add(flags) => add(flags).await,
+        CellsCommand::Show { write_out, cluster } => {
+            let cells = show(&mut connect(cluster, &cluster.endpoints)?).await?;
+            ensure!(!cells.is_empty(), NO_TABLE);
+            Ok(if write_out == "json" { json(&cells) + "\n" } else { render_cells(&cells) })
         }
     }
 }
 
-fn urls(list: &str) -> Result<Vec<&str>, String> {
-    let urls: Vec<&str> = list.split(',').map(str::trim).collect();
-    let is_good = |url: &str| {
-        let parsed = url.parse::<http::Uri>();
-        parsed.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())
-    };
-    match urls.iter().find(|url| !is_good(url)) {
-        Some(url) => Err(format!("{url:?} is not a client URL; write http://HOST:PORT or https://HOST:PORT")),
-        None => Ok(urls),
+/// The new cell first stops taking writes, so that it is still empty when the home gives it the ranges.
+async fn add(flags: &AddFlags) -> anyhow::Result<String> {
+    let spans = flags.spans.spans();
+    ensure!(!spans.is_empty(), "name the cell's keys with --prefix or --range");
+    let (mut cluster, mut cell) =
+        (connect(&flags.cluster, &flags.cluster.endpoints)?, connect(&flags.cluster, &flags.cell)?);
+    let SteerResponse { table, revision, cells, .. } = ask(&mut cluster, None).await?;
+    let table = table.context(NO_TABLE)?;
+    let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
+    if !table.cells.iter().any(|known| (&known.name, &known.spans) == (&new.name, &new.spans)) {
+        ensure!(table.cells.iter().all(|known| known.name != new.name), "there is a cell {} with other keys", new.name);
+        CellTable::new(Table { cells: [&table.cells[..], &[new.clone()]].concat(), ..Table::default() })
+            .map_err(anyhow::Error::msg)?;
+    }
+    let revision = cells.iter().map(|told| told.revision).fold(revision, i64::max);
+    let joined =
+        ask(&mut cell, Some(Change::Join(Join { home: table.cells.first().cloned(), spans, revision }))).await?;
+    let own = joined.own.unwrap_or_default();
+    (new.cluster_id, new.peer_urls) = (own.cluster_id, own.peer_urls);
+    let added = ask(&mut cluster, Some(Change::Add(Add { cell: Some(new), revision: joined.revision }))).await?;
+    let slot = added.table.iter().flat_map(|table| &table.cells).position(|cell| cell.cluster_id == own.cluster_id);
+    Ok(render_cells(&await_ready(&mut cluster, &flags.name, slot.unwrap_or(table.cells.len())).await?))
+}
+
+/// Waits until the cell in `slot` answers as a part of the cluster. Returns all cells.
+async fn await_ready(cluster: &mut Endpoints, name: &str, slot: usize) -> anyhow::Result<Vec<CellStatus>> {
+    let deadline = Instant::now() + ADDED_WITHIN;
+    loop {
+        let cells = show(cluster).await?;
+        if cells.get(slot).is_some_and(|cell| cell.state == "ready") {
+            return Ok(cells);
+        }
+        if Instant::now() > deadline {
+            bail!(
+                "the cell {name} is in the table, but doesn't answer; all cells must reach each other's peer and client URLs"
+            );
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+async fn show(cluster: &mut Endpoints) -> anyhow::Result<Vec<CellStatus>> {
+    let SteerResponse { table, cells, .. } = ask(cluster, None).await?;
+    let known = table.unwrap_or_default().cells;
+    let told = |slot| cells.get(slot).filter(|told: &&tailwater_api::cells::ConsultResponse| told.revision > 0);
+    Ok(known.iter().enumerate().map(|(slot, cell)| CellStatus::from(cell).told(told(slot))).collect())
+}
 
-    fn cells(cells: &[&str]) -> Result<String, String> {
-        let cells: Vec<String> = cells.iter().map(|&cell| cell.to_owned()).collect();
-        render("https://a:2379,https://b:2379", &cells)
-    }
+async fn ask(cluster: &mut Endpoints, change: Option<Change>) -> anyhow::Result<SteerResponse> {
+    cluster.ask(STEER, &SteerRequest { change }).await
+}
 
-    #[test]
-    fn cells_are_rendered_as_kube_apiserver_flags() {
-        let text = cells(&["events=http://e0:2379,http://e1:2379", "leases.coordination.k8s.io,pods=http://l:2379"]);
-        let expected = "--etcd-servers=https://a:2379,https://b:2379\n--etcd-servers-overrides=\
-            /events#http://e0:2379;http://e1:2379,coordination.k8s.io/leases#http://l:2379,/pods#http://l:2379\n";
-        assert_eq!(text.as_deref(), Ok(expected));
-    }
-
-    #[test]
-    fn invalid_cells_are_rejected_with_a_fix() {
-        for (cell, part) in [
-            ("events", "--cell wants"),
-            ("leases=http://l:2379", "name its group too"),
-            ("/leases=http://l:2379", "write it as kubectl does"),
-            ("events=l:2379", "not a client URL"),
-            ("events,events=http://l:2379", "in two cells"),
-        ] {
-            let refused = cells(&[cell]).expect_err(cell);
-            assert!(refused.contains(part), "{cell}: {refused}");
-        }
-    }
+fn connect(flags: &ClusterFlags, endpoints: &str) -> anyhow::Result<Endpoints> {
+    Endpoints::new(endpoints, &flags.connect, "every node must run a release that has cells")
 }

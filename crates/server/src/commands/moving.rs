@@ -2,25 +2,19 @@
 //! can be interrupted and run again at any time.
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::bail;
 use clap::Args;
-use prost::Message as _;
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
 use tailwater_ctl::without_controls;
-use tailwater_mirror::{CallError, Connection, Dialer as _, GrpcDialer};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
+use super::endpoints::Endpoints;
 use crate::config::check_urls;
 use crate::flags::{ConnectFlags, refuse};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the cluster may be silent once it has answered. This covers elections and restarts.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of tries of a job that is interrupted.
 const TRIES_MAX: usize = 5;
 
@@ -73,8 +67,8 @@ impl MoveFlags {
 async fn steer(flags: &MoveFlags) -> anyhow::Result<()> {
     let standby_urls = flags.standby.as_deref().map(|urls| check_urls("standby", urls)).transpose();
     let standby_urls = standby_urls.map_err(anyhow::Error::msg)?.unwrap_or_default();
-    let dialer = GrpcDialer::new(flags.connect.tls()).with_login(flags.connect.login()?);
-    let mut cluster = Cluster { dialer, urls: flags.connect.urls(&flags.endpoints), connection: None, heard: None };
+    let mut cluster =
+        Endpoints::new(&flags.endpoints, &flags.connect, "give --endpoints the client URLs of the mirror")?;
     let mut request = MoveRequest { action: flags.action() as i32, standby_urls, job_id: 0 };
     for tries in 1.. {
         request.job_id = rand::random_range(1..=u64::MAX);
@@ -96,10 +90,10 @@ async fn steer(flags: &MoveFlags) -> anyhow::Result<()> {
 }
 
 /// Repeats the request until its job has ended, and prints each new line. A new leader starts the job again.
-async fn follow(cluster: &mut Cluster, request: &MoveRequest) -> anyhow::Result<(MoveResponse, Job)> {
+async fn follow(cluster: &mut Endpoints, request: &MoveRequest) -> anyhow::Result<(MoveResponse, Job)> {
     let mut printed = Vec::new();
     loop {
-        let report = cluster.ask(request).await?;
+        let report: MoveResponse = cluster.ask("/tailwater.mirror.v1.Mirror/Move", request).await?;
         match report.state.as_ref().map_or(Phase::None, |state| state.phase()) {
             Phase::None => bail!("this cluster is not a mirror; it would have to be founded with --follow-etcd"),
             Phase::Finished if request.action() == Action::Undo => bail!("the move is finished, and can't be undone"),
@@ -116,60 +110,6 @@ async fn follow(cluster: &mut Cluster, request: &MoveRequest) -> anyhow::Result<
             }
         }
         sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// The endpoints, of which one is used until it fails.
-struct Cluster {
-    dialer: GrpcDialer,
-    /// The first URL is the one in use.
-    urls: Vec<String>,
-    connection: Option<Arc<dyn Connection>>,
-    /// When the cluster last answered.
-    heard: Option<Instant>,
-}
-
-impl Cluster {
-    async fn ask(&mut self, request: &MoveRequest) -> anyhow::Result<MoveResponse> {
-        for tries in 1.. {
-            let error = match self.ask_first(request).await {
-                Ok(report) => {
-                    self.heard = Some(Instant::now());
-                    return Ok(report);
-                }
-                Err(error) => error,
-            };
-            let url = &self.urls[0];
-            match error {
-                CallError::Status { code, .. } if code == tonic::Code::Unimplemented as i32 => {
-                    bail!("{url} is an etcd or an older Tailwater; give --endpoints the client URLs of the mirror")
-                }
-                CallError::Status { code, .. } if code != tonic::Code::Unavailable as i32 => bail!("{url}: {error}"),
-                // The cluster is there, but has no leader.
-                CallError::Status { .. } => drop(self.heard.get_or_insert_with(Instant::now)),
-                CallError::Unsent(_) | CallError::Unanswered(_) => {}
-            }
-            if self.heard.map_or(tries >= self.urls.len(), |heard| heard.elapsed() > SILENCE_MAX) {
-                bail!("{url}: {error}");
-            }
-            self.connection = None;
-            self.urls.rotate_left(1);
-            sleep(POLL_INTERVAL).await;
-        }
-        Err(anyhow!("no endpoint answers"))
-    }
-
-    async fn ask_first(&mut self, request: &MoveRequest) -> Result<MoveResponse, CallError> {
-        let silent = |_| CallError::Unanswered("no answer".into());
-        let connection = match &self.connection {
-            Some(connection) => connection,
-            None => self
-                .connection
-                .insert(timeout(CONNECT_TIMEOUT, self.dialer.dial(&self.urls[0])).await.map_err(silent)??),
-        };
-        let call = connection.unary("/tailwater.mirror.v1.Mirror/Move", request.encode_to_vec().into());
-        let answer = timeout(CALL_TIMEOUT, call).await.map_err(silent)??;
-        MoveResponse::decode(answer).map_err(|error| CallError::Unanswered(error.to_string()))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::ConnectFlags;
+use super::{ConnectFlags, SpanFlags};
 use crate::config::duration;
 
 /// `tailwater snapshot`.
@@ -51,7 +51,7 @@ pub(crate) struct RestoreFlags {
     #[arg(required_unless_present = "from", conflicts_with_all = ["from", "until_quiet", "ConnectFlags"])]
     pub(crate) file: Option<PathBuf>,
     /// Client URLs of a running etcd to copy instead, separated by commas; writes that arrive meanwhile are included
-    #[arg(long, value_name = "URLS", conflicts_with_all = ["bump_revision", "mark_compacted", "skip_hash_check"])]
+    #[arg(long, value_name = "URLS", conflicts_with_all = ["bump_revision", "mark_compacted", "skip_hash_check", "SpanFlags"])]
     pub(crate) from: Option<String>,
     /// With --from: keep copying until etcd has had no write for this long, such as 10s
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
@@ -80,6 +80,11 @@ pub(crate) struct RestoreFlags {
     /// Compact all history below the raised revision, so that watchers notice; needed with --bump-revision
     #[arg(long)]
     pub(crate) mark_compacted: bool,
+    #[command(flatten, next_help_heading = "For one of several cells, which gets only these keys and no history")]
+    pub(crate) spans: SpanFlags,
+    /// Restore all keys except those of --prefix and --range, as the home needs
+    #[arg(long, requires = "SpanFlags")]
+    pub(crate) except: bool,
     #[command(flatten, next_help_heading = "With --from")]
     pub(crate) connect: ConnectFlags,
 }

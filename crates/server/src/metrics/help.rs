@@ -77,6 +77,8 @@ const HELP: &[(&str, &str)] = &[
     ("process_start_time_seconds", "Start time of the process, in Unix seconds"),
     ("process_virtual_memory_bytes", "Virtual memory in bytes"),
     ("tailwater_apply_seconds", "Time to apply a batch, including its write, in seconds"),
+    ("tailwater_cell_revision", "The revision that a cell has last told this node"),
+    ("tailwater_cell_up", "Whether a cell answers this node and has a leader, 0 or 1"),
     ("tailwater_commands_per_entry", "Commands in one raft entry"),
     ("tailwater_connections_refused_total", "Connections refused because too few file descriptors are left"),
     ("tailwater_eventlog_flush_seconds", "Duration of a flush from memory to disk, in seconds"),

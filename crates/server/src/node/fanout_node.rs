@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use tailwater_fanout::Fanout;
-use tailwater_gateway::{Code, Forwarder, Gateway, Voucher};
+use tailwater_gateway::{Cells, Code, Forwarder, Gateway, Voucher};
 use tailwater_model::{HistoryId, MemberId, Revision};
 use tailwater_transport::{
     Description, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, describe, tail_metrics,
@@ -23,7 +23,7 @@ use crate::peers::peer_server::PeerServer;
 use crate::peers::relay_side::{self, Describer};
 use crate::peers::upstream::{Found, TELL_INTERVAL, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane};
-use crate::peers::{hashes, logins, snapshots};
+use crate::peers::{cells, hashes, logins, snapshots};
 use crate::telemetry;
 use crate::turned_away::Known;
 use crate::turned_away::given_up::GivenUp;
@@ -56,8 +56,9 @@ struct Started {
     remote: Arc<RemoteSource>,
     fanout: Fanout,
     gateway: Gateway,
-    /// Forwards requests for keys that this node doesn't hold. `None` if it holds all keys.
+    /// Forwards requests for the cell's keys that this node doesn't hold. `None` if it holds all keys.
     forwarder: Option<Forwarder>,
+    cells: Cells,
     relay: PeerServer,
     /// Whether this node is ready to serve clients.
     is_ready: Arc<AtomicBool>,
@@ -126,6 +127,7 @@ impl FanoutNode {
         tokio::select! {
             () = routes.run() => bail!("write routing stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("replica discovery stopped unexpectedly"),
+            () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("routing to cells stopped unexpectedly"),
             () = self.tell_progress(started, &found) => bail!("progress logging stopped unexpectedly"),
             ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
             moved = upstream.moved(&found, is_followed) => {
@@ -192,7 +194,9 @@ impl FanoutNode {
         if let Some(forwarder) = &forwarder {
             gateway.forward_with(forwarder.clone());
         }
-        let started = Started { remote, fanout, gateway, forwarder, relay, is_ready };
+        let cells = Cells::beside(&gateway, Some(self.config.tls.client_dialer.clone()));
+        self.front.show(cells.clone());
+        let started = Started { remote, fanout, gateway, forwarder, cells, relay, is_ready };
         assert!(self.started.set(started).is_ok(), "a node is started once");
         Ok((self.started.get().expect("just set"), routes))
     }
@@ -333,7 +337,7 @@ impl FanoutNode {
         host.drain(|| {
             if let Some(started) = &started {
                 started.fanout.stop();
-                started.forwarder.iter().for_each(Forwarder::drain);
+                started.cells.drain();
             }
         });
         if let Some(started) = &started {

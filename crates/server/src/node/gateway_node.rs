@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tailwater_gateway::{Code, Forwarder};
+use tailwater_gateway::{Cells, Code, Forwarder};
 use tailwater_model::MemberId;
 use tailwater_transport::{Description, NodeDescription};
 
@@ -13,12 +13,13 @@ use crate::node::describe::node_load;
 use crate::node::host::{Ending, Host, told_to_end};
 use crate::peers::discovery;
 use crate::peers::upstream::Upstream;
-use crate::telemetry;
+use crate::{peers, telemetry};
 
 const UNREADY: &str = "tailwater: no replica is known that answers reads";
 
 /// The components of a gateway process.
 pub(crate) struct GatewayNode {
+    config: Config,
     host: Host,
     front: Front,
     forwarder: Forwarder,
@@ -62,7 +63,7 @@ impl GatewayNode {
         );
         // The random ID identifies only this run of the process.
         let announced = config.announced(MemberId(rand::random_range(1..=u64::MAX)), 0);
-        Ok(Self { host, front, forwarder, upstream: Upstream::new(config), announced })
+        Ok(Self { config: config.clone(), host, front, forwarder, upstream: Upstream::new(config), announced })
     }
 
     /// Serves until a signal arrives or the cluster is replaced by another one.
@@ -87,7 +88,10 @@ impl GatewayNode {
             false => tracing::warn!("no replica is known that answers reads; calls are refused"),
         };
         let cluster = Arc::new(Mutex::new(None));
+        let cells = Cells::over(&self.forwarder, found.cluster_id);
+        self.front.show(cells.clone());
         let hear = |described: Description| {
+            cells.follow(described.cells.clone());
             if cluster.lock().replace(described).is_none() {
                 self.describe_with(cluster.clone());
             }
@@ -95,6 +99,7 @@ impl GatewayNode {
         let at = (&self.upstream, found.cluster_id);
         tokio::select! {
             () = discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell) => Ok(Ending::Own),
+            () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
             // A gateway follows no tail that would reveal that the cluster is gone, so it always polls.
             moved = self.upstream.moved(&found, || false) => {
                 moved?;

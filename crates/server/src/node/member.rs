@@ -10,7 +10,7 @@ use tailwater_api::write::{SetClusterVersion, command::Command};
 use tailwater_consensus::{Consensus, ProposeError, StartError, WritePlane};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{Gateway, Voucher, run_auto_compaction};
+use tailwater_gateway::{Cells, Gateway, Voucher, run_auto_compaction};
 use tailwater_mirror::Mirror;
 use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
 use tokio::runtime::Runtime;
@@ -23,11 +23,11 @@ use crate::data_dir::{DataDir, Identity, Locked};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
 use crate::node::{aside, mirroring};
-use crate::peers::address;
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
+use crate::peers::{address, cells};
 use crate::startup::first_start;
 use crate::telemetry;
 
@@ -98,6 +98,8 @@ pub(crate) struct MemberNode {
     write_plane: Arc<dyn WritePlane>,
     /// The read plane and gateway. `None` if this process serves no clients.
     read: Option<(Fanout, Gateway)>,
+    /// Routes calls to other cells. `None` if this process serves no clients.
+    cells: Option<Cells>,
     front: Front,
     peer: PeerSide,
     host: Host,
@@ -175,6 +177,8 @@ impl MemberNode {
             let gateway = Gateway::new(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
             (fanout, gateway)
         });
+        let cells = read.as_ref().map(|(_, gateway)| Cells::beside(gateway, Some(config.tls.client_dialer.clone())));
+        cells.iter().for_each(|cells| front.show(cells.clone()));
         let tail = peer.tail().context("the tail is served by now")?;
         let state = logins::of_member(source.clone());
         let voucher = Voucher::new(&config.auth, state, write_plane.clone(), config.request_timeout());
@@ -196,6 +200,7 @@ impl MemberNode {
             mirroring,
             write_plane,
             read,
+            cells,
             front,
             peer,
             host,
@@ -221,10 +226,15 @@ impl MemberNode {
                 }
                 self.host.tell_ready(None);
                 let own = MemberId(self.identity.member_id);
-                // A mirror's source compacts by its own settings. Revision 0 is never compacted.
+                // A mirror's source compacts by its own settings, and so does a cell's home. Revision 0 is never compacted.
                 let views = self.consensus.mirror();
-                let newest =
-                    || if views.borrow().state.takes_writes() { self.source.tail.end().revision } else { Revision(0) };
+                let newest = || {
+                    if views.borrow().state.takes_writes() && self.consensus.is_home() {
+                        self.source.tail.end().revision
+                    } else {
+                        Revision(0)
+                    }
+                };
                 let mode = self.config.auto_compaction;
                 let compaction = run_auto_compaction(mode, self.write_plane.clone(), own, newest);
                 tokio::join!(
@@ -243,9 +253,20 @@ impl MemberNode {
                     Some(reason) => bail!("the write plane stopped: {reason}"),
                     None => Ok(Ending::Own),
                 },
+                () = self.keep_cells() => bail!("routing to cells stopped unexpectedly"),
                 told = told_to_end() => told,
             }
         })
+    }
+
+    /// Keeps this member in touch with the other cells, once there are any.
+    async fn keep_cells(&self) {
+        let routing = async {
+            if let Some(cells) = &self.cells {
+                cells::keep(cells, &self.config, self.host.clients.handle()).await;
+            }
+        };
+        tokio::join!(routing, cells::listen_to_home(&self.consensus, &self.config, self.peer.handle()));
     }
 
     /// Joins the cluster. A member whose data has diverged can't join yet, so it starts listening early to report the
@@ -347,11 +368,12 @@ impl MemberNode {
             gateway.drain();
         }
         self.host.control.block_on(self.hand_over());
-        let Self { consensus, read, peer, host, mirroring, .. } = self;
+        let Self { consensus, read, cells, peer, host, mirroring, .. } = self;
         host.drain(|| {
             if let Some((fanout, _)) = &read {
                 fanout.stop();
             }
+            cells.iter().for_each(Cells::drain);
         });
         // Don't wait for a comparison that reads the whole store.
         mirroring.into_iter().for_each(Runtime::shutdown_background);

@@ -207,6 +207,11 @@ impl PeerSide {
         )
     }
 
+    /// Returns the runtime for streams to other nodes.
+    pub(crate) fn handle(&self) -> &tokio::runtime::Handle {
+        self.runtime.handle()
+    }
+
     /// Returns the list of members.
     pub(crate) fn directory(&self) -> Arc<Directory> {
         self.peers.directory().clone()
@@ -268,6 +273,7 @@ impl Describer {
             leader,
             term: status.term,
             turned_away: self.turned_away.nodes(),
+            cells: self.consensus.table().borrow().clone(),
             first_peer_urls: self.first_peer_urls.clone(),
         }
     }

@@ -53,6 +53,7 @@ impl Describer {
             leader: snapshot.leader,
             term: snapshot.term,
             turned_away: self.turned_away.nodes(),
+            cells: snapshot.cells.clone(),
             first_peer_urls: self.first_peer_urls.clone(),
         }
     }

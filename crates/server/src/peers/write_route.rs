@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, Reply, Right, WritePlane};
 use tailwater_fanout::Fanout;
-use tailwater_model::{LeaseId, Member, MemberId, Position, Term};
+use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, Term};
 use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, describe};
 
 /// Interval for checking whether the source or the leader has changed.
@@ -27,6 +28,14 @@ pub(crate) struct TierPlane {
 impl WritePlane for TierPlane {
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
         self.router.propose_as(caller, command)
+    }
+
+    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        self.router.propose_above(floor, caller, command)
+    }
+
+    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
+        self.router.ask_cells(request)
     }
 
     fn barrier(&self) -> Reply<'_, Position> {

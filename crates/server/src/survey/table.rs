@@ -6,7 +6,7 @@ use tailwater_model::Term;
 use time::OffsetDateTime;
 
 use super::{Survey, Surveyed};
-use crate::status::Away;
+use crate::status::{Away, CellStatus};
 
 /// The runbook section about diverged data.
 const MANUAL: &str = "\"A disk came back or was lost\" in docs/operating/runbook.md";
@@ -46,6 +46,10 @@ pub(crate) fn render(survey: &Survey) -> String {
         put_line(&mut out, &survey.mirror);
     }
     out.push('\n');
+    if !survey.cells.is_empty() {
+        out.push_str(&render_cells(&survey.cells));
+        out.push('\n');
+    }
     for away in &survey.turned_away {
         put_away(&mut out, away);
     }
@@ -86,6 +90,20 @@ pub(crate) fn render(survey: &Survey) -> String {
         out.push('\n');
         put_line(&mut out, &format!("no answer from {}: {}", error.endpoint, error.reason));
     }
+    out
+}
+
+/// Renders the cells of a cluster.
+pub(crate) fn render_cells(cells: &[CellStatus]) -> String {
+    let mut rows = vec![["CELL", "CLUSTER", "STATE", "REVISION", "DISK", "KEYS"].map(str::to_owned).to_vec()];
+    for (slot, cell) in cells.iter().enumerate() {
+        let keys = if slot == 0 { "all others".to_owned() } else { cell.keys() };
+        let told = [cell.state.clone(), cell.revision.to_string(), bytes(cell.disk_bytes)];
+        let told = told.map(|text| if text.is_empty() || text.starts_with('0') { "-".to_owned() } else { text });
+        rows.push([cell.name.clone(), cell.cluster_id.clone()].into_iter().chain(told).chain([keys]).collect());
+    }
+    let mut out = String::new();
+    put_columns(&mut out, &rows);
     out
 }
 

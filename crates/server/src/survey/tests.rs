@@ -22,7 +22,7 @@ fn answers() -> BTreeMap<String, Status> {
     let members = vec![member("1"), member("2")];
     let status = |node: Node, readers: Vec<Node>, leader: &str, term| {
         let (members, leader) = (members.clone(), leader.into());
-        (node.id.clone(), Status { node, readers, members, leader, term, turned_away: Vec::new() })
+        (node.id.clone(), Status { node, readers, members, leader, term, ..Status::default() })
     };
     let slow = SlowStream {
         peer: "10.0.0.9:77".into(),

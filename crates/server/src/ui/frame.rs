@@ -30,12 +30,24 @@ pub(super) struct Frame<'a> {
     term: u64,
     revision: i64,
     mirror: &'a str,
+    cells: Vec<CellView<'a>>,
     nodes: Vec<NodeView<'a>>,
     slowest: Vec<StreamView<'a>>,
     /// `None` unless the viewer may see keys.
     prefixes: Option<Vec<PrefixLoad>>,
     errors: &'a [Unanswered],
     turned_away: Vec<AwayView<'a>>,
+}
+
+/// One of several cells.
+#[derive(Serialize)]
+struct CellView<'a> {
+    name: &'a str,
+    state: &'a str,
+    revision: i64,
+    disk_bytes: u64,
+    /// Empty for the home, and unless the viewer may see keys.
+    keys: String,
 }
 
 /// A node that is excluded because its data differs or is missing.
@@ -95,6 +107,13 @@ impl<'a> Frame<'a> {
             peer: with_keys.then_some(&*stream.peer),
             range: with_keys.then(|| range(&Range::new(&stream.range_start, &stream.range_end))),
         });
+        let cells = survey.cells.iter().map(|cell| CellView {
+            name: &cell.name,
+            state: &cell.state,
+            revision: cell.revision,
+            disk_bytes: cell.disk_bytes,
+            keys: if with_keys { cell.keys() } else { String::new() },
+        });
         Self {
             at_ms: u64::try_from(at.as_millis()).unwrap_or(u64::MAX),
             served_by,
@@ -103,6 +122,7 @@ impl<'a> Frame<'a> {
             term: survey.term,
             revision: survey.revision,
             mirror: &survey.mirror,
+            cells: cells.collect(),
             nodes: survey.nodes.iter().map(NodeView::new).collect(),
             slowest: slowest.collect(),
             prefixes: with_keys.then(|| survey.prefixes(PREFIXES_SHOWN_MAX)),

@@ -75,7 +75,10 @@ function show(frame) {
   }
   showFacts(frame);
   showAway(frame.turned_away);
-  const writes = last && frame.revision && last.revision ? perSecond(frame.revision, last.revision) : null;
+  showCells(frame.cells ?? []);
+  // Among several cells, a write raises the revision by up to 64, so this is an estimate.
+  const stride = frame.cells?.length ? 64 : 1;
+  const writes = last && frame.revision && last.revision ? perSecond(frame.revision, last.revision) / stride : null;
   showTiles(frame, writes, events);
   showNodes(frame);
   showPrefixes(frame.prefixes);
@@ -107,9 +110,27 @@ function showFacts(frame) {
   if (!frame.nodes.length) alarm = 'No node answers. Asking again every second.';
   else if (!frame.leader) alarm = 'No leader: writes and linearizable reads wait for an election.';
   else if (leader && !isKnown(leader)) alarm = `The leader, ${leader.name || leader.id}, does not answer.`;
+  const away = (frame.cells ?? []).find(({ state }) => state && state !== 'ready');
+  if (away && !alarm) alarm = `The cell ${away.name} has ${away.state === 'no leader' ? 'no leader' : 'given no answer'}.`;
   text($('alarm'), alarm);
   $('alarm').hidden = !alarm;
   document.title = `${alarm || frame.turned_away.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;
+}
+
+function showCells(cells) {
+  const body = $('cells').querySelector('tbody');
+  while (body.children.length > cells.length) body.lastElementChild.remove();
+  while (body.children.length < cells.length) body.append(made('cell'));
+  cells.forEach(({ name, state, revision, disk_bytes, keys }, slot) => {
+    const row = body.children[slot];
+    Object.assign(row.dataset, { cell: name, state: state === 'no leader' ? 'not ready' : state });
+    text(row.querySelector('.name'), name);
+    text(row.querySelector('.state'), state || 'not asked');
+    text(row.querySelector('.revision'), revision ? whole.format(revision) : '–');
+    text(row.querySelector('.disk'), disk_bytes ? bytes(disk_bytes) : '–');
+    text(row.querySelector('.url'), slot ? keys : 'all others');
+  });
+  $('cells').hidden = !cells.length;
 }
 
 // Nodes whose data differs from that of the others, or is missing.

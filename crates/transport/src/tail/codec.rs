@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_eventlog::{CopyPoint, LogState};
 use tailwater_model::{
-    Alarm, AlarmKind, AuthFacts, Cursor, Event, Fact, HistoryId, KeyRange, Member, MemberId, Position, Revision,
+    Alarm, AlarmKind, CellTable, Cursor, Event, Fact, HistoryId, KeyRange, Member, MemberId, Position, Revision,
     RowError, Term,
 };
 
@@ -109,14 +109,7 @@ pub(super) fn fact_out(fact: &Fact) -> wire::Fact {
     use wire::fact::Fact as Wire;
     let fact = match fact {
         Fact::Compacted(revision) => Wire::CompactedRevision(revision.0),
-        Fact::Auth(auth) => Wire::Auth(wire::AuthState {
-            enabled: auth.enabled,
-            revision: auth.revision,
-            users: auth.users.clone(),
-            roles: auth.roles.clone(),
-            token_secret: auth.token_secret.clone(),
-            has_marks: auth.has_marks,
-        }),
+        Fact::Auth(auth) => Wire::Auth(auth.clone().into()),
         Fact::Alarms(alarms) => Wire::Alarms(wire::Alarms { alarms: alarms.iter().map(alarm_out).collect() }),
         Fact::Members(members) => Wire::Members(wire::Members { members: members.iter().map(member_out).collect() }),
         Fact::Leader(leader, term) => {
@@ -124,6 +117,7 @@ pub(super) fn fact_out(fact: &Fact) -> wire::Fact {
         }
         Fact::ClusterVersion(version) => Wire::ClusterVersion(version.clone()),
         Fact::Downgrade(target) => Wire::DowngradeTarget(target.clone()),
+        Fact::Cells(table) => Wire::Cells(table.message().clone()),
     };
     wire::Fact { fact: Some(fact) }
 }
@@ -132,14 +126,7 @@ pub(super) fn fact_in(fact: wire::Fact) -> Result<Fact, CodecError> {
     use wire::fact::Fact as Wire;
     Ok(match fact.fact.ok_or(CodecError::Missing("fact"))? {
         Wire::CompactedRevision(revision) => Fact::Compacted(Revision(revision)),
-        Wire::Auth(auth) => Fact::Auth(AuthFacts {
-            enabled: auth.enabled,
-            revision: auth.revision,
-            users: auth.users,
-            roles: auth.roles,
-            token_secret: auth.token_secret,
-            has_marks: auth.has_marks,
-        }),
+        Wire::Auth(auth) => Fact::Auth(auth.into()),
         Wire::Alarms(alarms) => Fact::Alarms(alarms.alarms.iter().map(alarm_in).collect::<Result<_, _>>()?),
         Wire::Members(members) => Fact::Members(members.members.into_iter().map(member_in).collect()),
         Wire::Leader(leader) => {
@@ -147,6 +134,9 @@ pub(super) fn fact_in(fact: wire::Fact) -> Result<Fact, CodecError> {
         }
         Wire::ClusterVersion(version) => Fact::ClusterVersion(version),
         Wire::DowngradeTarget(target) => Fact::Downgrade(target),
+        Wire::Cells(table) => {
+            Fact::Cells(CellTable::new(table).map_err(|_| CodecError::Missing("valid table of cells"))?.into())
+        }
     })
 }
 

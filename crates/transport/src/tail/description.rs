@@ -1,10 +1,11 @@
 //! A node's description of itself. Gateways use it to route requests, and operators use it to inspect the tree of
 //! nodes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_api::tail as wire;
-use tailwater_model::{Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Term};
+use tailwater_model::{CellTable, Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Term};
 
 use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range_out};
 
@@ -87,6 +88,8 @@ pub struct Description {
     /// The peer URLs of the members when the node's data directory was created. These members may have left since. A
     /// relay reports its upstream's list.
     pub first_peer_urls: Vec<String>,
+    /// The table, if the node's cell is one of several.
+    pub cells: Option<Arc<CellTable>>,
 }
 
 /// Converts a load to the types of module `$to`. The model and the wire use the same names for types and fields.
@@ -203,6 +206,7 @@ impl Description {
             leader: Some(leader),
             turned_away: self.turned_away.iter().map(TurnedAway::to_wire).collect(),
             first_peer_urls: self.first_peer_urls.clone(),
+            cells: self.cells.as_ref().map(|table| table.message().clone()),
         }
     }
 
@@ -217,6 +221,7 @@ impl Description {
             term: Term(leader.term),
             turned_away: answer.turned_away.into_iter().map(TurnedAway::from_wire).collect(),
             first_peer_urls: answer.first_peer_urls,
+            cells: answer.cells.and_then(|table| CellTable::new(table).ok()).map(Arc::new),
         }
     }
 }
@@ -285,6 +290,7 @@ mod tests {
     #[test]
     fn a_description_survives_the_wire() {
         let description = Description {
+            cells: None,
             node: node(),
             readers: vec![node(), NodeDescription::default()],
             members: vec![Member { id: MemberId(9), name: "m".into(), ..Default::default() }],

@@ -37,7 +37,7 @@ pub(super) fn unknown_request() -> write_response::Response {
 pub(super) fn encode_error(error: &ProposeError) -> pb::Failure {
     let mut failure = pb::Failure::default();
     let code = match error {
-        ProposeError::Refused(refused) => refusal_code(refused),
+        ProposeError::Refused(refused) => refusal_code(refused, &mut failure),
         ProposeError::TooLarge => FailureCode::TooLarge,
         ProposeError::TooManyRequests => FailureCode::TooManyRequests,
         ProposeError::NoLeader => FailureCode::NoLeader,
@@ -58,7 +58,7 @@ pub(super) fn encode_error(error: &ProposeError) -> pb::Failure {
     failure
 }
 
-fn refusal_code(refused: &ApplyError) -> FailureCode {
+fn refusal_code(refused: &ApplyError, failure: &mut pb::Failure) -> FailureCode {
     match refused {
         ApplyError::KeyNotFound => FailureCode::KeyNotFound,
         ApplyError::LeaseNotFound => FailureCode::LeaseNotFound,
@@ -75,6 +75,11 @@ fn refusal_code(refused: &ApplyError) -> FailureCode {
         ApplyError::TooManyLearners => FailureCode::TooManyLearners,
         // The command had no effect, so the sender may route it again.
         ApplyError::WrongPhase => FailureCode::NoLeader,
+        ApplyError::OtherCell => FailureCode::OtherCell,
+        ApplyError::TableRefused(reason) => {
+            failure.text.clone_from(reason);
+            FailureCode::TableRefused
+        }
         ApplyError::Auth(error) => auth_code(*error),
     }
 }
@@ -158,6 +163,8 @@ pub(super) fn decode_failure(failure: pb::Failure) -> Failed {
         FailureCode::PeerUrlExists => refused(ApplyError::PeerUrlExists),
         FailureCode::NotLearner => refused(ApplyError::NotLearner),
         FailureCode::TooManyLearners => refused(ApplyError::TooManyLearners),
+        FailureCode::OtherCell => refused(ApplyError::OtherCell),
+        FailureCode::TableRefused => refused(ApplyError::TableRefused(failure.text)),
         FailureCode::AuthUserEmpty => refused(AuthError::UserEmpty.into()),
         FailureCode::AuthUserNotFound => refused(AuthError::UserNotFound.into()),
         FailureCode::AuthUserExists => refused(AuthError::UserExists.into()),

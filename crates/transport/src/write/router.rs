@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::write_request::Request;
 use tailwater_api::write::write_response::Response;
 use tailwater_api::write::{self as pb};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId, Position, StorageError};
+use tailwater_model::{LeaseId, MemberId, Position, Revision, StorageError};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -155,7 +156,26 @@ impl Router {
 
 impl WritePlane for Router {
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(self.inner.propose(caller, command))
+        self.propose_above(Revision(0), caller, command)
+    }
+
+    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        Box::pin(self.inner.propose(floor, caller, command))
+    }
+
+    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
+        Box::pin(async move {
+            let question = Question {
+                remote: &|| Request::Cells(Box::new(request.clone())),
+                repeat: Repeat::Harmless,
+                local: &|replica| replica.ask_cells(request.clone()),
+                decode: |response| match response {
+                    Response::Cells(told) => Some(*told),
+                    _ => None,
+                },
+            };
+            self.inner.ask(question).await
+        })
     }
 
     fn barrier(&self) -> Reply<'_, Position> {
@@ -284,24 +304,34 @@ impl WritePlane for Router {
 impl Inner {
     /// Proposes a command. As in etcd, it is rejected if it doesn't fit in local storage, even if the leader has more
     /// space.
-    async fn propose(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
+    async fn propose(
+        &self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: Command,
+    ) -> Result<Applied, ProposeError> {
         let alarm = self.replica.as_ref().and_then(|replica| replica.alarm_instead_of(&command));
-        let Some(alarm) = alarm else { return self.hand_over(caller, command).await };
-        if let Err(error) = self.hand_over(None, alarm).await {
+        let Some(alarm) = alarm else { return self.hand_over(floor, caller, command).await };
+        if let Err(error) = self.hand_over(floor, None, alarm).await {
             tracing::warn!(%error, "NOSPACE could not be raised");
         }
         Err(ApplyError::NoSpace.into())
     }
 
     /// Sends a command to the leader.
-    async fn hand_over(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
+    async fn hand_over(
+        &self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: Command,
+    ) -> Result<Applied, ProposeError> {
         let question = Question {
             remote: &|| {
                 let (caller, command) = (caller.clone(), Some(command.clone()));
-                Request::Propose(pb::Command { caller, command, ..Default::default() })
+                Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
             },
             repeat: Repeat::Never,
-            local: &|replica| replica.propose_as(caller.clone(), command.clone()),
+            local: &|replica| replica.propose_above(floor, caller.clone(), command.clone()),
             decode: |response| match response {
                 Response::Applied(applied) => codec::decode_applied(applied),
                 _ => None,

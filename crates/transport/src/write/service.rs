@@ -13,7 +13,7 @@ use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
 use tailwater_consensus::{ProposeError, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId};
+use tailwater_model::{LeaseId, MemberId, Revision};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -209,8 +209,9 @@ async fn ask(replica: &dyn WritePlane, request: Option<write_request::Request>) 
     use write_request::Request;
     use write_response::Response;
     let answered: Result<Response, ProposeError> = match request {
-        Some(Request::Propose(pb::Command { command: Some(command), caller, .. })) => {
-            replica.propose_as(caller, command).await.map(|applied| Response::Applied(codec::encode_applied(applied)))
+        Some(Request::Propose(pb::Command { command: Some(command), caller, floor, .. })) => {
+            let applied = replica.propose_above(Revision(floor), caller, command).await;
+            applied.map(|applied| Response::Applied(codec::encode_applied(applied)))
         }
         Some(Request::Barrier(pb::Barrier {})) => {
             replica.barrier().await.map(|position| Response::Barrier(pb::BarrierPassed { position: position.0 }))
@@ -236,6 +237,7 @@ async fn ask(replica: &dyn WritePlane, request: Option<write_request::Request>) 
             replica.move_leader(MemberId(to)).await.map(|()| Response::Moved(pb::LeaderMoved {}))
         }
         Some(Request::Move(request)) => replica.steer_move(request).await.map(|told| Response::Move(Box::new(told))),
+        Some(Request::Cells(request)) => replica.ask_cells(*request).await.map(|told| Response::Cells(Box::new(told))),
         None | Some(Request::Propose(pb::Command { command: None, .. })) => return codec::unknown_request(),
     };
     answered.unwrap_or_else(|error| codec::failure(&error))

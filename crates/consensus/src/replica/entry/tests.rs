@@ -18,7 +18,7 @@ pub(crate) fn nested_txn(levels: usize) -> pb::TxnRequest {
 
 fn command(levels: usize) -> write::Command {
     let caller = Some(Caller { user: "somebody".into(), auth_revision: 3 });
-    write::Command { proposal_id: 1, proposer_id: 2, caller, command: Some(Command::Txn(nested_txn(levels))) }
+    write::Command { proposal_id: 1, proposer_id: 2, caller, floor: 3, command: Some(Command::Txn(nested_txn(levels))) }
 }
 
 fn entry(data: Vec<u8>) -> Entry {
@@ -93,7 +93,7 @@ fn the_first_key_is_found_without_decoding() {
     let compare = vec![pb::Compare { key: "key".into(), target: 2, ..Default::default() }];
     for command in [Command::Put(put), Command::Txn(pb::TxnRequest { compare, ..Default::default() })] {
         let (caller, command) = (Some(Caller::default()), Some(command));
-        let encoded = write::Command { proposal_id: 1, proposer_id: 2, caller, command }.encode_to_vec();
+        let encoded = write::Command { proposal_id: 1, proposer_id: 2, caller, floor: 3, command }.encode_to_vec();
         assert_eq!(first_key(&encoded), Some(&b"key"[..]));
         assert!((0..encoded.len()).all(|len| first_key(&encoded[..len]).is_none()));
     }

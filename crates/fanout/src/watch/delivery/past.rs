@@ -42,7 +42,7 @@ impl Delivery {
         while out.len() < chunk
             && let Some(watch_id) = self.given_up.pop()
         {
-            compacted_cancel(&published, watch_id, from).put(&mut out, self.hub.ids(), 0);
+            compacted_cancel(&published, watch_id, from).put(&mut out, self.ids, 0);
         }
         (!out.is_empty()).then(|| out.freeze())
     }

@@ -120,7 +120,7 @@ impl Delivery {
         watcher.sent = true;
         self.progress.tell(piece.events[fitting - 1].event.revision());
         self.hub.flow.caught_up(fitting, bytes);
-        answer(published, watch_id).put(out, self.hub.ids(), bytes);
+        answer(published, watch_id).put(out, self.ids, bytes);
         for event in &piece.events[..fitting] {
             put_event_field(out, &event.event, event.prev.as_deref());
         }
@@ -198,7 +198,7 @@ impl Delivery {
                 *begun = true;
                 let head = Head { fragment: !done, ..answer(published, message.watch_id) };
                 let mut out = BytesMut::new();
-                head.put(&mut out, self.hub.ids(), bytes);
+                head.put(&mut out, self.ids, bytes);
                 self.hub.flow.caught_up(piece.events.len(), bytes);
                 self.push_events(&piece.events, out, chunk);
             }
@@ -221,7 +221,7 @@ impl Delivery {
             return Step::Scanned;
         }
         let mut head = BytesMut::new();
-        answer(published, message.watch_id).put(&mut head, self.hub.ids(), bytes);
+        answer(published, message.watch_id).put(&mut head, self.ids, bytes);
         self.under_way.push_back(head.freeze());
         message.at = first_of(message.revision);
         message.phase = Phase::Produce(bytes);

@@ -34,7 +34,7 @@ impl WatchBody {
         let is_used =
             |&at: &usize| !self.upstreams[at].ids.is_empty() || (!self.pending.is_empty() && self.pending_at == at);
         let asked: Vec<usize> = (0..self.upstreams.len()).filter(is_used).collect();
-        if !asked.iter().all(|&at| self.upstreams[at].requests.has_room(cx)) {
+        if !asked.iter().all(|&at| self.upstreams[at].has_room(cx)) {
             return Turn::Later(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         }
         for at in asked {
@@ -69,6 +69,7 @@ impl WatchBody {
         match lowest {
             Some((revision, message)) if revision >= self.progress.told => {
                 self.progress.told = revision;
+                self.cells.iter().for_each(|client| client.seen().raise(revision));
                 self.out.push_back(framed(&message));
             }
             // Some watchers are already past the lowest revision. Ask again, and notify each watcher individually.

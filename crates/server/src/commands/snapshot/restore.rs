@@ -5,8 +5,9 @@ mod online;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
-use tailwater_gateway::{Restored, Restoring, restore};
+use anyhow::{Context as _, bail, ensure};
+use tailwater_gateway::{Restoration, Restored, Restoring};
+use tailwater_model::KeyRange;
 use tailwater_snapshot::{Limits, SnapshotReader};
 
 use self::online::Download;
@@ -32,7 +33,12 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         (Some(file), _) => {
             let (reader, name) = open(file, flags.skip_hash_check)?;
             tracing::info!(path = name, data_dir = %config.data_dir.display(), "restoring snapshot");
-            DataDir::found(&config.data_dir, founding, || restore(&reader, &restoring).context(name))?
+            let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
+            ensure!(!ranges.iter().any(KeyRange::is_empty), "--range wants a first key that is below the end");
+            let part = |key: &[u8]| ranges.iter().any(|range| range.contains(key)) != flags.except;
+            let restore =
+                || Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?.finish();
+            DataDir::found(&config.data_dir, founding, || restore().context(name))?
         }
         (None, _) if founding.members.len() > 1 => bail!(
             "--from makes a cluster of one member, because each copy ends at another revision; add the others with \
@@ -45,7 +51,10 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         }
     };
     if let Some(cut) = cut {
-        tracing::warn!(revision = cut.0, "the history has a hole below this revision, and is compacted there");
+        tracing::warn!(
+            revision = cut.0,
+            "revisions jump or are missing below this one, so the history is compacted there"
+        );
     }
     tracing::info!(
         data_dir = %config.data_dir.display(),

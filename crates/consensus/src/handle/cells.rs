@@ -1,0 +1,196 @@
+//! What a leader does in a cluster of several cells: the home gives its word, and every other cell asks for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tailwater_api::cells::{
+    LeaderRequest, LeaderResponse, Step, Word, WordRequest, leader_request::Request, step::Change,
+};
+use tailwater_api::write::command::Command;
+use tailwater_model::{CellTable, Position, Slot};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::Consensus;
+use crate::machine::{CELLS_LEVEL, Machine};
+use crate::replica::question::Question;
+use crate::{ApplyError, ProposeError, WritePlane};
+
+/// How often a leader asks the home for its word. The keys of an expired lease outlive it by about this long.
+const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The part of a member's shared state that is about other cells.
+pub(crate) struct CellsState {
+    table: watch::Sender<Option<Arc<CellTable>>>,
+    home: Mutex<Option<Arc<dyn WritePlane>>>,
+    /// The number of commands that wait for [`CELLS_LEVEL`].
+    awaiting_level: AtomicUsize,
+    next_ticket: AtomicU64,
+    /// The leases that each caller of [`Consensus::hear_home`] wants, by its ticket.
+    wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
+    /// Held while the home is asked. The last answer served all tickets below this number, at this position.
+    served: tokio::sync::Mutex<(u64, Position)>,
+}
+
+/// Runs a function when it is dropped, so also when a future is cancelled.
+struct Finally<F: Fn()>(F);
+
+impl<F: Fn()> Drop for Finally<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
+
+impl CellsState {
+    pub(crate) fn new(machine: &Machine) -> Self {
+        Self {
+            table: watch::Sender::new(machine.table().cloned()),
+            home: Mutex::default(),
+            awaiting_level: AtomicUsize::new(0),
+            next_ticket: AtomicU64::new(0),
+            wanted: Mutex::default(),
+            served: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Publishes the machine's table.
+    pub(crate) fn note(&self, machine: &Machine) {
+        let Some(table) = machine.table() else { return };
+        if self.table.borrow().as_ref().is_none_or(|known| !Arc::ptr_eq(known, table)) {
+            self.table.send_replace(Some(table.clone()));
+        }
+    }
+
+    /// Whether the leader should raise the format level to [`CELLS_LEVEL`].
+    pub(crate) fn wants_level(&self) -> bool {
+        self.awaiting_level.load(Ordering::Relaxed) > 0
+    }
+}
+
+impl Consensus {
+    /// Returns a channel with the table of cells. It is `None` in a cell that stands alone.
+    #[must_use]
+    pub fn table(&self) -> watch::Receiver<Option<Arc<CellTable>>> {
+        self.shared.cells.table.subscribe()
+    }
+
+    /// Whether this cell stands alone or is the home of several. Only such a cell keeps leases and starts compactions.
+    #[must_use]
+    pub fn is_home(&self) -> bool {
+        let table = self.shared.cells.table.borrow();
+        table.as_ref().is_none_or(|table| table.slot_of(self.shared.config.cluster_id) == Some(Slot::HOME))
+    }
+
+    /// Sets the way to the home's leader.
+    pub fn set_home(&self, home: Arc<dyn WritePlane>) {
+        *self.shared.cells.home.lock() = Some(home);
+    }
+
+    /// Applies the home's word again and again, whenever this member leads another cell. Runs until dropped.
+    pub async fn listen_to_home(&self) {
+        let mut was_heard = true;
+        loop {
+            sleep(LISTEN_INTERVAL).await;
+            if self.is_home() || self.shared.status.lock().leader != self.member_id() {
+                continue;
+            }
+            let heard = self.hear_home(Vec::new()).await;
+            match (&heard, std::mem::replace(&mut was_heard, heard.is_ok())) {
+                (Ok(_), false) => tracing::info!("the home cell answers again"),
+                (Err(error), true) => tracing::warn!(%error, "no word from the home cell: leases and compactions wait"),
+                _ => {}
+            }
+        }
+    }
+
+    /// See [`WritePlane::ask_cells`].
+    pub(crate) async fn ask_cells(&self, request: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
+        Ok(match request.request.ok_or(ApplyError::OtherCell)? {
+            Request::Word(request) => LeaderResponse { word: Some(self.word(request).await?), position: 0 },
+            Request::Hear(hear) => LeaderResponse { word: None, position: self.hear_home(hear.leases).await?.0 },
+        })
+    }
+
+    /// Waits until all members can read the steps of cells.
+    pub(super) async fn reach_cells_level(&self) -> Result<(), ProposeError> {
+        let (shared, config) = (&self.shared, &self.shared.config);
+        shared.cells.awaiting_level.fetch_add(1, Ordering::Relaxed);
+        let _waiting = Finally(|| _ = shared.cells.awaiting_level.fetch_sub(1, Ordering::Relaxed));
+        for _ in 0..3 * config.election_ticks {
+            if shared.level.load(Ordering::Relaxed) >= CELLS_LEVEL {
+                return Ok(());
+            }
+            // Fails unless this member leads.
+            self.barrier().await?;
+            sleep(config.heartbeat_interval).await;
+        }
+        Err(ApplyError::TableRefused("every member of a cell must be up, and run a release that has cells".into())
+            .into())
+    }
+
+    async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {
+        self.barrier().await?;
+        let (word, moved) = self.ask_apply(|reply| Question::Word(request, reply)).await??;
+        for cell in moved {
+            self.step(Change::Locate(cell)).await?;
+        }
+        Ok(word)
+    }
+
+    /// Applies a word that the home gives after this call began, and opens those of `leases` that exist. Concurrent
+    /// callers share one word. Returns a position at which the cell has it.
+    async fn hear_home(&self, leases: Vec<i64>) -> Result<Position, ProposeError> {
+        let cells = &self.shared.cells;
+        let ticket = {
+            let mut wanted = cells.wanted.lock();
+            let ticket = cells.next_ticket.fetch_add(1, Ordering::Relaxed);
+            wanted.insert(ticket, leases);
+            ticket
+        };
+        let _wanted = Finally(|| drop(cells.wanted.lock().remove(&ticket)));
+        let hearing = async {
+            let mut served = cells.served.lock().await;
+            if served.0 <= ticket {
+                let (below, leases) = {
+                    let wanted = cells.wanted.lock();
+                    let unserved = wanted.range(served.0..).flat_map(|(_, leases)| leases).copied().collect();
+                    (cells.next_ticket.load(Ordering::Relaxed), unserved)
+                };
+                *served = (below, self.fetch_word(leases).await?);
+            }
+            Ok(served.1)
+        };
+        timeout(self.shared.config.request_timeout, hearing).await.unwrap_or(Err(ProposeError::Timeout))
+    }
+
+    async fn fetch_word(&self, mut leases: Vec<i64>) -> Result<Position, ProposeError> {
+        let position = self.barrier().await?;
+        let Some(request) = self.ask_apply(Question::WordRequest).await? else { return Ok(position) };
+        leases.sort_unstable();
+        leases.dedup();
+        let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, ..request })) };
+        let home = self.shared.cells.home.lock().clone().ok_or(ProposeError::Timeout)?;
+        // The home's errors must not be taken for this cell's, or callers would look for another leader here.
+        let answer =
+            home.ask_cells(request).await.inspect_err(|error| tracing::debug!(%error, "the home gave no word"));
+        let word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
+        if self.is_news(&word) { self.step(Change::Hear(word)).await } else { Ok(Position(self.shared.applied.get())) }
+    }
+
+    /// Whether applying a word would change more than the position heard.
+    fn is_news(&self, word: &Word) -> bool {
+        let Some(table) = self.shared.cells.table.borrow().clone() else { return false };
+        let has_changes =
+            word.auth.is_some() || word.all.is_some() || !word.ended.is_empty() || !word.opened.is_empty();
+        let is_added = table.slot_of(self.shared.config.cluster_id).is_some();
+        word.table.as_ref() != Some(table.message())
+            || is_added && (has_changes || word.compacted > self.events.state().compacted.0)
+    }
+
+    async fn step(&self, change: Change) -> Result<Position, ProposeError> {
+        Ok(self.propose(Command::Cells(Box::new(Step { change: Some(change) }))).await?.position)
+    }
+}

@@ -1,0 +1,193 @@
+//! A node's duties as a replica of one cell among several: it serves only its cell's keys, and raises the cell's
+//! revision before it answers at a higher one. [`crate::Cells`] is the other side, which routes calls to the cells.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use futures_util::future::try_join;
+use http::request::Parts;
+use tailwater_api::cells::{self, ConsultRequest, ConsultResponse, SteerRequest, SteerResponse};
+use tailwater_api::cells::{leader_request, steer_request, step::Change};
+use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::{Auth, Right};
+use tailwater_fanout::ReadSnapshot;
+use tailwater_model::{CellTable, LeaseId, Position, Revision, Slot, Slots};
+
+use crate::auth::Credentials;
+use crate::status::{Code, Fault};
+use crate::{Gateway, checks};
+
+pub(crate) mod ticket;
+
+/// The highest revision that a node has told a client or heard of any cell. It is the floor of the node's requests,
+/// and stays 0 in a cell that stands alone.
+#[derive(Debug, Default)]
+pub(crate) struct Seen(AtomicI64);
+
+impl Seen {
+    pub(crate) fn get(&self) -> Revision {
+        Revision(self.0.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn raise(&self, revision: i64) {
+        self.0.fetch_max(revision, Ordering::AcqRel);
+    }
+}
+
+impl Gateway {
+    /// Checks the ticket of a call that another node has routed here, and takes over its floor and its client's name.
+    pub(crate) fn accept_ticket(&self, head: &mut Parts) -> Result<(), Fault> {
+        let snapshot = self.fanout().snapshot();
+        let floor = snapshot.cells.as_ref().and_then(|table| ticket::accept(table, head));
+        self.seen().raise(floor.ok_or_else(Fault::other_cell)?);
+        Ok(())
+    }
+
+    /// Fails unless this node's cell holds all keys of a request. `owners` returns the cells that hold them.
+    pub(crate) fn check_cell(&self, owners: impl Fn(&CellTable) -> Slots) -> Result<(), Fault> {
+        match &self.fanout().snapshot().cells {
+            Some(table) if !owners(table).is_within(table.slot_of(self.config().cluster_id)) => {
+                Err(Fault::other_cell())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Gateway::settle`], before a read of keys. A linearizable read must not show a lower revision than this
+    /// node has seen in any cell, and any read needs the revision that it has `named`. Call [`Gateway::check_cell`]
+    /// again after the read.
+    pub(crate) async fn settle_keys(
+        &self,
+        serializable: bool,
+        named: i64,
+        owners: impl Fn(&CellTable) -> Slots,
+    ) -> Result<(), Fault> {
+        let seen = self.seen().get();
+        if seen == Revision(0) && self.fanout().snapshot().cells.is_none() {
+            return self.settle(serializable).await;
+        }
+        let floor = if serializable { seen.min(Revision(named)) } else { seen };
+        Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
+        self.check_cell(owners)
+    }
+
+    /// Waits until this node shows at least the revision `floor`, and has the cell close it if no write does. A node
+    /// has at most one closing command in flight.
+    pub(crate) async fn raise(&self, floor: Revision) -> Result<(), Fault> {
+        let is_behind = |snapshot: &ReadSnapshot| snapshot.cells.is_some() && snapshot.cursor.revision < floor;
+        let raising = async {
+            loop {
+                let snapshot = self.fanout().snapshot();
+                if !is_behind(&snapshot) {
+                    return Ok(());
+                }
+                tokio::select! {
+                    biased;
+                    _turn = self.closing().lock() => if is_behind(&self.fanout().snapshot()) {
+                        let floor = floor.max(self.seen().get());
+                        let applied = self.write_plane().propose_above(floor, None, step(Change::Close(cells::Close {})));
+                        self.reach(applied.await?.position).await?;
+                    },
+                    reached = self.fanout().reach(Position(snapshot.cursor.position.0 + 1)) => reached?,
+                }
+            }
+        };
+        tokio::time::timeout(self.config().request_timeout, raising).await.unwrap_or(Err(Fault::Timeout))
+    }
+
+    /// Returns the leases that a command names, if this cell may have to learn of them from the home.
+    pub(crate) fn leases_of_home(&self, snapshot: &ReadSnapshot, command: &Command) -> Vec<i64> {
+        let mut leases = Vec::new();
+        if snapshot.cells.as_ref().is_some_and(|table| table.slot_of(self.config().cluster_id) != Some(Slot::HOME)) {
+            match command {
+                Command::Put(put) if put.lease != 0 => leases.push(put.lease),
+                Command::Txn(txn) => add_leases(txn, &mut leases),
+                _ => {}
+            }
+        }
+        leases
+    }
+
+    /// Has the cell apply the home's current word, and waits until this node shows the result.
+    pub(crate) async fn hear_home(&self, leases: Vec<i64>) -> Result<(), Fault> {
+        let request = cells::LeaderRequest { request: Some(leader_request::Request::Hear(cells::Hear { leases })) };
+        self.reach(Position(self.write_plane().ask_cells(request).await?.position)).await
+    }
+
+    /// `Cells.Consult`.
+    pub(crate) async fn consult(&self, head: &Parts, request: ConsultRequest) -> Result<ConsultResponse, Fault> {
+        if !head.headers.contains_key(ticket::TICKET) {
+            return Err(only_for_nodes());
+        }
+        if self.fanout().snapshot().cells.as_ref().is_none_or(|table| table.slot_of(self.config().cluster_id).is_none())
+        {
+            // The cell has joined, but hasn't heard yet that it was added.
+            return Err(Fault::other_cell());
+        }
+        if request.hear {
+            self.hear_home(Vec::new()).await?;
+        }
+        try_join(self.settle(!request.linearizable), self.raise(Revision(request.floor))).await?;
+        let credentials = Credentials::of(head);
+        if let Some(txn) = &request.txn {
+            checks::txn(txn, self.config().txn_ops_max)?;
+            let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, txn, &|_| None);
+            self.authorize_settled(&credentials, may).await?;
+        }
+        if let Some(id) = request.revoke {
+            self.check_lease(&credentials, Right::Write, Some(LeaseId(id))).await?;
+        }
+        let snapshot = self.fanout().snapshot();
+        self.remember(&snapshot);
+        Ok(ConsultResponse {
+            revision: snapshot.cursor.revision.0,
+            compacted: snapshot.compacted.0,
+            table: snapshot.cells.as_ref().map(|table| table.without_secret()),
+            has_auth: snapshot.auth.enabled,
+            has_leader: snapshot.leader.is_some(),
+            disk_bytes: self.write_plane().status().disk_bytes,
+        })
+    }
+
+    /// `Cells.Steer`, for this node's cell.
+    pub(crate) async fn steer(&self, request: SteerRequest) -> Result<SteerResponse, Fault> {
+        if let Some(change) = request.change {
+            let change = match change {
+                steer_request::Change::Init(init) => {
+                    Change::Init(cells::Init { secret: rand::random::<[u8; 16]>().to_vec().into(), ..init })
+                }
+                steer_request::Change::Join(join) => Change::Join(join),
+                steer_request::Change::Add(add) => Change::Add(add),
+            };
+            self.propose_as_system(step(change)).await?;
+        }
+        self.settle(true).await?;
+        let snapshot = self.fanout().snapshot();
+        let peer_urls = snapshot.members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        Ok(SteerResponse {
+            own: Some(cells::Cell { cluster_id: self.config().cluster_id, peer_urls, ..Default::default() }),
+            revision: self.current_header().revision,
+            table: snapshot.cells.as_ref().map(|table| table.without_secret()),
+            cells: Vec::new(),
+        })
+    }
+}
+
+/// The answer to a client that calls `Cells.Consult`.
+pub(crate) fn only_for_nodes() -> Fault {
+    Fault::Other(Code::PermissionDenied, "tailwater: only the nodes of a cluster may call this method".to_owned())
+}
+
+fn step(change: Change) -> Command {
+    Command::Cells(Box::new(cells::Step { change: Some(change) }))
+}
+
+fn add_leases(txn: &TxnRequest, leases: &mut Vec<i64>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match &op.request {
+            Some(Request::RequestPut(put)) if put.lease != 0 => leases.push(put.lease),
+            Some(Request::RequestTxn(inner)) => add_leases(inner, leases),
+            _ => {}
+        }
+    }
+}

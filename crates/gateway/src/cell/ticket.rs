@@ -1,0 +1,101 @@
+//! The headers of a call that one node routes to a cell. They travel on client ports, so the table's secret shows that
+//! they come from a node. Otherwise any client could raise the revision, or claim another client's name.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
+use tailwater_model::{CellTable, Revision};
+
+use crate::PeerIdentity;
+
+/// Request header: the secret in base64, a slash, and the floor in decimal. A call with a ticket is never routed again.
+pub(crate) const TICKET: HeaderName = HeaderName::from_static("tailwater-cell");
+/// Request header: the common name of the client's certificate, in base64.
+pub(crate) const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-client");
+/// Response header: a revision that is at least the one in the response.
+const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
+
+/// Makes the tickets of one table.
+pub(crate) struct Tickets(String);
+
+impl Tickets {
+    pub(crate) fn new(table: &CellTable) -> Self {
+        Self(BASE64.encode(&table.message().secret))
+    }
+
+    pub(crate) fn make(&self, floor: Revision) -> HeaderValue {
+        HeaderValue::try_from(format!("{}/{floor}", self.0)).expect("base64 and digits are a header's value")
+    }
+}
+
+/// Names the client's certificate in a call's headers, in place of anything that the client has claimed.
+pub(crate) fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
+    match common_name.map(|name| HeaderValue::try_from(BASE64.encode(name))) {
+        Some(Ok(name)) => headers.insert(CLIENT, name),
+        _ => headers.remove(CLIENT),
+    };
+}
+
+/// Returns the floor of a valid ticket, and makes the call look as if it came from the client that it names.
+pub(super) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
+    let (shown, floor) = head.headers.get(TICKET)?.to_str().ok()?.split_once('/')?;
+    let (mut buffer, secret) = ([0; 48], &table.message().secret);
+    let shown = BASE64.decode_slice(shown, &mut buffer).ok().map(|len| &buffer[..len])?;
+    // Take the same time wherever they differ.
+    let difference = shown.iter().zip(secret.iter()).fold(0, |all, (one, other)| all | (one ^ other));
+    if secret.is_empty() || shown.len() != secret.len() || difference != 0 {
+        return None;
+    }
+    let floor = floor.parse().ok()?;
+    if let Some(name) = head.headers.get(CLIENT) {
+        let name = String::from_utf8(BASE64.decode(name).ok()?).ok()?;
+        head.extensions.insert(PeerIdentity { common_name: Some(name.into()) });
+        head.headers.remove("grpcgateway-accept");
+    }
+    Some(floor)
+}
+
+/// Tells the routing node a revision.
+pub(crate) fn tell(headers: &mut HeaderMap, revision: i64) {
+    headers.insert(REVISION, revision.into());
+}
+
+/// Removes the revision from a response's headers. Returns 0 if there is none.
+pub(crate) fn take_told(headers: &mut HeaderMap) -> i64 {
+    headers.remove(REVISION).and_then(|told| told.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use tailwater_api::cells::{Cell, Table};
+
+    use super::*;
+    use crate::auth::Credentials;
+
+    fn table(secret: &'static str) -> CellTable {
+        CellTable::new(Table { cells: vec![Cell::default()], secret: secret.into() }).expect("a home alone")
+    }
+
+    fn call(secret: &'static str, client: Option<&str>) -> Parts {
+        let (mut head, ()) = http::Request::new(()).into_parts();
+        head.headers.insert(TICKET, Tickets::new(&table(secret)).make(Revision(70)));
+        head.headers.insert("grpcgateway-accept", HeaderValue::from_static("tailwater"));
+        head.headers.insert(CLIENT, HeaderValue::from_static("cm9vdA"));
+        name_client(&mut head.headers, client);
+        head
+    }
+
+    #[test]
+    fn only_the_secret_lets_a_call_set_a_floor_or_name_a_client() {
+        for (secret, shown) in [("secret", "secreT"), ("secret", "secre"), ("secret", ""), ("", "")] {
+            let mut head = call(shown, Some("root"));
+            assert_eq!(accept(&table(secret), &mut head), None, "{shown:?}");
+            assert_eq!(Credentials::of(&head).common_name(), None);
+        }
+        for client in [Some("zoë\n"), None] {
+            let mut head = call("secret", client);
+            assert_eq!(accept(&table("secret"), &mut head), Some(70));
+            assert_eq!(Credentials::of(&head).common_name(), client);
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! One endpoint over several cells. Each call goes to the cells that hold its keys, through one [`Forwarder`] per cell.
+//! docs/design/0018-cells.md explains the protocol.
+//!
+//! Every request carries a *floor*: the highest revision that this node has seen. The cell raises its revision to the
+//! floor before it writes or reads. Invariants:
+//!
+//! * A request's floor is not below any revision that this node has answered before.
+//! * An answer at revision R leaves only when all cells of its range have reached R.
+//! * A revision that a client names becomes a floor only if some cell has reached it. So no client can push the clock.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use http::HeaderMap;
+use metrics::gauge;
+use parking_lot::Mutex;
+use tailwater_api::cells::{Cell, ConsultRequest, ConsultResponse, Table};
+use tailwater_model::{CellTable, Slot};
+use tailwater_tls::ClientTls;
+use tokio::sync::watch;
+
+use super::Forwarder;
+use crate::Gateway;
+use crate::cell::Seen;
+use crate::cell::ticket::Tickets;
+use crate::metrics::{CELL_REVISION, CELL_UP};
+
+mod calls;
+mod client;
+mod list;
+mod reply;
+mod txn;
+
+pub(super) use client::{CONSULT, Client};
+
+/// How often a node asks each cell for its revision.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// Every this many rounds, idle cells are raised too. Their watchers then get progress notifications, and the home
+/// knows how far to compact.
+const CLOSING_ROUNDS: u64 = 10;
+
+/// Routes a node's calls once its cell is one of several. Until then it costs nothing. Clones share their state. Keep one
+/// for as long as the node serves.
+#[derive(Clone)]
+pub struct Cells {
+    shared: Arc<Shared>,
+}
+
+/// How a gateway or forwarder refers to the [`Cells`] that hold it.
+pub(crate) struct WeakCells(Weak<Shared>);
+
+impl WeakCells {
+    pub(super) fn upgrade(&self) -> Option<Cells> {
+        Some(Cells { shared: self.0.upgrade()? })
+    }
+}
+
+struct Shared {
+    /// The cluster ID of this node's own cell, and the way to its replicas.
+    own: (u64, Forwarder),
+    /// This node's replica, unless it is only a gateway.
+    here: Option<Gateway>,
+    seen: Arc<Seen>,
+    routes: ArcSwapOption<Routes>,
+    /// The table that this node's own cell had last.
+    followed: ArcSwapOption<CellTable>,
+    /// Its lock also orders changes of `routes`.
+    others: watch::Sender<Vec<(Cell, Forwarder)>>,
+    /// Whether all cells in reach have told their revision at least once.
+    has_heard: AtomicBool,
+    /// Whether a cell last said that auth is enabled.
+    has_auth: AtomicBool,
+    /// What each cell told in the last round, by slot. `None` if it didn't answer.
+    told: Mutex<Vec<Option<ConsultResponse>>>,
+    /// Bytes that lists over several cells hold.
+    list_bytes: AtomicUsize,
+}
+
+/// One version of the table, with the way to each cell.
+pub(crate) struct Routes {
+    cells: Cells,
+    table: Arc<CellTable>,
+    /// By slot.
+    forwarders: Vec<Forwarder>,
+    /// The slot of this node's own cell. `None` while that cell hasn't heard that it was added.
+    own: Option<Slot>,
+    tickets: Tickets,
+}
+
+impl Cells {
+    /// Routes the calls of a member or fanout, which learns the table from its tail. `tls` is used for https: URLs.
+    /// Call this after [`Gateway::forward_with`], if that is called at all.
+    ///
+    /// # Panics
+    /// If called twice for a gateway.
+    #[must_use]
+    pub fn beside(gateway: &Gateway, tls: Option<ClientTls>) -> Self {
+        let forwarder = gateway.forwarder().cloned().unwrap_or_else(|| {
+            let forwarder = Forwarder::with(gateway.config().message_bytes_max(), tls, false);
+            forwarder.prefer(gateway.clone());
+            forwarder
+        });
+        let cells = Self::new((gateway.config().cluster_id, forwarder), Some(gateway.clone()));
+        assert!(gateway.cells().set(cells.weak()).is_ok(), "a gateway routes in one way");
+        cells
+    }
+
+    /// Routes the calls of a gateway without a store, whose `forwarder` reaches the cell with this cluster ID. Pass the
+    /// table to [`Cells::follow`].
+    ///
+    /// # Panics
+    /// If called twice for a forwarder.
+    #[must_use]
+    pub fn over(forwarder: &Forwarder, cluster_id: u64) -> Self {
+        let cells = Self::new((cluster_id, forwarder.clone()), None);
+        assert!(forwarder.shared.cells.set(cells.weak()).is_ok(), "a forwarder routes in one way");
+        cells
+    }
+
+    fn new(own: (u64, Forwarder), here: Option<Gateway>) -> Self {
+        let shared = Shared {
+            own,
+            seen: here.as_ref().map(|gateway| gateway.seen().clone()).unwrap_or_default(),
+            here,
+            routes: ArcSwapOption::empty(),
+            followed: ArcSwapOption::empty(),
+            others: watch::Sender::default(),
+            has_heard: AtomicBool::new(false),
+            has_auth: AtomicBool::new(false),
+            told: Mutex::default(),
+            list_bytes: AtomicUsize::new(0),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    fn weak(&self) -> WeakCells {
+        WeakCells(Arc::downgrade(&self.shared))
+    }
+
+    /// Adopts the table of this node's own cell, unless another cell has told of a later one.
+    pub fn follow(&self, table: Option<Arc<CellTable>>) {
+        self.shared.followed.store(table.clone());
+        self.change(|known| match (known, table) {
+            (Some(known), Some(table)) if known.message().secret == table.message().secret => {
+                (table.cells().len() >= known.cells().len() && *table != *known).then_some(Some(table))
+            }
+            (None, None) => None,
+            (_, table) => Some(table),
+        });
+    }
+
+    /// Returns the other cells. The caller must keep their forwarders' replicas up to date ([`Forwarder::update`]).
+    #[must_use]
+    pub fn others(&self) -> watch::Receiver<Vec<(Cell, Forwarder)>> {
+        self.shared.others.subscribe()
+    }
+
+    /// Keeps track of every cell's revision. Runs until dropped.
+    pub async fn run(&self) {
+        for round in 1_u64.. {
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            let routes = match &self.shared.here {
+                Some(gateway) => gateway.routes(),
+                None => self.routes(),
+            };
+            let Some(routes) = routes else { continue };
+            let floor = if round.is_multiple_of(CLOSING_ROUNDS) { self.shared.seen.get().0 } else { 0 };
+            let request = ConsultRequest { floor, ..ConsultRequest::default() };
+            let client = Client::new(routes.clone(), &HeaderMap::new(), None);
+            let all = client.consult_in_reach(routes.table.all(), &request).await;
+            *self.shared.told.lock() = all.iter().map(|(_, told)| told.clone().ok()).collect();
+            for (slot, told) in all {
+                let name = routes.name(slot).to_owned();
+                gauge!(CELL_UP, "cell" => name.clone()).set(u8::from(told.as_ref().is_ok_and(|told| told.has_leader)));
+                #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53 for decades")]
+                told.into_iter()
+                    .for_each(|told| gauge!(CELL_REVISION, "cell" => name.clone()).set(told.revision as f64));
+            }
+            self.shared.has_heard.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns what each cell has told lately, by slot. `None` stands for a cell that didn't answer.
+    #[must_use]
+    pub fn told(&self) -> Vec<Option<ConsultResponse>> {
+        self.shared.told.lock().clone()
+    }
+
+    /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
+    pub fn drain(&self) {
+        self.shared.own.1.drain();
+    }
+
+    pub(super) fn routes(&self) -> Option<Arc<Routes>> {
+        self.shared.routes.load_full()
+    }
+
+    /// Adopts a table that a cell has told without its secret, if it has more cells.
+    fn learn(&self, told: Table) {
+        if self.shared.routes.load().as_ref().is_some_and(|routes| routes.forwarders.len() < told.cells.len()) {
+            self.change(|known| {
+                let known = known.filter(|known| known.cells().len() < told.cells.len())?;
+                let table = CellTable::new(Table { secret: known.message().secret.clone(), ..told }).ok()?;
+                Some(Some(Arc::new(table)))
+            });
+        }
+    }
+
+    /// Replaces the table with what `choose` returns, if it returns anything. Cells keep their forwarders.
+    fn change(&self, choose: impl FnOnce(Option<&CellTable>) -> Option<Option<Arc<CellTable>>>) {
+        let (own_id, own) = &self.shared.own;
+        self.shared.others.send_if_modified(|others| {
+            let Some(table) = choose(self.routes().as_ref().map(|routes| &*routes.table)) else { return false };
+            let forwarder = |cell: &Cell| match others.iter().find(|(other, _)| other.cluster_id == cell.cluster_id) {
+                Some((_, known)) => known.clone(),
+                None if cell.cluster_id == *own_id => own.clone(),
+                None => Forwarder::with(own.shared.message_bytes_max, own.shared.tls.clone(), false),
+            };
+            let cells = table.iter().flat_map(|table| table.cells());
+            let forwarders: Vec<_> = cells.clone().map(forwarder).collect();
+            *others = cells.cloned().zip(forwarders.clone()).filter(|(cell, _)| cell.cluster_id != *own_id).collect();
+            tracing::info!(cells = forwarders.len(), "routing by the table of cells");
+            self.shared.routes.store(table.map(|table| {
+                let (own, tickets) = (table.slot_of(*own_id), Tickets::new(&table));
+                Arc::new(Routes { cells: self.clone(), table, forwarders, own, tickets })
+            }));
+            true
+        });
+    }
+}
+
+impl Gateway {
+    /// Returns the routes, if this node's cell is one of several.
+    pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
+        let snapshot = self.fanout().snapshot();
+        let (table, cells) = (snapshot.cells.as_ref()?, self.cells().get()?.upgrade()?);
+        if cells.shared.followed.load().as_ref().is_none_or(|followed| !Arc::ptr_eq(followed, table)) {
+            cells.follow(Some(table.clone()));
+        }
+        // Another thread may be following this table right now.
+        cells.routes().or_else(|| {
+            cells.follow(Some(table.clone()));
+            cells.routes()
+        })
+    }
+}
+
+impl Routes {
+    /// Whether any cell has a replica that answers.
+    pub(super) fn has_replica(&self) -> bool {
+        self.forwarders.iter().any(Forwarder::has_replica)
+    }
+
+    fn name(&self, slot: Slot) -> &str {
+        &self.table.cells()[slot.0].name
+    }
+}

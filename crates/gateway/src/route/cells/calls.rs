@@ -1,0 +1,360 @@
+//! Where each method goes in a cluster of several cells.
+//!
+//! | methods | go to |
+//! |---|---|
+//! | ranges, txns, puts, deletes, watches | the cells that hold their keys; a write may touch only one |
+//! | leases, compactions, users and roles | the home; then the other cells in reach hear what has changed |
+//! | alarms, snapshots | all cells |
+//! | members, status and the rest | this node's own cell |
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use futures_util::stream;
+use http::{Request, Response, request::Parts};
+use prost::Message;
+use tailwater_api::cells::{ConsultRequest, SteerRequest, SteerResponse, steer_request::Change};
+use tailwater_api::{errors, etcdserverpb as pb, grpc};
+use tailwater_model::{KeyRange, Slot, Slots};
+
+use super::client::RETRY_PAUSE;
+use super::list::{RANGE, RANGE_STREAM};
+use super::reply::{reply, streaming};
+use super::{CONSULT, Client, Routes, txn};
+use crate::auth::Credentials;
+use crate::caller::Answers;
+use crate::methods::{self, Kind, Method};
+use crate::route::{WATCH, call_headers, framed, headers, wanted, watch};
+use crate::rpc::{decode, not_post, refusal};
+use crate::status::{Code, Fault};
+use crate::{Gateway, checks, snapshot};
+
+pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+/// How often a call is routed again while the table changes.
+const ATTEMPTS_MAX: usize = 40;
+
+/// A call whose request has arrived.
+struct Call<'a> {
+    routes: &'a Arc<Routes>,
+    method: &'a Method,
+    head: &'a Parts,
+    message: &'a Bytes,
+}
+
+/// A response of which only the header is decoded.
+#[derive(Clone, PartialEq, Message)]
+struct Headed {
+    #[prost(message, optional, tag = "1")]
+    header: Option<pb::ResponseHeader>,
+}
+
+impl Routes {
+    /// Serves one gRPC call.
+    pub(crate) async fn call(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        if head.method != http::Method::POST {
+            return not_post(&head);
+        }
+        match methods::find(head.uri.path()) {
+            Ok(method) => self.route(&method, &head, body).await.unwrap_or_else(|fault| refusal(&fault)),
+            Err(text) => refusal(&Fault::Other(Code::Unimplemented, text)),
+        }
+    }
+
+    pub(in crate::route) async fn route(
+        self: Arc<Self>,
+        method: &Method,
+        head: &Parts,
+        body: Body,
+    ) -> Result<Response<Body>, Fault> {
+        let shared = &self.cells.shared;
+        if !shared.has_heard.load(Ordering::Relaxed) {
+            Box::pin(self.client(head)?.refresh()).await;
+        }
+        if method.kind == Kind::BidiStream {
+            return Box::pin(self.stream(method, head, body)).await;
+        }
+        let message = grpc::collect_unary(body, shared.own.1.shared.message_bytes_max).await?;
+        let (mut routes, mut attempts) = (self, 1);
+        loop {
+            let answer = Call { routes: &routes, method, head, message: &message }.answer().await;
+            if !is_misrouted(&answer) || attempts == ATTEMPTS_MAX {
+                return answer;
+            }
+            attempts += 1;
+            tokio::time::sleep(RETRY_PAUSE).await;
+            Box::pin(routes.client(head)?.refresh()).await;
+            routes = routes.cells.routes().unwrap_or(routes);
+        }
+    }
+
+    async fn stream(self: &Arc<Self>, method: &Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
+        let client = self.client(head)?;
+        if method.path == WATCH {
+            let headers = call_headers(&client.headers());
+            return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, body));
+        }
+        if let Some(gateway) = self.here(Slot::HOME) {
+            return Ok(gateway.call_here(head, body).await);
+        }
+        let answer = client.forwarder(Slot::HOME).await.forward(method, &client.headers(), body).await;
+        answer.map(|response| client.noted(response)).map_err(|fault| client.naming(Slot::HOME, fault))
+    }
+
+    fn client(self: &Arc<Self>, head: &Parts) -> Result<Client, Fault> {
+        headers::check_size(&head.headers)?;
+        Ok(Client::new(self.clone(), &head.headers, Credentials::of(head).common_name()))
+    }
+
+    /// Returns this node's replica if it holds all keys of a cell.
+    fn here(&self, slot: Slot) -> Option<&Gateway> {
+        self.cells.shared.here.as_ref().filter(|gateway| self.own == Some(slot) && gateway.forwarder().is_none())
+    }
+}
+
+impl Call<'_> {
+    async fn answer(&self) -> Result<Response<Body>, Fault> {
+        let table = &self.routes.table;
+        match self.method.path {
+            "/etcdserverpb.KV/Put" => self.send(table.owner(&self.request::<pb::PutRequest>()?.key)).await,
+            TXN => self.txn(self.request()?).await,
+            RANGE | RANGE_STREAM => self.range(self.request()?).await,
+            "/etcdserverpb.KV/DeleteRange" => {
+                let request: pb::DeleteRangeRequest = self.request()?;
+                checks::delete_range(&request)?;
+                self.send(self.sole(table.owners(&request.key, &request.range_end))?).await
+            }
+            _ => Box::pin(self.answer_without_keys()).await,
+        }
+    }
+
+    async fn answer_without_keys(&self) -> Result<Response<Body>, Fault> {
+        match (self.method.service(), self.method.name()) {
+            (_, "Compact") => {
+                self.client()?.admit(self.request::<pb::CompactionRequest>()?.revision).await;
+                self.change_home(false).await
+            }
+            (_, "LeaseRevoke") => self.revoke(self.request::<pb::LeaseRevokeRequest>()?.id).await,
+            (_, "LeaseTimeToLive") => self.time_to_live(self.request()?).await,
+            (_, "LeaseGrant" | "LeaseLeases") => self.send(Slot::HOME).await,
+            // Every cell has the users, so clients can log in while the home is away.
+            (_, "Authenticate" | "AuthStatus") => self.send_to_any(Slot::HOME).await,
+            (_, "UserGet" | "UserList" | "RoleGet" | "RoleList") => self.send(Slot::HOME).await,
+            ("etcdserverpb.Auth", _) => self.change_home(true).await,
+            (_, "Alarm") => self.alarm(self.request()?).await,
+            (_, "Snapshot") => self.snapshot().await,
+            (_, "Steer") => self.steer(self.request()?).await,
+            _ if self.method.path == CONSULT => Err(crate::cell::only_for_nodes()),
+            _ => self.send_to_own().await,
+        }
+    }
+
+    async fn range(&self, request: pb::RangeRequest) -> Result<Response<Body>, Fault> {
+        let is_stream = self.method.path == RANGE_STREAM;
+        if is_stream {
+            checks::range_stream(&request)?
+        } else {
+            checks::range(&request)?
+        }
+        self.admit(request.revision).await?;
+        let owners = self.routes.table.owners(&request.key, &request.range_end);
+        let Some(slot) = owners.sole() else {
+            let client = self.client()?;
+            return match is_stream && (request.sort_target == 0 || request.count_only) {
+                true => Box::pin(client.range_stream(owners, request)).await,
+                false => Box::pin(client.range(owners, &request, is_stream)).await,
+            };
+        };
+        // kube-apiserver takes the revision of a consistent list from a Get of the resource's prefix. So that revision
+        // must cover every cell with keys below it.
+        if request.range_end.is_empty() && !request.serializable && request.revision <= 0 {
+            let prefix = request.key.strip_suffix(b"/").unwrap_or(&request.key);
+            let below = self.routes.table.owners(&[prefix, b"/"].concat(), &[prefix, b"0"].concat()).without(slot);
+            if below != Slots::default() {
+                let barrier = ConsultRequest { linearizable: true, ..ConsultRequest::default() };
+                Box::pin(self.client()?.gather(below, &barrier)).await?;
+            }
+        }
+        self.send(slot).await
+    }
+
+    async fn txn(&self, request: pb::TxnRequest) -> Result<Response<Body>, Fault> {
+        self.admit(crate::txn::named_revision(&request)).await?;
+        let owners = self.routes.table.owners_of_txn(&request);
+        if owners == Slots::default() {
+            return self.send(self.routes.own.unwrap_or_default()).await;
+        }
+        if owners.sole().is_none() && !txn::writes(&request) {
+            return Box::pin(self.client()?.read_txn(owners, &request)).await;
+        }
+        self.send(self.sole(owners)?).await
+    }
+
+    /// Returns the one cell that a write touches.
+    fn sole(&self, owners: Slots) -> Result<Slot, Fault> {
+        owners.sole().ok_or_else(|| {
+            let names: Vec<_> = owners.iter().take(2).map(|slot| self.routes.name(slot)).collect();
+            let text =
+                format!("tailwater: a write may touch only one cell, and this one touches {}", names.join(" and "));
+            Fault::Other(Code::FailedPrecondition, text)
+        })
+    }
+
+    /// Sends a change to the home, and has the other cells hear of it. A cell that is out of reach hears when it is
+    /// back. If `needs_all`, the client is told so: it may believe that it has just locked someone out.
+    async fn change_home(&self, needs_all: bool) -> Result<Response<Body>, Fault> {
+        let mut answer: Headed = Answers::of(self.send(Slot::HOME).await?)?.only().await?;
+        let (node, request) = (self.client()?.node(), ConsultRequest { hear: true, ..ConsultRequest::default() });
+        let heard = node.consult_in_reach(self.others(), &request).await;
+        if let Some((slot, _)) = heard.iter().find(|(_, heard)| needs_all && heard.is_err()) {
+            let name = self.routes.name(*slot);
+            let text =
+                format!("tailwater: the change is made, but the cell {name} keeps the old rules until it answers");
+            return Err(Fault::Other(Code::Unavailable, text));
+        }
+        answer.header.iter_mut().for_each(|header| header.revision = node.seen().get().0);
+        Ok(reply(&answer))
+    }
+
+    async fn revoke(&self, id: i64) -> Result<Response<Body>, Fault> {
+        if self.routes.cells.shared.has_auth.load(Ordering::Relaxed) {
+            let request = ConsultRequest { revoke: Some(id), ..ConsultRequest::default() };
+            self.client()?.gather(self.others(), &request).await?;
+        }
+        self.change_home(false).await
+    }
+
+    async fn time_to_live(&self, request: pb::LeaseTimeToLiveRequest) -> Result<Response<Body>, Fault> {
+        if !request.keys {
+            return self.send(Slot::HOME).await;
+        }
+        let client = self.client()?;
+        let ask = |slot| client.unary::<pb::LeaseTimeToLiveResponse>(slot, self.method.path, &request, &[]);
+        let mut lease = ask(Slot::HOME).await?;
+        if lease.granted_ttl > 0 {
+            lease
+                .keys
+                .extend(try_join_all(self.others().iter().map(ask)).await?.into_iter().flat_map(|copy| copy.keys));
+            lease.keys.sort();
+        }
+        Ok(reply(&lease))
+    }
+
+    /// Each cell has its own alarms. A client sees and changes those of all cells in reach.
+    async fn alarm(&self, request: pb::AlarmRequest) -> Result<Response<Body>, Fault> {
+        let client = self.client()?;
+        let ask = |slot| client.unary::<pb::AlarmResponse>(slot, self.method.path, &request, &[]);
+        let mut all: Option<Result<pb::AlarmResponse, Fault>> = None;
+        for (_, answer) in client.in_reach(self.routes.table.all(), ask).await {
+            match (&mut all, answer) {
+                (_, Err(fault)) if fault.status().0 != Code::Unavailable => return Err(fault),
+                (Some(Ok(all)), Ok(answer)) => {
+                    let further: Vec<_> =
+                        answer.alarms.into_iter().filter(|alarm| !all.alarms.contains(alarm)).collect();
+                    all.alarms.extend(further);
+                }
+                (Some(Ok(_)), Err(_)) => {}
+                (_, answer) => all = Some(answer),
+            }
+        }
+        Ok(reply(&all.expect("a table has a cell")?))
+    }
+
+    async fn snapshot(&self) -> Result<Response<Body>, Fault> {
+        let (client, all) = (self.client()?, self.routes.table.all());
+        let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
+        client.gather(all, &ConsultRequest { floor: revision.0, ..Default::default() }).await?;
+        let calls = try_join_all(all.iter().map(|slot| client.send(slot, SNAPSHOT, self.message, &[]))).await?;
+        let parts = calls.into_iter().map(Answers::of).collect::<Result<_, _>>()?;
+        let mut pieces = snapshot::merge(self.routes.table.clone(), parts)?;
+        let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx));
+        Ok(streaming(stream::StreamExt::map(pieces, |piece| piece.map(|piece| crate::body::framed(&piece)))))
+    }
+
+    async fn steer(&self, request: SteerRequest) -> Result<Response<Body>, Fault> {
+        match request.change {
+            Some(Change::Join(_)) => self.send_to_own().await,
+            Some(Change::Init(_) | Change::Add(_)) => {
+                self.client()?.refresh().await;
+                self.send(Slot::HOME).await
+            }
+            None => {
+                let mut shown: SteerResponse = Answers::of(self.send_to_any(Slot::HOME).await?)?.only().await?;
+                let told = self.client()?.node().consult_in_reach(self.routes.table.all(), &Default::default()).await;
+                shown.table = Some(self.routes.table.without_secret());
+                shown.cells = told.into_iter().map(|(_, told)| told.unwrap_or_default()).collect();
+                Ok(reply(&shown))
+            }
+        }
+    }
+
+    /// Passes the call on to one cell as it is.
+    async fn send(&self, slot: Slot) -> Result<Response<Body>, Fault> {
+        match self.routes.here(slot) {
+            Some(gateway) => Ok(gateway.call_here(self.head, Body::from(framed(self.message))).await),
+            None => Box::pin(self.forward(slot)).await,
+        }
+    }
+
+    async fn forward(&self, slot: Slot) -> Result<Response<Body>, Fault> {
+        let ranges: Vec<KeyRange> = wanted::ranges(self.method, self.message)?.ranges;
+        self.client()?.send(slot, self.method.path, self.message, &ranges).await
+    }
+
+    /// Passes the call on to `first`, or to any other cell while that one is away.
+    async fn send_to_any(&self, first: Slot) -> Result<Response<Body>, Fault> {
+        let mut answer = self.send(first).await;
+        for slot in self.routes.table.all().without(first).iter() {
+            if status(&answer).is_some_and(|(code, _)| code == Code::Unavailable) {
+                answer = self.send(slot).await;
+            }
+        }
+        answer
+    }
+
+    async fn send_to_own(&self) -> Result<Response<Body>, Fault> {
+        let (shared, body) = (&self.routes.cells.shared, Body::from(framed(self.message)));
+        if let Some(gateway) = &shared.here {
+            return Ok(gateway.call_here(self.head, body).await);
+        }
+        let client = self.client()?;
+        Ok(client.noted(shared.own.1.forward(self.method, &client.headers(), body).await?))
+    }
+
+    async fn admit(&self, named: i64) -> Result<(), Fault> {
+        if named > self.routes.cells.shared.seen.get().0 {
+            Box::pin(self.client()?.admit(named)).await;
+        }
+        Ok(())
+    }
+
+    fn others(&self) -> Slots {
+        self.routes.table.all().without(Slot::HOME)
+    }
+
+    fn client(&self) -> Result<Client, Fault> {
+        self.routes.client(self.head)
+    }
+
+    fn request<M: Message + Default>(&self) -> Result<M, Fault> {
+        decode(self.message.clone())
+    }
+}
+
+/// Returns the error of a call that has failed before its first message.
+fn status(answer: &Result<Response<Body>, Fault>) -> Option<(Code, &str)> {
+    let headers = match answer {
+        Ok(response) => response.headers(),
+        Err(fault) => return Some(fault.status()),
+    };
+    let text = |name: &str| headers.get(name)?.to_str().ok();
+    Some((Code::from_number(text("grpc-status")?.parse().ok()?), text("grpc-message")?))
+}
+
+fn is_misrouted(answer: &Result<Response<Body>, Fault>) -> bool {
+    status(answer).is_some_and(|(_, text)| text == errors::OTHER_CELL)
+}

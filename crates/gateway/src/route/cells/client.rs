@@ -1,0 +1,176 @@
+//! Calls to single cells on a client's behalf, and the questions by which a node learns how far the cells are.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::FuturesUnordered;
+use http::{HeaderMap, HeaderValue, Response, header};
+use prost::Message;
+use tailwater_api::cells::{ConsultRequest, ConsultResponse};
+use tailwater_model::{CellTable, KeyRange, Revision, Slot, Slots};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Routes;
+use crate::caller::Answers;
+use crate::cell::{Seen, ticket};
+use crate::route::{Forwarder, READS, no_replica};
+use crate::status::{Code, Fault};
+
+pub(in crate::route) const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
+/// A cell that takes longer than this to answer is out of reach. Calls that can do without it go on.
+const IN_REACH: Duration = Duration::from_secs(2);
+/// Delay before a call that had no effect is tried again.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A client's headers, and the routes for its call.
+#[derive(Clone)]
+pub(in crate::route) struct Client {
+    pub(super) routes: Arc<Routes>,
+    headers: HeaderMap,
+}
+
+impl Client {
+    /// `common_name` is the user that the client's certificate names.
+    pub(super) fn new(routes: Arc<Routes>, headers: &HeaderMap, common_name: Option<&str>) -> Self {
+        let mut headers = headers.clone();
+        headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("application/grpc"));
+        ticket::name_client(&mut headers, common_name);
+        Self { routes, headers }
+    }
+
+    /// Returns a client without credentials or deadline, for the node's own questions.
+    pub(super) fn node(&self) -> Self {
+        Self::new(self.routes.clone(), &HeaderMap::new(), None)
+    }
+
+    pub(in crate::route) fn table(&self) -> &CellTable {
+        &self.routes.table
+    }
+
+    pub(in crate::route) fn seen(&self) -> &Seen {
+        &self.routes.cells.shared.seen
+    }
+
+    /// Returns the headers for a call to a cell, with the current floor.
+    pub(in crate::route) fn headers(&self) -> HeaderMap {
+        let mut headers = self.headers.clone();
+        headers.insert(ticket::TICKET, self.routes.tickets.make(self.seen().get()));
+        headers
+    }
+
+    /// Returns the way to a cell. Waits a little for the replicas of a cell that this node has only just heard of.
+    pub(in crate::route) async fn forwarder(&self, slot: Slot) -> &Forwarder {
+        let forwarder = &self.routes.forwarders[slot.0];
+        let is_new = || !forwarder.shared.is_updated.load(Ordering::Relaxed) && forwarder.shared.here.get().is_none();
+        if is_new() {
+            let deadline = Instant::now() + IN_REACH;
+            while is_new() && Instant::now() < deadline {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+        forwarder
+    }
+
+    /// Sends one message to a replica of a cell that holds `ranges`.
+    pub(super) async fn send(
+        &self,
+        slot: Slot,
+        path: &'static str,
+        message: &Bytes,
+        ranges: &[KeyRange],
+    ) -> Result<Response<Body>, Fault> {
+        let (forwarder, is_read) = (self.forwarder(slot).await, !ranges.is_empty() || READS.contains(&path));
+        let answer = forwarder.forward_message(path, &self.headers(), message, ranges, is_read).await;
+        answer.map(|response| self.noted(response)).map_err(|fault| self.naming(slot, fault))
+    }
+
+    /// Like [`Client::send`], and decodes the response.
+    pub(super) async fn unary<A: Message + Default>(
+        &self,
+        slot: Slot,
+        path: &'static str,
+        request: &impl Message,
+        ranges: &[KeyRange],
+    ) -> Result<A, Fault> {
+        Answers::of(self.send(slot, path, &request.encode_to_vec().into(), ranges).await?)?.only().await
+    }
+
+    /// Notes the revision that a cell has told in its response.
+    pub(super) fn noted(&self, mut response: Response<Body>) -> Response<Body> {
+        self.seen().raise(ticket::take_told(response.headers_mut()));
+        response
+    }
+
+    /// Says which cell is away, if that is what `fault` means.
+    pub(in crate::route) fn naming(&self, slot: Slot, fault: Fault) -> Fault {
+        if fault == no_replica() { self.away(slot) } else { fault }
+    }
+
+    fn away(&self, slot: Slot) -> Fault {
+        Fault::Other(Code::Unavailable, format!("tailwater: the cell {} doesn't answer", self.routes.name(slot)))
+    }
+
+    /// Runs `ask` for each of `slots` at once, and gives up on the cells that are out of reach.
+    pub(super) async fn in_reach<A, F: Future<Output = Result<A, Fault>>>(
+        &self,
+        slots: Slots,
+        ask: impl Fn(Slot) -> F,
+    ) -> Vec<(Slot, Result<A, Fault>)> {
+        let asked = slots.iter().map(|slot| {
+            let answer = timeout(IN_REACH, ask(slot));
+            async move { (slot, answer.await.unwrap_or_else(|_| Err(self.away(slot)))) }
+        });
+        join_all(asked).await
+    }
+
+    pub(super) async fn consult(&self, slot: Slot, request: &ConsultRequest) -> Result<ConsultResponse, Fault> {
+        let mut told: ConsultResponse = self.unary(slot, CONSULT, request, &[]).await?;
+        let cells = &self.routes.cells;
+        cells.shared.has_auth.store(told.has_auth, Ordering::Relaxed);
+        told.table.take().into_iter().for_each(|table| cells.learn(table));
+        Ok(told)
+    }
+
+    pub(super) async fn consult_in_reach(
+        &self,
+        slots: Slots,
+        request: &ConsultRequest,
+    ) -> Vec<(Slot, Result<ConsultResponse, Fault>)> {
+        self.in_reach(slots, |slot| self.consult(slot, request)).await
+    }
+
+    /// Consults all of `slots`. Returns the revision to read them at, and the highest compacted revision.
+    pub(in crate::route) async fn gather(
+        &self,
+        slots: Slots,
+        request: &ConsultRequest,
+    ) -> Result<(Revision, Revision), Fault> {
+        let floor = self.seen().get().0;
+        let told = try_join_all(slots.iter().map(|slot| self.consult(slot, request))).await?;
+        let revision = told.iter().map(|told| told.revision).fold(floor, i64::max);
+        Ok((Revision(revision), Revision(told.iter().map(|told| told.compacted).fold(0, i64::max))))
+    }
+
+    /// Finds out whether any cell in reach has got to a revision that a client names. If so, it becomes the floor.
+    pub(in crate::route) async fn admit(&self, named: i64) {
+        let is_future = || self.seen().get().0 < named;
+        if is_future() {
+            let (node, request) = (self.node(), ConsultRequest { linearizable: true, ..ConsultRequest::default() });
+            let slots = self.table().all().iter();
+            let mut told: FuturesUnordered<_> =
+                slots.map(|slot| timeout(IN_REACH, node.consult(slot, &request))).collect();
+            while is_future() && told.next().await.is_some() {}
+        }
+    }
+
+    /// Asks all cells in reach for their revisions and their table.
+    pub(super) async fn refresh(&self) {
+        self.node().consult_in_reach(self.table().all(), &ConsultRequest::default()).await;
+        self.routes.cells.shared.has_heard.store(true, Ordering::Relaxed);
+    }
+}

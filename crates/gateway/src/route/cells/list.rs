@@ -1,0 +1,230 @@
+//! Ranges over several cells. All parts are read at one revision, which each cell closes first. Keys and values stay
+//! encoded, unless the client asks for another order than by key.
+
+use std::collections::VecDeque;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::stream;
+use http::Response;
+use prost::Message;
+use tailwater_api::cells::ConsultRequest;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::mvccpb::KeyValue;
+use tailwater_fanout::SortBy;
+use tailwater_model::{KeyRange, Revision, Slot, Slots};
+
+use super::Client;
+use super::reply::{Held, streaming};
+use crate::body::framed;
+use crate::caller::Answers;
+use crate::range::Plan;
+use crate::status::{Code, Fault};
+
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+/// Maximum attempts of a read of the newest state. It starts again if a compaction passes the revision being read.
+const ATTEMPTS_MAX: usize = 8;
+
+/// A `RangeResponse` whose keys are left encoded.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct List {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<pb::ResponseHeader>,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    kvs: Vec<Bytes>,
+    #[prost(bool, tag = "3")]
+    more: bool,
+    #[prost(int64, tag = "4")]
+    count: i64,
+}
+
+/// A `RangeStreamResponse`.
+#[derive(Clone, PartialEq, Message)]
+struct Chunk {
+    #[prost(message, optional, tag = "1")]
+    list: Option<List>,
+}
+
+impl List {
+    pub(super) fn decoded(&self) -> Result<Vec<KeyValue>, Fault> {
+        let decoded: Result<_, _> = self.kvs.iter().cloned().map(KeyValue::decode).collect();
+        decoded.map_err(|error| Fault::Other(Code::Internal, error.to_string()))
+    }
+
+    /// Sorts as one cell does: ties stay in key order, and a descending order is the reverse.
+    fn sort(&mut self, by: SortBy, is_descending: bool, keys_only: bool) -> Result<(), Fault> {
+        let mut kvs = self.decoded()?;
+        kvs.sort_by(|one, other| {
+            let by_field = match by {
+                SortBy::Key => std::cmp::Ordering::Equal,
+                SortBy::Version => one.version.cmp(&other.version),
+                SortBy::Create => one.create_revision.cmp(&other.create_revision),
+                SortBy::Mod => one.mod_revision.cmp(&other.mod_revision),
+                SortBy::Value => one.value.cmp(&other.value),
+            };
+            by_field.then_with(|| one.key.cmp(&other.key))
+        });
+        if is_descending {
+            kvs.reverse();
+        }
+        let shown = |kv: KeyValue| if keys_only { KeyValue { value: Bytes::new(), ..kv } } else { kv };
+        self.kvs = kvs.into_iter().map(|kv| shown(kv).encode_to_vec().into()).collect();
+        Ok(())
+    }
+}
+
+impl Client {
+    /// Consults `owners`, and runs `read` with the revision to read at and the compacted revision.
+    pub(super) async fn read_at<A, F: Future<Output = Result<A, Fault>>>(
+        &self,
+        owners: Slots,
+        request: &ConsultRequest,
+        read: impl Fn(Revision, Revision) -> F,
+    ) -> Result<A, Fault> {
+        let (mut revision, mut compacted) = self.gather(owners, request).await?;
+        for _ in 1..ATTEMPTS_MAX {
+            let fault = match read(revision, compacted).await {
+                Err(fault) if fault.status() == Fault::Compacted.status() => fault,
+                answer => return answer,
+            };
+            let read_at = revision;
+            (revision, compacted) = self.gather(owners, request).await?;
+            if compacted <= read_at {
+                return Err(fault);
+            }
+        }
+        read(revision, compacted).await
+    }
+
+    /// `KV.Range` over the cells `owners`. With `is_stream`, the response is the one message of a `KV.RangeStream`.
+    pub(super) async fn range(
+        &self,
+        owners: Slots,
+        request: &pb::RangeRequest,
+        is_stream: bool,
+    ) -> Result<Response<Body>, Fault> {
+        let read = |revision, _| async move {
+            let mut held = Held::new(&self.routes.cells);
+            let list = self.list(request, revision, &mut held).await?;
+            if is_stream { held.reply(&Chunk { list: Some(list) }) } else { held.reply(&list) }
+        };
+        self.read_at(owners, &barrier(request), read).await
+    }
+
+    /// Reads a range at the revision that it names, or else at `revision`. The header says `revision`.
+    pub(super) async fn list(
+        &self,
+        request: &pb::RangeRequest,
+        revision: Revision,
+        held: &mut Held,
+    ) -> Result<List, Fault> {
+        let Plan { limit, sort, sort_after } = Plan::of(request);
+        let order = sort.or(sort_after.map(|by| (by, false)));
+        let keys_only = request.keys_only && !matches!(order, Some((SortBy::Value, _)));
+        let mut part = pb::RangeRequest { keys_only, ..at(request, revision) };
+        // With a target but no order, etcd sorts only the lowest keys, and takes one more than the limit.
+        let wanted = if sort_after.is_some() { limit.saturating_add(1) } else { limit };
+        if sort_after.is_some() {
+            part.sort_target = pb::range_request::SortTarget::Key as i32;
+        }
+        let mut all = List::default();
+        for (slot, range) in self.parts(request) {
+            let taken = if sort.is_some() { 0 } else { all.kvs.len() };
+            let list: List = self.unary(slot, RANGE, &within(&part, &range, wanted, taken), &[range]).await?;
+            held.grow(list.kvs.iter().map(Bytes::len).sum())?;
+            all.kvs.extend(list.kvs);
+            (all.header, all.more, all.count) = (list.header, all.more || list.more, all.count + list.count);
+        }
+        if sort_after.is_some() {
+            all.kvs.truncate(wanted);
+        }
+        if let Some((by, is_descending)) = order {
+            all.sort(by, is_descending, request.keys_only)?;
+        }
+        if limit > 0 && all.kvs.len() > limit {
+            all.kvs.truncate(limit);
+            all.more = true;
+        }
+        all.header.iter_mut().for_each(|header| header.revision = revision.0);
+        Ok(all)
+    }
+
+    /// `KV.RangeStream` over the cells `owners`, in key order. One part is read at a time, as fast as the client reads.
+    pub(super) async fn range_stream(&self, owners: Slots, request: pb::RangeRequest) -> Result<Response<Body>, Fault> {
+        let (revision, _) = self.gather(owners, &barrier(&request)).await?;
+        let (parts, request) = (self.parts(&request).into(), at(&request, revision));
+        let call =
+            StreamCall { client: self.clone(), request, revision, parts, answers: None, sent: 0, end: List::default() };
+        let messages = stream::try_unfold(call, |mut call| async { Ok(call.next().await?.map(|next| (next, call))) });
+        Ok(streaming(messages))
+    }
+
+    fn parts(&self, request: &pb::RangeRequest) -> Vec<(Slot, KeyRange)> {
+        self.table().split(&KeyRange::from_etcd(request.key.clone(), request.range_end.clone()))
+    }
+}
+
+/// A `KV.RangeStream` in progress.
+struct StreamCall {
+    client: Client,
+    request: pb::RangeRequest,
+    revision: Revision,
+    /// The parts that haven't begun.
+    parts: VecDeque<(Slot, KeyRange)>,
+    answers: Option<Answers>,
+    /// The number of keys so far.
+    sent: usize,
+    /// What only the last message says.
+    end: List,
+}
+
+impl StreamCall {
+    async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
+        let limit = usize::try_from(self.request.limit).unwrap_or(0);
+        loop {
+            let Some(answers) = &mut self.answers else {
+                let Some((slot, range)) = self.parts.pop_front() else { return Ok(None) };
+                let part = within(&self.request, &range, limit, self.sent).encode_to_vec().into();
+                self.answers = Some(Answers::of(self.client.send(slot, RANGE_STREAM, &part, &[range]).await?)?);
+                continue;
+            };
+            let Some(Chunk { list }) = answers.decoded().await? else {
+                self.answers = None;
+                continue;
+            };
+            let List { header, mut kvs, more, count } = list.unwrap_or_default();
+            let room = if limit == 0 { usize::MAX } else { limit - self.sent };
+            self.end.more |= more || kvs.len() > room;
+            self.end.count += count;
+            kvs.truncate(room);
+            self.sent += kvs.len();
+            let list = match header.filter(|_| self.parts.is_empty()) {
+                Some(header) => {
+                    List { header: Some(pb::ResponseHeader { revision: self.revision.0, ..header }), kvs, ..self.end }
+                }
+                None if kvs.is_empty() => continue,
+                None => List { kvs, ..List::default() },
+            };
+            return Ok(Some(framed(&Chunk { list: Some(list) })));
+        }
+    }
+}
+
+fn barrier(request: &pb::RangeRequest) -> ConsultRequest {
+    ConsultRequest { linearizable: !request.serializable, ..ConsultRequest::default() }
+}
+
+/// Fixes a request's revision. The cells were consulted before, so they need no further barrier.
+fn at(request: &pb::RangeRequest, revision: Revision) -> pb::RangeRequest {
+    let revision = if request.revision > 0 { request.revision } else { revision.0 };
+    pb::RangeRequest { revision, serializable: true, ..request.clone() }
+}
+
+/// Narrows a request to one part, of a list that has `taken` keys and may have `limit`. A full list still asks for one
+/// key, to learn whether there are more.
+fn within(request: &pb::RangeRequest, part: &KeyRange, limit: usize, taken: usize) -> pb::RangeRequest {
+    let (key, range_end) = part.to_etcd();
+    let left = if limit == 0 { 0 } else { limit.saturating_sub(taken).max(1) };
+    pb::RangeRequest { key, range_end, limit: i64::try_from(left).unwrap_or(i64::MAX), ..request.clone() }
+}

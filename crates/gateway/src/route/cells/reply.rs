@@ -1,0 +1,86 @@
+//! Responses that a node builds from the answers of several cells.
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use http::Response;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use tailwater_api::grpc;
+
+use super::Cells;
+use crate::body::{check_len, framed};
+use crate::rpc::mark_as_grpc;
+use crate::status::{Code, Fault};
+
+/// Lists over several cells may hold this many bytes together. A sole list and a small one are never refused.
+const LIST_BYTES_MAX: usize = 256 << 20;
+const SMALL_LIST_BYTES: usize = 64 << 10;
+
+/// The memory of one response's lists. Released on drop.
+pub(super) struct Held {
+    cells: Cells,
+    bytes: usize,
+    encoded: Bytes,
+}
+
+impl Held {
+    pub(super) fn new(cells: &Cells) -> Self {
+        Self { cells: cells.clone(), bytes: 0, encoded: Bytes::new() }
+    }
+
+    /// # Errors
+    /// Fails if other responses hold too much.
+    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Fault> {
+        let all = self.cells.shared.list_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        self.bytes += bytes;
+        if all > LIST_BYTES_MAX && all > self.bytes && self.bytes > SMALL_LIST_BYTES {
+            return Err(Fault::Other(Code::ResourceExhausted, Fault::TooManyRequests.status().1.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Builds the response, which holds the memory until it has been sent.
+    pub(super) fn reply(mut self, message: &impl Message) -> Result<Response<Body>, Fault> {
+        check_len(message.encoded_len())?;
+        self.encoded = framed(message);
+        Ok(streaming(stream::iter([Ok(Bytes::from_owner(self))])))
+    }
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.encoded
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.cells.shared.list_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Builds a response of one small message.
+pub(super) fn reply(message: &impl Message) -> Response<Body> {
+    streaming(stream::iter([Ok(framed(message))]))
+}
+
+/// Builds a response from framed messages. The first error ends it.
+pub(super) fn streaming(messages: impl Stream<Item = Result<Bytes, Fault>> + Send + 'static) -> Response<Body> {
+    let frames = stream::unfold(Some(messages.boxed()), |messages| async {
+        let mut messages = messages?;
+        let (frame, messages) = match messages.next().await {
+            Some(Ok(message)) => (Frame::data(message), Some(messages)),
+            Some(Err(fault)) => (Frame::trailers(grpc::trailers(fault.status().0 as i32, fault.status().1)), None),
+            None => (Frame::trailers(grpc::trailers(0, "")), None),
+        };
+        Some((Ok::<_, Infallible>(frame), messages))
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames.fuse())));
+    mark_as_grpc(response.headers_mut());
+    response
+}

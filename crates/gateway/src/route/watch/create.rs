@@ -1,0 +1,170 @@
+//! Finds the upstream for a new watcher, and gives the watcher its ID.
+
+use std::task::Context;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_model::Slot;
+
+use super::{Done, End, Lane, Link, Merge, Pending, Turn, Upstream, WatchBody, range_of};
+use crate::body::framed;
+use crate::route::response::ResponseHead;
+use crate::status::Code;
+use crate::watch::decode_create;
+
+/// Maximum number of watchers over several cells on one stream. Each has a stream of its own to each of its cells.
+const MERGED_MAX: usize = 4096;
+
+impl WatchBody {
+    pub(super) fn create(&mut self, create: pb::WatchCreateRequest, cx: &Context<'_>) -> Turn {
+        let later = |create| Turn::Later(RequestUnion::CreateRequest(create));
+        if create.watch_id != 0 && !self.pending.is_empty() {
+            // We only know whether the ID is free once the pending creates have completed.
+            return later(create);
+        }
+        let taken = self.watches.get(&create.watch_id).copied().filter(|_| create.watch_id != 0);
+        if taken.is_some() && self.cells.is_some() {
+            let reason = decode_create(create.clone()).refusal(None, true).unwrap_or_default();
+            return self.refuse(create, reason);
+        }
+        if self.must_admit(&create) {
+            return later(create);
+        }
+        let at = match taken.map_or_else(|| self.upstream_for(&create), |(at, _)| Ok(Some(at))) {
+            Ok(Some(at)) if self.pending.is_empty() || self.pending_at == at => at,
+            Ok(_) => return later(create),
+            Err(reason) => return self.refuse(create, reason),
+        };
+        if let Lane::Replica(_, link) = &self.upstreams[at].lane
+            && link.may_lag()
+        {
+            let reached = link.reach(self.headers.clone());
+            self.step = Some(Box::pin(async move { Ok(Done::Reached(at, reached.await?)) }));
+            return later(create);
+        }
+        if !self.upstreams[at].has_room(cx) {
+            return later(create);
+        }
+        // Send a duplicate ID as it is, so that the replica rejects it with its own error message.
+        let used = taken.map_or(self.id_to_use, |(_, used)| used);
+        self.id_to_use += i64::from(taken.is_none());
+        self.pending.push_back(Pending { wanted: create.watch_id, used: taken.is_none().then_some(used) });
+        (self.pending_at, self.is_admitted) = (at, false);
+        let mut create = pb::WatchCreateRequest { watch_id: used, ..create };
+        if let Lane::Replica(_, link) = &self.upstreams[at].lane
+            && !link.replica.covers(&[range_of(&create)])
+        {
+            // The request must be rejected for its duplicate ID, not for a range that the replica doesn't hold.
+            (create.key, create.range_end) = (link.replica.a_key(), Bytes::new());
+        }
+        self.send(at, RequestUnion::CreateRequest(create));
+        Turn::Done
+    }
+
+    /// Starts asking the cells about a start revision that this node hasn't seen. Returns whether it did.
+    fn must_admit(&mut self, create: &pb::WatchCreateRequest) -> bool {
+        let named = create.start_revision.saturating_sub(1);
+        let client = self.cells.as_ref().filter(|client| !self.is_admitted && client.seen().get().0 < named);
+        let Some(client) = client.cloned() else { return false };
+        self.step = Some(Box::pin(async move {
+            client.admit(named).await;
+            Ok(Done::Admitted)
+        }));
+        true
+    }
+
+    /// Returns the index of the upstream for a new watcher, or `None` if the watcher must wait. Starts opening a stream
+    /// if none is suitable.
+    ///
+    /// # Errors
+    /// The reason to refuse the watcher.
+    fn upstream_for(&mut self, create: &pb::WatchCreateRequest) -> Result<Option<usize>, String> {
+        let range = range_of(create);
+        let (key, range_end) = range.to_etcd();
+        let owner =
+            self.cells.as_ref().map_or(Some(Slot::HOME), |client| client.table().owners(&key, &range_end).sole());
+        let Some(slot) = owner else { return self.idle_merge() };
+        let covers = |upstream: &Upstream| match &upstream.lane {
+            Lane::Replica(own, link) => *own == slot && link.replica.covers(std::slice::from_ref(&range)),
+            Lane::Cells(_) => false,
+        };
+        let found = self.upstreams.iter().position(covers);
+        if found.is_none() {
+            let (forwarder, headers, cells) = (self.forwarder.clone(), self.headers.clone(), self.cells.clone());
+            self.step = Some(Box::pin(async move {
+                let link = match cells {
+                    Some(client) => Link::open_to(&client, slot, range).await?,
+                    None => Link::open(&forwarder, &headers, range).await?,
+                };
+                Ok(Done::Opened(Lane::Replica(slot, Box::new(link))))
+            }));
+        }
+        Ok(found)
+    }
+
+    fn idle_merge(&mut self) -> Result<Option<usize>, String> {
+        let Some(client) = self.cells.as_ref().filter(|_| self.pending.is_empty()) else { return Ok(None) };
+        let is_idle = |it: &Upstream| matches!(it.lane, Lane::Cells(_)) && it.ids.is_empty() && it.ended.is_empty();
+        if let Some(at) = self.upstreams.iter().position(is_idle) {
+            return Ok(Some(at));
+        }
+        if self.upstreams.len() >= MERGED_MAX {
+            return Err(format!("tailwater: a stream may have at most {MERGED_MAX} watches over several cells"));
+        }
+        let merge = Merge::new(client.clone(), self.forwarder.shared.message_bytes_max);
+        self.upstreams.push(Upstream::new(Lane::Cells(Box::new(merge))));
+        Ok(Some(self.upstreams.len() - 1))
+    }
+
+    /// Refuses a watcher without asking a replica, once the earlier responses have left.
+    fn refuse(&mut self, create: pb::WatchCreateRequest, cancel_reason: String) -> Turn {
+        if self.unfinished.is_some() || !self.pending.is_empty() || !self.out.is_empty() {
+            return Turn::Later(RequestUnion::CreateRequest(create));
+        }
+        let revision = self.cells.as_ref().map_or(0, |client| client.seen().get().0);
+        let header = self.header.map(|header| pb::ResponseHeader { revision, ..header });
+        let refused = pb::WatchResponse {
+            header,
+            watch_id: -1,
+            created: true,
+            canceled: true,
+            cancel_reason,
+            ..Default::default()
+        };
+        self.out.push_back(framed(&refused));
+        self.is_admitted = false;
+        Turn::Done
+    }
+
+    pub(super) fn created(&mut self, at: usize, head: &ResponseHead, message: &Bytes) -> Result<(), End> {
+        let unexpected = |what: &str| (Code::Internal as i32, format!("tailwater: the replica {what}"));
+        let pending = self.pending.pop_front().filter(|_| self.pending_at == at);
+        let Pending { wanted, used } = pending.ok_or_else(|| unexpected("sent an unexpected watch create response"))?;
+        if self.cells.is_some() {
+            self.header = pb::WatchResponse::decode(message.clone()).ok().and_then(|created| created.header);
+        }
+        if head.is_canceled {
+            self.emit(message, head, head.watch_id);
+            return Ok(());
+        }
+        let used =
+            used.filter(|used| *used == head.watch_id).ok_or_else(|| unexpected("returned an unexpected watch id"))?;
+        let watch_id = if wanted == 0 { self.assign_id() } else { wanted };
+        self.watches.insert(watch_id, (at, used));
+        self.upstreams[at].ids.insert(used, watch_id);
+        // The replica's earlier progress response doesn't cover this watcher.
+        self.upstreams[at].progress = None;
+        self.emit(message, head, watch_id);
+        Ok(())
+    }
+
+    fn assign_id(&mut self) -> i64 {
+        while self.watches.contains_key(&self.id_to_assign) {
+            self.id_to_assign += 1;
+        }
+        self.id_to_assign += 1;
+        self.id_to_assign - 1
+    }
+}

@@ -1,0 +1,233 @@
+//! One watcher whose range lies in several cells. To the client's stream it looks like a replica.
+//!
+//! Each part of the range is a *leg* with a stream of its own. [`Order`] decides when events may leave and which legs
+//! must be asked for progress. A leg is only read while it holds nothing, so a cell that is away stops its watcher
+//! without filling memory, and without holding up any other watcher.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, try_join_all};
+use prost::Message;
+use tailwater_api::cells::ConsultRequest;
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+
+use super::{End, Link, end_of, range_of};
+use crate::route::cells::Client;
+use crate::status::Code;
+
+mod order;
+
+use order::{Audience, Order};
+
+/// A response holds further revisions until it has this many bytes.
+const RESPONSE_BYTES: usize = 1 << 20;
+
+/// A `WatchResponse` whose events are left encoded.
+#[derive(Clone, PartialEq, Message)]
+struct Response {
+    #[prost(message, optional, tag = "1")]
+    header: Option<pb::ResponseHeader>,
+    #[prost(int64, tag = "2")]
+    watch_id: i64,
+    #[prost(bool, tag = "4")]
+    canceled: bool,
+    #[prost(bool, tag = "7")]
+    fragment: bool,
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    events: Vec<Bytes>,
+}
+
+/// The part of an `Event` that orders it.
+#[derive(Clone, PartialEq, Message)]
+struct Placed {
+    #[prost(message, optional, tag = "2")]
+    kv: Option<Modified>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Modified {
+    #[prost(int64, tag = "3")]
+    mod_revision: i64,
+}
+
+pub(super) struct Merge {
+    client: Client,
+    /// The size at which a response is split into fragments, if the watcher allows that.
+    fragment_bytes: usize,
+    /// Resolves to the watcher unless it is refused, and to the create response.
+    opening: Option<BoxFuture<'static, Result<(Option<Watcher>, Bytes), End>>>,
+    watcher: Option<Watcher>,
+    /// Whether the client has asked for progress, and the watcher hasn't been told yet.
+    wants_progress: bool,
+    /// The IDs for responses.
+    header: pb::ResponseHeader,
+    out: VecDeque<Bytes>,
+}
+
+struct Watcher {
+    id: i64,
+    header: pb::ResponseHeader,
+    may_fragment: bool,
+    /// By leg.
+    links: Vec<Link>,
+    order: Order<Bytes>,
+}
+
+impl Merge {
+    pub(super) fn new(client: Client, message_bytes_max: usize) -> Self {
+        let (fragment_bytes, header) = (message_bytes_max.min(RESPONSE_BYTES), pb::ResponseHeader::default());
+        Self {
+            client,
+            fragment_bytes,
+            opening: None,
+            watcher: None,
+            wants_progress: false,
+            header,
+            out: VecDeque::new(),
+        }
+    }
+
+    /// Handles a request. A create request may only come while there is no watcher.
+    pub(super) fn send(&mut self, request: RequestUnion) {
+        match request {
+            RequestUnion::CreateRequest(create) => {
+                // A second cancel request may have been answered after the first.
+                self.out.clear();
+                self.opening = Some(Box::pin(open(self.client.clone(), create)));
+            }
+            RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }) => {
+                let header = Some(pb::ResponseHeader { revision: self.client.seen().get().0, ..self.header });
+                self.watcher = None;
+                self.out.push_back(
+                    Response { header, watch_id, canceled: true, ..Default::default() }.encode_to_vec().into(),
+                );
+            }
+            RequestUnion::ProgressRequest(_) => self.wants_progress = true,
+        }
+    }
+
+    /// Polls for the next response. An error means that a leg's stream has ended.
+    pub(super) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
+        if let Some(opening) = &mut self.opening {
+            let opened = ready!(opening.as_mut().poll(cx));
+            self.opening = None;
+            let created;
+            (self.watcher, created) = opened?;
+            self.header = self.watcher.as_ref().map_or(self.header, |watcher| watcher.header);
+            return Poll::Ready(Ok(created));
+        }
+        loop {
+            if let Some(message) = self.out.pop_front() {
+                return Poll::Ready(Ok(message));
+            }
+            let Some(watcher) = &mut self.watcher else { return Poll::Pending };
+            if std::mem::take(&mut self.wants_progress) {
+                watcher.order.want_progress(Audience::Stream, self.client.seen().get().0);
+            }
+            let has_read = match watcher.read(&self.client, cx)? {
+                Ok(has_read) => has_read,
+                Err(canceled) => {
+                    self.watcher = None;
+                    return Poll::Ready(Ok(canceled));
+                }
+            };
+            watcher.release(self.fragment_bytes, &mut self.out);
+            for (leg, floor) in watcher.order.take_questions() {
+                watcher.links[leg].send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}), floor);
+            }
+            if !has_read && self.out.is_empty() {
+                return Poll::Pending;
+            }
+        }
+    }
+}
+
+impl Watcher {
+    /// Reads one response from each leg that holds nothing. Returns whether there was any, or else the response with
+    /// which a cell has canceled its leg.
+    fn read(&mut self, client: &Client, cx: &mut Context<'_>) -> Result<Result<bool, Bytes>, End> {
+        let mut has_read = false;
+        for (leg, link) in self.links.iter_mut().enumerate() {
+            if self.order.holds(leg) {
+                continue;
+            }
+            let Poll::Ready(message) = link.poll_message(cx)? else { continue };
+            let Response { header, watch_id, canceled, events, .. } = decode(message.clone())?;
+            if canceled {
+                return Ok(Err(message));
+            }
+            let revision = header.map_or(0, |header| header.revision);
+            client.seen().raise(revision);
+            has_read = true;
+            if !events.is_empty() {
+                let placed =
+                    |event: Bytes| Ok((decode::<Placed>(event.clone())?.kv.unwrap_or_default().mod_revision, event));
+                self.order.add(leg, events.into_iter().map(placed).collect::<Result<Vec<_>, End>>()?);
+            } else if watch_id == self.id {
+                self.order.tick(leg, revision, client.seen().get().0);
+            } else {
+                self.order.answer(leg, revision);
+            }
+        }
+        Ok(Ok(has_read))
+    }
+
+    /// Builds the responses that may leave now.
+    fn release(&mut self, fragment_bytes: usize, out: &mut VecDeque<Bytes>) {
+        let mut events = VecDeque::from(self.order.take_events(RESPONSE_BYTES, Bytes::len));
+        let header = Some(pb::ResponseHeader { revision: self.order.reached(), ..self.header });
+        while !events.is_empty() {
+            let mut bytes = 0;
+            let fits = events.iter().take_while(|event| {
+                bytes += event.len();
+                !self.may_fragment || bytes <= fragment_bytes
+            });
+            let count = fits.count().max(1);
+            let part =
+                Response { header, watch_id: self.id, events: events.drain(..count).collect(), ..Default::default() };
+            out.push_back(Response { fragment: !events.is_empty(), ..part }.encode_to_vec().into());
+        }
+        for audience in self.order.take_progress() {
+            let watch_id = if audience == Audience::Stream { -1 } else { self.id };
+            out.push_back(Response { header, watch_id, ..Default::default() }.encode_to_vec().into());
+        }
+    }
+}
+
+/// Creates the legs. Each cell closes the revision before the start, so that no later write can fall before it.
+async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<(Option<Watcher>, Bytes), End> {
+    let range = range_of(&create);
+    let mut start = create.start_revision;
+    if start == 0 {
+        let (key, range_end) = range.to_etcd();
+        let now = client.gather(client.table().owners(&key, &range_end), &ConsultRequest::default()).await;
+        start = now.map_err(|fault| end_of(&fault))?.0.0 + 1;
+    }
+    let floor = client.seen().get().0.min(start.max(1) - 1);
+    let legs = client.table().split(&range).into_iter().map(|(slot, part)| {
+        let (client, (key, range_end)) = (&client, part.to_etcd());
+        let leg = pb::WatchCreateRequest { key, range_end, start_revision: start, fragment: false, ..create.clone() };
+        async move {
+            let mut link = Link::open_to(client, slot, part).await?;
+            link.send(RequestUnion::CreateRequest(leg), floor);
+            let created: pb::WatchResponse = decode(poll_fn(|cx| link.poll_message(cx)).await?)?;
+            Ok::<_, End>((link, created))
+        }
+    });
+    let (links, mut answers): (Vec<_>, Vec<_>) = try_join_all(legs).await?.into_iter().unzip();
+    let mut created = answers.swap_remove(answers.iter().position(|created| created.canceled).unwrap_or(0));
+    let header = created.header.get_or_insert_default();
+    // Clients resume a watch "from now on" at this revision.
+    header.revision = if create.start_revision == 0 { start - 1 } else { header.revision.max(client.seen().get().0) };
+    let order = Order::new(links.len(), start);
+    let watcher = Watcher { id: create.watch_id, header: *header, may_fragment: create.fragment, links, order };
+    Ok(((!created.canceled).then_some(watcher), created.encode_to_vec().into()))
+}
+
+fn decode<M: Message + Default>(message: Bytes) -> Result<M, End> {
+    M::decode(message)
+        .map_err(|error| (Code::Internal as i32, format!("tailwater: a malformed watch response: {error}")))
+}

@@ -1,0 +1,204 @@
+//! Orders the events of a watcher's legs. This is synchronous code without IO.
+//!
+//! A leg has *reached* a revision once it has delivered an event or a progress notification there. An event leaves when
+//! all legs have reached its revision. A leg that holds up others is asked for progress with a floor, so that an idle
+//! cell closes that revision.
+
+use std::collections::VecDeque;
+
+/// Who gets a progress notification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// The client has asked for the progress of its stream.
+    Stream,
+    /// The watcher has asked for periodic notifications.
+    Watcher,
+}
+
+#[derive(Debug)]
+pub(super) struct Order<E> {
+    legs: Vec<Leg<E>>,
+    start: i64,
+    /// The notification being prepared, and the one after it.
+    progress: VecDeque<Progress>,
+    /// The leg whose periodic notifications set the pace, and whether events have left since its last one.
+    ticker: Option<usize>,
+    has_sent: bool,
+}
+
+#[derive(Debug)]
+struct Leg<E> {
+    /// Events that wait for other legs, with their revisions.
+    held: VecDeque<(i64, E)>,
+    reached: i64,
+    /// Whether a question is in flight.
+    is_asked: bool,
+    /// Whether the notification being prepared needs to know how far this leg is.
+    is_needed: bool,
+}
+
+#[derive(Debug)]
+struct Progress {
+    audiences: Vec<Audience>,
+    /// The notification must reach this revision.
+    floor: i64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Due,
+    /// All legs are asked how far they are. Other nodes may have told revisions that this one hasn't seen.
+    Asking,
+    /// The legs that are behind are raised to the furthest.
+    Raising,
+}
+
+impl<E> Order<E> {
+    /// `start` is the watcher's first revision.
+    pub(super) fn new(legs: usize, start: i64) -> Self {
+        let leg =
+            |_| Leg { held: VecDeque::new(), reached: start.saturating_sub(1), is_asked: false, is_needed: false };
+        Self { legs: (0..legs).map(leg).collect(), start, progress: VecDeque::new(), ticker: None, has_sent: false }
+    }
+
+    /// The revision that all legs have reached.
+    pub(super) fn reached(&self) -> i64 {
+        self.legs.iter().map(|leg| leg.reached).min().unwrap_or(0)
+    }
+
+    /// Whether a leg holds events. It must not be read then.
+    pub(super) fn holds(&self, leg: usize) -> bool {
+        !self.legs[leg].held.is_empty()
+    }
+
+    /// Adds whole revisions from a leg.
+    pub(super) fn add(&mut self, leg: usize, events: Vec<(i64, E)>) {
+        let leg = &mut self.legs[leg];
+        leg.reached = events.last().map_or(leg.reached, |(revision, _)| *revision);
+        leg.held.extend(events);
+    }
+
+    /// Adds a leg's answer to a question.
+    pub(super) fn answer(&mut self, leg: usize, revision: i64) {
+        let leg = &mut self.legs[leg];
+        (leg.reached, leg.is_asked, leg.is_needed) = (leg.reached.max(revision), false, false);
+    }
+
+    /// Adds a leg's periodic notification. `seen` is the highest revision that this node has seen.
+    pub(super) fn tick(&mut self, leg: usize, revision: i64, seen: i64) {
+        self.legs[leg].reached = self.legs[leg].reached.max(revision);
+        if *self.ticker.get_or_insert(leg) == leg && !std::mem::take(&mut self.has_sent) {
+            self.want_progress(Audience::Watcher, seen);
+        }
+    }
+
+    /// Prepares a notification at `seen` or above. As in etcd, a watcher that starts in the future gets none.
+    pub(super) fn want_progress(&mut self, audience: Audience, seen: i64) {
+        match self.progress.back_mut().filter(|last| last.stage == Stage::Due) {
+            _ if seen < self.start => {}
+            Some(last) if last.audiences.contains(&audience) => last.floor = seen,
+            Some(last) => last.audiences.push(audience),
+            None => self.progress.push_back(Progress { audiences: vec![audience], floor: seen, stage: Stage::Due }),
+        }
+    }
+
+    /// Takes the events that may leave, in order. Stops at the end of a revision once they have `bytes_max` bytes.
+    pub(super) fn take_events(&mut self, bytes_max: usize, size: impl Fn(&E) -> usize) -> Vec<E> {
+        let (reached, mut events, mut bytes) = (self.reached(), Vec::new(), 0);
+        while bytes < bytes_max
+            && let Some(next) = self.next_revision().filter(|next| *next <= reached)
+        {
+            // A revision belongs to one cell, but that cell may have several legs.
+            for leg in &mut self.legs {
+                while let Some((_, event)) = leg.held.pop_front_if(|(revision, _)| *revision == next) {
+                    bytes += size(&event);
+                    events.push(event);
+                }
+            }
+        }
+        self.has_sent |= !events.is_empty();
+        events
+    }
+
+    /// Returns who is to be told [`Order::reached`] now. Call this after [`Order::take_events`].
+    pub(super) fn take_progress(&mut self) -> Vec<Audience> {
+        let (reached, is_drained) = (self.reached(), self.next_revision().is_none_or(|next| next > self.reached()));
+        let Some(progress) = self.progress.front_mut() else { return Vec::new() };
+        if progress.stage == Stage::Asking && self.legs.iter().all(|leg| !leg.is_needed) {
+            progress.floor = self.legs.iter().map(|leg| leg.reached).fold(progress.floor, i64::max);
+            progress.stage = Stage::Raising;
+        }
+        let is_done =
+            |progress: &mut Progress| progress.stage == Stage::Raising && is_drained && reached >= progress.floor;
+        self.progress.pop_front_if(is_done).map(|progress| progress.audiences).unwrap_or_default()
+    }
+
+    /// Returns the legs to ask for progress now, each with its floor.
+    pub(super) fn take_questions(&mut self) -> Vec<(usize, i64)> {
+        if let Some(progress) = self.progress.front_mut().filter(|progress| progress.stage == Stage::Due) {
+            progress.stage = Stage::Asking;
+            self.legs.iter_mut().for_each(|leg| leg.is_needed = true);
+        }
+        let held = self.legs.iter().filter_map(|leg| Some(leg.held.back()?.0));
+        let Some(floor) = held.chain(self.progress.front().map(|progress| progress.floor)).max() else {
+            return Vec::new();
+        };
+        let due = |(_, leg): &(usize, &mut Leg<E>)| !leg.is_asked && (leg.is_needed || leg.reached < floor);
+        let ask = |(at, leg): (usize, &mut Leg<E>)| {
+            leg.is_asked = true;
+            (at, floor)
+        };
+        self.legs.iter_mut().enumerate().filter(due).map(ask).collect()
+    }
+
+    fn next_revision(&self) -> Option<i64> {
+        self.legs.iter().filter_map(|leg| Some(leg.held.front()?.0)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn events(order: &mut Order<&'static str>) -> Vec<&'static str> {
+        order.take_events(usize::MAX, |_| 1)
+    }
+
+    #[test]
+    fn an_event_waits_until_an_idle_leg_has_closed_its_revision() {
+        let mut order = Order::new(2, 10);
+        order.add(0, vec![(64, "a"), (128, "b")]);
+        assert_eq!((events(&mut order), order.take_questions()), (vec![], vec![(1, 128)]));
+        assert_eq!(order.take_questions(), [], "one question at a time");
+        order.add(1, vec![(65, "c")]);
+        assert_eq!(events(&mut order), ["a", "c"]);
+        order.answer(1, 128);
+        assert_eq!((events(&mut order), order.take_questions()), (vec!["b"], vec![]));
+    }
+
+    #[test]
+    fn a_revision_over_two_legs_of_one_cell_stays_whole() {
+        let mut order = Order::new(3, 10);
+        order.add(0, vec![(64, "a"), (128, "b")]);
+        order.add(2, vec![(64, "y"), (128, "z")]);
+        order.answer(1, 200);
+        order.want_progress(Audience::Stream, 128);
+        assert_eq!(order.take_events(1, |_| 1), ["a", "y"]);
+        assert_eq!(order.take_events(1, |_| 1), ["b", "z"]);
+    }
+
+    #[test]
+    fn progress_reaches_the_furthest_leg() {
+        let mut order = Order::<()>::new(2, 10);
+        order.want_progress(Audience::Stream, 9);
+        assert_eq!(order.take_questions(), [], "the watcher starts in the future");
+        order.want_progress(Audience::Stream, 20);
+        assert_eq!(order.take_questions(), [(0, 20), (1, 20)]);
+        order.answer(0, 20);
+        order.answer(1, 65);
+        assert_eq!((order.take_progress(), order.take_questions()), (vec![], vec![(0, 65)]));
+        order.answer(0, 65);
+        assert_eq!((order.take_progress(), order.reached()), (vec![Audience::Stream], 65));
+    }
+}

@@ -1,0 +1,263 @@
+//! The table of cells: which cell of a cluster holds which keys, and which revisions each may use.
+
+use std::fmt;
+
+use bytes::Bytes;
+use tailwater_api::cells::{Cell, Span, Table};
+use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
+
+use crate::{KeyRange, Revision};
+
+/// The maximum number of cells. A cell's revisions leave its slot when divided by this, so no two cells share one.
+pub const CELLS_MAX: usize = 64;
+
+/// Returns how far one write raises the revision, at most. Differences of revisions divided by this count writes.
+#[must_use]
+pub fn stride(is_one_of_several: bool) -> i64 {
+    if is_one_of_several { Slot::HOME.revision_after(Revision(0)).0 } else { 1 }
+}
+
+/// A cell's index in the table. The home has slot 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Slot(pub usize);
+
+/// A set of cells.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Slots(u64);
+
+/// The table, arranged for lookups.
+#[derive(Clone, PartialEq)]
+pub struct CellTable {
+    message: Table,
+    /// Each row's cell holds the keys from the row's key up to the next row's. The first key is empty.
+    rows: Vec<(Bytes, Slot)>,
+}
+
+impl Slot {
+    /// The cell that keeps the table, leases, users and the compacted revision.
+    pub const HOME: Self = Self(0);
+
+    /// Returns the revision that this cell gives to its next write after `revision`.
+    #[must_use]
+    #[expect(clippy::cast_possible_wrap, reason = "slots are small")]
+    pub fn revision_after(self, revision: Revision) -> Revision {
+        Revision(revision.0 + 1 + (self.0 as i64 - revision.0 - 1).rem_euclid(CELLS_MAX as i64))
+    }
+}
+
+impl Slots {
+    /// Returns the set of one cell.
+    #[must_use]
+    pub fn of(slot: Slot) -> Self {
+        Self(1 << slot.0)
+    }
+
+    /// Returns the cells that are in either set.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Returns the set without `slot`.
+    #[must_use]
+    pub fn without(self, slot: Slot) -> Self {
+        Self(self.0 & !Self::of(slot).0)
+    }
+
+    /// Returns the only cell of the set, or `None` if it has more or fewer.
+    #[must_use]
+    pub fn sole(self) -> Option<Slot> {
+        self.0.is_power_of_two().then(|| Slot(self.0.trailing_zeros() as usize))
+    }
+
+    /// Whether the set has no cell other than `own`.
+    #[must_use]
+    pub fn is_within(self, own: Option<Slot>) -> bool {
+        own.is_some_and(|own| self.without(own) == Self::default())
+    }
+
+    /// Iterates in the order of the table.
+    pub fn iter(self) -> impl Iterator<Item = Slot> {
+        (0..CELLS_MAX).filter(move |slot| self.0 >> slot & 1 == 1).map(Slot)
+    }
+}
+
+impl CellTable {
+    /// Checks and arranges a table.
+    ///
+    /// # Errors
+    /// Fails if the table has no cell or too many, or if ranges are empty or overlap. The message says which.
+    pub fn new(message: Table) -> Result<Self, String> {
+        if !(1..=CELLS_MAX).contains(&message.cells.len()) {
+            return Err(format!("a cluster has 1 to {CELLS_MAX} cells"));
+        }
+        let cells = message.cells.iter().enumerate().skip(1);
+        let mut spans: Vec<_> =
+            cells.flat_map(|(slot, cell)| cell.spans.iter().map(move |span| (span, Slot(slot)))).collect();
+        spans.sort_by_key(|(span, _)| &span.start);
+        let mut rows = vec![(Bytes::new(), Slot::HOME)];
+        for (Span { start, end }, slot) in spans {
+            let (from, owner) = rows.last().expect("there is a first row");
+            let (name, shown) = (&message.cells[slot.0].name, start.escape_ascii());
+            if start.is_empty() || !end.is_empty() && end <= start {
+                return Err(format!(
+                    "the range of cell {name} from \"{shown}\" must have a first key, and end after it"
+                ));
+            }
+            if start < from || *owner != Slot::HOME {
+                let (_, other) = rows.iter().rfind(|(_, slot)| *slot != Slot::HOME).expect("a range ends there");
+                return Err(format!("\"{shown}\" would be in the cells {} and {name}", message.cells[other.0].name));
+            }
+            rows.pop_if(|(from, _)| from == start);
+            rows.push((start.clone(), slot));
+            rows.extend((!end.is_empty()).then(|| (end.clone(), Slot::HOME)));
+        }
+        Ok(Self { message, rows })
+    }
+
+    /// The table as it is stored and sent between nodes.
+    #[must_use]
+    pub fn message(&self) -> &Table {
+        &self.message
+    }
+
+    /// The table as clients may see it.
+    #[must_use]
+    pub fn without_secret(&self) -> Table {
+        Table { cells: self.message.cells.clone(), secret: Bytes::new() }
+    }
+
+    /// The cells, by slot.
+    #[must_use]
+    pub fn cells(&self) -> &[Cell] {
+        &self.message.cells
+    }
+
+    /// Returns the set of all cells.
+    #[must_use]
+    pub fn all(&self) -> Slots {
+        Slots(u64::MAX >> (CELLS_MAX - self.cells().len()))
+    }
+
+    /// Returns the slot of the cell with this cluster ID, or `None` if it has joined but wasn't added yet.
+    #[must_use]
+    pub fn slot_of(&self, cluster_id: u64) -> Option<Slot> {
+        self.cells().iter().position(|cell| cell.cluster_id == cluster_id).map(Slot)
+    }
+
+    /// Returns the cell that holds `key`.
+    #[must_use]
+    pub fn owner(&self, key: &[u8]) -> Slot {
+        self.rows[self.row_of(key)].1
+    }
+
+    /// Returns the cells that hold any of a range, given as etcd's `key` and `range_end`. An empty range counts as its
+    /// first key.
+    #[must_use]
+    pub fn owners(&self, key: &[u8], range_end: &[u8]) -> Slots {
+        self.rows_of(key, range_end).iter().fold(Slots::default(), |all, (_, slot)| all.and(Slots::of(*slot)))
+    }
+
+    /// Returns the cells that a txn names in any compare or branch.
+    #[must_use]
+    pub fn owners_of_txn(&self, txn: &TxnRequest) -> Slots {
+        let compared = txn.compare.iter().map(|compare| self.owners(&compare.key, &compare.range_end));
+        let used = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()).map(|op| match op {
+            Request::RequestRange(range) => self.owners(&range.key, &range.range_end),
+            Request::RequestPut(put) => Slots::of(self.owner(&put.key)),
+            Request::RequestDeleteRange(delete) => self.owners(&delete.key, &delete.range_end),
+            Request::RequestTxn(inner) => self.owners_of_txn(inner),
+        });
+        compared.chain(used).fold(Slots::default(), Slots::and)
+    }
+
+    /// Cuts a range where its cell changes. Returns at least one part, in key order. A cell may have several.
+    #[must_use]
+    pub fn split(&self, range: &KeyRange) -> Vec<(Slot, KeyRange)> {
+        let (key, range_end) = range.to_etcd();
+        let rows = self.rows_of(&key, &range_end);
+        let part = |(at, (from, slot)): (usize, &(Bytes, Slot))| {
+            let end = rows.get(at + 1).map_or(&range_end, |(next, _)| next);
+            (*slot, KeyRange::from_etcd(from.max(&key).clone(), end.clone()))
+        };
+        rows.iter().enumerate().map(part).collect()
+    }
+
+    fn row_of(&self, key: &[u8]) -> usize {
+        self.rows.partition_point(|(from, _)| from.as_ref() <= key) - 1
+    }
+
+    fn rows_of(&self, key: &[u8], range_end: &[u8]) -> &[(Bytes, Slot)] {
+        let first = self.row_of(key);
+        let end = match range_end {
+            [] => 0,
+            [0] => self.rows.len(),
+            end => self.rows.partition_point(|(from, _)| from.as_ref() < end),
+        };
+        &self.rows[first..end.max(first + 1)]
+    }
+}
+
+impl Eq for CellTable {}
+
+/// Leaves out the secret.
+impl fmt::Debug for CellTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.cells()).finish()
+    }
+}
+
+impl From<&Span> for KeyRange {
+    fn from(Span { start, end }: &Span) -> Self {
+        if end.is_empty() { Self::From(start.clone()) } else { Self::Span(start.clone(), end.clone()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn table(cells: &[&[(&'static str, &'static str)]]) -> Result<CellTable, String> {
+        let cell = |(slot, spans): (usize, &[(&'static str, &'static str)])| Cell {
+            name: format!("c{slot}"),
+            spans: spans.iter().map(|&(start, end)| Span { start: start.into(), end: end.into() }).collect(),
+            ..Cell::default()
+        };
+        let cells = [&[][..]].into_iter().chain(cells.iter().copied()).enumerate().map(cell).collect();
+        CellTable::new(Table { cells, ..Table::default() })
+    }
+
+    #[test]
+    fn empty_and_overlapping_ranges_are_refused() {
+        assert_eq!(table(&[&[("a", "c")], &[("b", "d")]]).unwrap_err(), "\"b\" would be in the cells c1 and c2");
+        assert_eq!(table(&[&[("x", "y")], &[("a", "")]]).unwrap_err(), "\"x\" would be in the cells c2 and c1");
+        for span in [("b", "b"), ("b", "a"), ("", "a")] {
+            assert!(table(&[&[span]]).unwrap_err().contains("must have a first key"));
+        }
+        assert_eq!(table(&[&[][..]; CELLS_MAX - 1]).unwrap().all().iter().count(), CELLS_MAX);
+        assert!(table(&[&[][..]; CELLS_MAX]).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn a_cell_takes_the_next_revision_of_its_own(slot in 0..CELLS_MAX, revision in 1..1i64 << 53) {
+            let next = Slot(slot).revision_after(Revision(revision)).0;
+            prop_assert!(next > revision && next - revision <= 64 && next % 64 == i64::try_from(slot).unwrap());
+        }
+
+        #[test]
+        fn parts_cover_a_range_exactly(key in "[a-g]{1,2}", end in "\0|[a-g]{0,2}", probe in "[a-g]{1,3}") {
+            let table = table(&[&[("b", "c"), ("f", "")], &[("c", "cd")]]).unwrap();
+            let range = KeyRange::from_etcd(key.clone().into(), end.clone().into());
+            let parts = table.split(&range);
+            let holders: Vec<_> = parts.iter().filter(|(_, part)| part.contains(probe.as_bytes())).map(|it| it.0).collect();
+            let expected = range.contains(probe.as_bytes()).then(|| table.owner(probe.as_bytes()));
+            prop_assert_eq!(holders, Vec::from_iter(expected));
+            prop_assert!(range.is_empty() || parts.iter().all(|(_, part)| !part.is_empty()));
+            let slots = parts.iter().fold(Slots::default(), |all, (slot, _)| all.and(Slots::of(*slot)));
+            prop_assert_eq!(slots, table.owners(key.as_bytes(), end.as_bytes()));
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Flags of `tailwater cells`.
+
+use clap::{Args, Subcommand};
+use tailwater_api::cells::Span;
+
+use super::ConnectFlags;
+
+/// `tailwater cells`. Without a subcommand, it prints kube-apiserver flags for clusters that stay separate.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, arg_required_else_help = true)]
+pub(crate) struct CellsFlags {
+    #[command(subcommand)]
+    pub(crate) command: Option<CellsCommand>,
+    /// Only print kube-apiserver's --etcd-servers-overrides for separate clusters: client URLs of the one that stores all other resources, separated by commas
+    #[arg(long, required = true)]
+    pub(crate) servers: Option<String>,
+    /// With --servers: resources, named as in kubectl, and the client URLs of the cluster that stores them: events,leases.coordination.k8s.io=URL,URL
+    #[arg(long, required = true, value_name = "RESOURCE,…=URL,…")]
+    pub(crate) cell: Vec<String>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum CellsCommand {
+    /// Make a cluster the home, to which cells can be added. This can't be undone
+    Init {
+        /// Name of the home
+        #[arg(long, default_value = "home", value_parser = name)]
+        name: String,
+        #[command(flatten)]
+        cluster: ClusterFlags,
+    },
+    /// Give key ranges to another, newly founded cluster, which becomes a cell. Safe to repeat
+    Add(AddFlags),
+    /// List the cells, their keys and their state
+    Show {
+        /// "table" or "json"
+        #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json"])]
+        write_out: String,
+        #[command(flatten)]
+        cluster: ClusterFlags,
+    },
+}
+
+/// Flags of `tailwater cells add`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct AddFlags {
+    /// Name of the new cell
+    #[arg(value_parser = name)]
+    pub(crate) name: String,
+    /// Client URLs of the new cell, separated by commas
+    #[arg(long, value_name = "URLS")]
+    pub(crate) cell: String,
+    #[command(flatten)]
+    pub(crate) spans: SpanFlags,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
+}
+
+/// How to reach the cluster.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ClusterFlags {
+    /// Client URLs of the cluster, separated by commas
+    #[arg(long, default_value = "127.0.0.1:2379")]
+    pub(crate) endpoints: String,
+    #[command(flatten)]
+    pub(crate) connect: ConnectFlags,
+}
+
+/// The keys of a cell.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SpanFlags {
+    /// The keys that begin with this text, such as /registry/events; may be repeated
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    prefix: Vec<String>,
+    /// The keys from FROM up to but not including TO; an empty TO means no end; may be repeated
+    #[arg(long, num_args = 2, value_names = ["FROM", "TO"])]
+    range: Vec<String>,
+}
+
+impl SpanFlags {
+    /// Returns the ranges in key order.
+    pub(crate) fn spans(&self) -> Vec<Span> {
+        let of_prefix = |prefix: &String| {
+            let mut end = prefix.clone().into_bytes();
+            // UTF-8 never contains the byte 0xff, so this can't overflow.
+            *end.last_mut().expect("the prefix is not empty") += 1;
+            Span { start: prefix.clone().into(), end: end.into() }
+        };
+        let ranges =
+            self.range.chunks_exact(2).map(|ends| Span { start: ends[0].clone().into(), end: ends[1].clone().into() });
+        let mut spans: Vec<_> = self.prefix.iter().map(of_prefix).chain(ranges).collect();
+        spans.sort_by(|one, other| one.start.cmp(&other.start));
+        spans
+    }
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let fits = is_plain && (1..=63).contains(&text.len());
+    if fits { Ok(text.to_owned()) } else { Err("a name has 1 to 63 letters, digits, dashes, dots or underscores") }
+}
