@@ -63,7 +63,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // The program beside the library is of the same name.
     ("micro", &["consensus", "model", "eventlog", "fanout"]),
-    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "snapshot", "mirror", "sim"]),
+    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "gateway", "snapshot", "mirror", "sim"]),
 ];
 
 /// A file with more lines than this should be split.

@@ -21,8 +21,11 @@
 //!
 //! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range. The library's
 //! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any. [`run_mirror`] runs another kind
-//! of world, in which the cell mirrors an etcd (`MIRROR=1`).
+//! of world, in which the cell mirrors an etcd (`MIRROR=1`). [`run_cells`] runs several cells behind one endpoint
+//! (`CELLS=1`).
 
+mod cells;
+mod executor;
 mod link;
 mod member;
 mod mirror;
@@ -32,10 +35,12 @@ mod operation;
 mod oracle;
 mod plan;
 mod random;
+mod stage;
 mod trace;
 mod violation;
 mod world;
 
+pub use cells::{CellsBug, CellsReport, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
 pub use trace::Sink;

@@ -4,17 +4,26 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use tailwater_sim::{Bug, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig, run, run_mirror};
+use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
+use tailwater_sim::{run, run_cells, run_mirror};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror] [--bug NAME] [--trace]";
+const USAGE: &str =
+    "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells] [--bug NAME] [--trace]";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// One cell that stands alone.
+    Plain,
+    Mirror,
+    Cells,
+}
 
 struct Arguments {
     first: u64,
     /// The end of the seed range, exclusive.
     end: u64,
     operations: u64,
-    /// Whether the cell mirrors an etcd.
-    mirror: bool,
+    kind: Kind,
     /// The name of a planted bug.
     bug: Option<String>,
     trace: bool,
@@ -38,18 +47,22 @@ fn arguments() -> Option<Arguments> {
             (seed, seed.checked_add(1)?)
         }
     };
-    let mut arguments = Arguments { first, end, operations: 2000, mirror: false, bug: None, trace: false };
+    let mut arguments = Arguments { first, end, operations: 2000, kind: Kind::Plain, bug: None, trace: false };
     while let Some(flag) = all.next() {
         match flag.as_str() {
             "--operations" => arguments.operations = all.next()?.parse().ok()?,
             "--bug" => arguments.bug = Some(all.next()?),
-            "--mirror" => arguments.mirror = true,
+            "--mirror" => arguments.kind = Kind::Mirror,
+            "--cells" => arguments.kind = Kind::Cells,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
     }
-    let is_known =
-        if arguments.mirror { arguments.bug(MirrorBug::ALL).is_some() } else { arguments.bug(Bug::ALL).is_some() };
+    let is_known = match arguments.kind {
+        Kind::Plain => arguments.bug(Bug::ALL).is_some(),
+        Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
+        Kind::Cells => arguments.bug(CellsBug::ALL).is_some(),
+    };
     (is_known || arguments.bug.is_none()).then_some(arguments)
 }
 
@@ -64,7 +77,19 @@ struct Outcome {
 
 fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
     let sink = arguments.trace.then(|| Box::new(say) as Sink);
-    if arguments.mirror {
+    if arguments.kind == Kind::Cells {
+        let report = run_cells(seed, arguments.bug(CellsBug::ALL), sink)?;
+        let CellsReport { writes, lists, events, leased, faults, .. } = report;
+        let counts = vec![
+            (writes, "writes"),
+            (lists, "lists"),
+            (events, "events watched"),
+            (leased, "leased keys"),
+            (faults, "faults"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
+    if arguments.kind == Kind::Mirror {
         let report = run_mirror(seed, arguments.bug(MirrorBug::ALL), sink)?;
         let MirrorReport { answered, attempts, moves, returns, copies, .. } = report;
         let counts = vec![
@@ -123,8 +148,11 @@ fn main() -> ExitCode {
         };
         total.add(&outcome);
         if let Some(violation) = &outcome.violation {
-            let kind =
-                if arguments.mirror { "MIRROR=1".to_owned() } else { format!("OPERATIONS={}", arguments.operations) };
+            let kind = match arguments.kind {
+                Kind::Plain => format!("OPERATIONS={}", arguments.operations),
+                Kind::Mirror => "MIRROR=1".to_owned(),
+                Kind::Cells => "CELLS=1".to_owned(),
+            };
             say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {
             say(&outcome.report);

@@ -9,25 +9,23 @@
 
 mod clients;
 mod etcd;
-mod executor;
 mod faults;
 mod members;
 mod network;
 mod operator;
 mod oracle;
 
-use std::path::PathBuf;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::etcd::Store;
-use self::executor::Executor;
 use self::members::Member;
 use self::oracle::Oracle;
-use crate::random::Random;
+use crate::stage::Stage;
 use crate::{Sink, Violation};
 
 /// The number of members.
@@ -87,12 +85,8 @@ pub struct MirrorReport {
 
 /// Everything in one world. No lock is held across an await, and only one thread takes them.
 struct World {
-    executor: Executor,
-    random: Mutex<Random>,
+    stage: Stage,
     bug: Option<MirrorBug>,
-    root: PathBuf,
-    begun: Instant,
-    sink: Mutex<Option<Sink>>,
     members: Mutex<Vec<Member>>,
     /// The first is the original source. The others were made as standbys.
     etcds: Mutex<Vec<Store>>,
@@ -104,16 +98,10 @@ struct World {
 /// # Errors
 /// Fails if the temporary directory or the runtime can't be created.
 pub fn run_mirror(seed: u64, bug: Option<MirrorBug>, sink: Option<Sink>) -> std::io::Result<MirrorReport> {
-    let root = tempfile::Builder::new().prefix("tailwater-sim-").tempdir()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
-    Ok(runtime.block_on(async {
+    Stage::run(seed, sink, async |stage| {
         let world = Arc::new(World {
-            executor: Executor::default(),
-            random: Mutex::new(Random::new(seed)),
+            stage,
             bug,
-            root: root.path().to_owned(),
-            begun: Instant::now(),
-            sink: Mutex::new(sink),
             members: Mutex::new((0..MEMBERS).map(|_| Member::new()).collect()),
             etcds: Mutex::new(vec![Store::new(100)]),
             oracle: Mutex::default(),
@@ -122,7 +110,7 @@ pub fn run_mirror(seed: u64, bug: Option<MirrorBug>, sink: Option<Sink>) -> std:
         // The members hold the world, through their connections.
         world.members.lock().clear();
         world.oracle.lock().report()
-    }))
+    })
 }
 
 async fn play(world: &Arc<World>, loses_history: bool) {
@@ -139,6 +127,14 @@ async fn play(world: &Arc<World>, loses_history: bool) {
     oracle::settle(world).await;
 }
 
+impl Deref for World {
+    type Target = Stage;
+
+    fn deref(&self) -> &Stage {
+        &self.stage
+    }
+}
+
 impl World {
     /// Whether faults and the operator are still active.
     fn is_stormy(&self) -> bool {
@@ -148,24 +144,5 @@ impl World {
     /// Whether clients still start requests.
     fn is_busy(&self) -> bool {
         self.begun.elapsed() < FAULTS_FOR + CALM_FOR
-    }
-
-    /// Returns a time from `low` to `high` milliseconds.
-    fn millis(&self, low: u64, high: u64) -> Duration {
-        Duration::from_millis(self.random.lock().between(low, high))
-    }
-
-    fn index(&self, count: usize) -> usize {
-        self.random.lock().index(count)
-    }
-
-    fn chance(&self, per_mille: u32) -> bool {
-        self.random.lock().chance(per_mille)
-    }
-
-    fn trace(&self, line: impl FnOnce() -> String) {
-        if let Some(sink) = &mut *self.sink.lock() {
-            sink(&format!("{:>6} ms  {}", self.begun.elapsed().as_millis(), line()));
-        }
     }
 }

@@ -14,7 +14,7 @@ type Owner = Option<usize>;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 #[derive(Default)]
-pub(super) struct Executor {
+pub(crate) struct Executor {
     queue: Arc<Mutex<Queue>>,
 }
 
@@ -40,7 +40,7 @@ impl Wake for Bell {
 }
 
 impl Executor {
-    pub(super) fn spawn(&self, owner: Owner, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, owner: Owner, task: impl Future<Output = ()> + Send + 'static) {
         let mut queue = self.queue.lock();
         queue.last_id += 1;
         let id = queue.last_id;
@@ -51,7 +51,7 @@ impl Executor {
     }
 
     /// Runs `work` in a member's process. Returns `None` if the member crashes first.
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(crate) async fn ask<T: Send + 'static>(
         &self,
         member: usize,
         work: impl Future<Output = T> + Send + 'static,
@@ -61,7 +61,7 @@ impl Executor {
         answer.await.ok()
     }
 
-    pub(super) fn set_paused(&self, member: usize, is_paused: bool) {
+    pub(crate) fn set_paused(&self, member: usize, is_paused: bool) {
         let mut queue = self.queue.lock();
         match is_paused {
             true => queue.paused.insert(member),
@@ -71,14 +71,14 @@ impl Executor {
     }
 
     /// Drops a member's tasks.
-    pub(super) fn kill(&self, member: usize) {
+    pub(crate) fn kill(&self, member: usize) {
         let killed: Vec<_> = self.queue.lock().tasks.extract_if(.., |_, (owner, ..)| *owner == Some(member)).collect();
         // Dropping a task may wake others, which takes the lock.
         drop(killed);
     }
 
     /// Runs all tasks until `main` ends, and then drops them.
-    pub(super) async fn run(&self, main: impl Future<Output = ()>) {
+    pub(crate) async fn run(&self, main: impl Future<Output = ()>) {
         let mut main = pin!(main);
         let all = poll_fn(|context| {
             self.queue.lock().root = Some(context.waker().clone());

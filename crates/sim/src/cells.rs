@@ -1,0 +1,151 @@
+//! Worlds of two to four cells behind one endpoint.
+//!
+//! Real: members with raft, the apply machine, the event log and a fanout, and all of the gateway, down to the encoded
+//! gRPC messages. Every member routes calls, and so do two gateways without a store. Simulated: the network, and the
+//! search for leaders and replicas.
+//!
+//! A world has three acts. In the *storm*, nodes crash, pause, lag and are cut off, and the last cell may only be added
+//! then. Next one cell stays away, and whatever doesn't touch it must go on. At last it returns, and the oracle compares
+//! all answers with what the cells have applied.
+
+mod bugs;
+mod clients;
+mod faults;
+mod informer;
+mod layout;
+mod leases;
+mod network;
+mod nodes;
+mod oracle;
+mod plane;
+mod probes;
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+pub use self::bugs::CellsBug;
+use self::layout::Layout;
+use self::nodes::Node;
+use self::oracle::Oracle;
+use crate::stage::Stage;
+use crate::{Sink, Violation};
+
+/// How long the storm lasts, in virtual time.
+const STORM_FOR: Duration = Duration::from_secs(4);
+/// How long elections, and calls that began during a fault, get to end.
+const CALM_FOR: Duration = Duration::from_secs(4);
+
+/// The result of a world of several cells.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CellsReport {
+    /// The first guarantee that was broken.
+    pub violation: Option<Violation>,
+    /// Acknowledged writes.
+    pub writes: u64,
+    /// Lists that were compared with the history.
+    pub lists: u64,
+    /// Events that watchers have received.
+    pub events: u64,
+    /// Keys that were attached to a lease outside the home.
+    pub leased: u64,
+    /// Crashes, pauses, lags and cuts.
+    pub faults: u64,
+    /// A checksum of the final history.
+    pub history: u64,
+}
+
+/// Everything in one world. No lock is held across an await, and only one thread takes them.
+struct World {
+    stage: Stage,
+    bug: Option<CellsBug>,
+    layout: Layout,
+    nodes: Mutex<Vec<Node>>,
+    /// Whether faults happen and clients start requests.
+    is_stormy: AtomicBool,
+    /// The number of cells that are in the table for sure.
+    added: Mutex<usize>,
+    /// The cell that stays away after the storm.
+    away: Mutex<Option<usize>>,
+    /// What a planted bug remembers of the home's words.
+    memory: Mutex<bugs::Memory>,
+    oracle: Mutex<Oracle>,
+}
+
+/// Runs a world to completion. `sink` receives the lines of a readable trace.
+///
+/// # Errors
+/// Fails if the temporary directory or the runtime can't be created.
+pub fn run_cells(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::io::Result<CellsReport> {
+    Stage::run(seed, sink, async |stage| {
+        let layout = Layout { cells: 2 + stage.index(3) };
+        let world = Arc::new(World {
+            nodes: Mutex::new(nodes::plan(&stage, layout)),
+            stage,
+            bug,
+            layout,
+            is_stormy: AtomicBool::new(true),
+            added: Mutex::new(1),
+            away: Mutex::default(),
+            memory: Mutex::default(),
+            oracle: Mutex::default(),
+        });
+        world.executor.run(play(&world)).await;
+        (0..world.node_count()).for_each(|node| nodes::crash(&world, node));
+        world.report()
+    })
+}
+
+async fn play(world: &Arc<World>) {
+    (0..world.node_count()).for_each(|node| nodes::start(world, node));
+    let at_first = world.layout.cells - usize::from(world.chance(300));
+    if !layout::add_cells(world, at_first).await {
+        return;
+    }
+    clients::start(world);
+    informer::start(world);
+    leases::start(world);
+    let storm = async {
+        faults::storm(world).await;
+        world.is_stormy.store(false, Ordering::Relaxed);
+    };
+    let late = async {
+        sleep(world.millis(0, 3000)).await;
+        layout::add_cells(world, world.layout.cells).await
+    };
+    if let ((), false) = futures_util::future::join(storm, late).await {
+        return;
+    }
+    // Every node must know all cells before one goes away.
+    sleep(CALM_FOR / 2).await;
+    faults::send_away(world, world.index(world.layout.cells));
+    sleep(CALM_FOR).await;
+    probes::run(world).await;
+    faults::heal(world);
+    sleep(CALM_FOR).await;
+    probes::run(world).await;
+    leases::settle(world).await;
+    informer::settle(world).await;
+}
+
+impl Deref for World {
+    type Target = Stage;
+
+    fn deref(&self) -> &Stage {
+        &self.stage
+    }
+}
+
+impl World {
+    fn is_stormy(&self) -> bool {
+        self.is_stormy.load(Ordering::Relaxed)
+    }
+
+    fn has(&self, bug: CellsBug) -> bool {
+        self.bug == Some(bug)
+    }
+}

@@ -1,0 +1,163 @@
+//! Planted bugs. Each leaves out one rule of the protocol, by changing the messages between nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, request::Parts};
+use prost::Message;
+use tailwater_api::cells::{ConsultResponse, LeaderRequest, Word, leader_request::Request};
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_model::{CELLS_MAX, Revision};
+use tokio::time::sleep;
+
+use super::World;
+use super::network::{PUT, RANGE, TXN, WATCH};
+
+const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
+const CHECK: &str = "/grpc.health.v1.Health/Check";
+/// The request header with the floor, and the response header with the cell's revision.
+const TICKET: &str = "tailwater-cell";
+const TOLD: &str = "tailwater-revision";
+
+/// A rule of the protocol that is left out. The oracle must notice each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CellsBug {
+    /// Writes don't carry what their node has seen.
+    Floor,
+    /// A watch gives out a revision before all its cells have closed it.
+    Early,
+    /// Two cells use the same revisions.
+    Slots,
+    /// A watch response may end inside a revision.
+    Split,
+    /// A list, or a Get of a bare prefix, takes its revision from only one cell.
+    Limit,
+    /// A page is read without closing its revision in the cell.
+    Page,
+    /// A watch from R + 1 doesn't close R in its cells first.
+    Create,
+    /// A list waits for every cell, not only for its own.
+    All,
+    /// A progress request doesn't close an idle cell.
+    Idle,
+    /// A cell takes any word that a lease lives, however old.
+    Word,
+    /// A lease is known by its ID alone, so late news of its end also ends its successor.
+    Grant,
+    /// The oracle expects too much: that order between cells holds for clients that move between nodes.
+    Gateways,
+}
+
+impl CellsBug {
+    /// Every planted bug.
+    pub const ALL: [Self; 12] = [
+        Self::Floor,
+        Self::Early,
+        Self::Slots,
+        Self::Split,
+        Self::Limit,
+        Self::Page,
+        Self::Create,
+        Self::All,
+        Self::Idle,
+        Self::Word,
+        Self::Grant,
+        Self::Gateways,
+    ];
+}
+
+/// The ended leases that each cell has heard of last, by cluster ID.
+pub(super) type Memory = BTreeMap<u64, Vec<i64>>;
+
+impl World {
+    pub(super) fn spoil_head(&self, head: &mut Parts) {
+        match (self.bug, head.uri.path()) {
+            (Some(CellsBug::Floor), PUT | TXN) | (Some(CellsBug::Create), WATCH | CHECK) => drop_floor(head),
+            _ => {}
+        }
+    }
+
+    /// Spoils the request of a unary call to a replica that is at `revision`.
+    pub(super) async fn spoil_request(&self, head: &mut Parts, message: Bytes, revision: Revision) -> Bytes {
+        while self.has(CellsBug::All) && head.uri.path() == RANGE && self.away.lock().is_some() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        if !self.has(CellsBug::Page) || head.uri.path() != RANGE {
+            return message;
+        }
+        let request: pb::RangeRequest = decode(message);
+        if request.revision > 0 {
+            drop_floor(head);
+        }
+        encode(&pb::RangeRequest { revision: request.revision.min(revision.0), ..request })
+    }
+
+    pub(super) fn spoil_watch_request(&self, message: Bytes) -> Bytes {
+        // The floor is a field that etcd's message doesn't know.
+        let without_floor: pb::WatchRequest = decode(message.clone());
+        match (self.bug, &without_floor.request_union) {
+            (Some(CellsBug::Create), Some(RequestUnion::CreateRequest(_)))
+            | (Some(CellsBug::Idle), Some(RequestUnion::ProgressRequest(_))) => encode(&without_floor),
+            _ => message,
+        }
+    }
+
+    pub(super) fn spoil_response_head(&self, node: usize, path: &str, headers: &mut HeaderMap) {
+        if self.is_unasked(node, path) {
+            headers.remove(TOLD);
+        }
+    }
+
+    pub(super) fn spoil_response(&self, node: usize, path: &str, message: Bytes) -> Vec<Bytes> {
+        if self.is_unasked(node, path) {
+            return vec![encode(&ConsultResponse { revision: 1, ..decode(message) })];
+        }
+        if path != WATCH || self.bug.is_none() {
+            return vec![message];
+        }
+        let mut response: pb::WatchResponse = decode(message);
+        if self.has(CellsBug::Early) && response.events.is_empty() && !response.created {
+            response.header.get_or_insert_default().revision += CELLS_MAX as i64;
+        }
+        if self.has(CellsBug::Split) && response.events.len() > 1 {
+            let rest = pb::WatchResponse { events: response.events.split_off(1), ..response.clone() };
+            return vec![encode(&response), encode(&rest)];
+        }
+        vec![encode(&response)]
+    }
+
+    pub(super) fn spoil_word(&self, request: &LeaderRequest, word: &mut Word) {
+        let Some(Request::Word(request)) = &request.request else { return };
+        match (self.bug, &mut word.table) {
+            (Some(CellsBug::Slots), Some(table)) if request.cluster_id == 3 && table.cells.len() > 2 => {
+                table.cells.swap(1, 2)
+            }
+            (Some(CellsBug::Word), _) => word.opened.clone_from(&request.leases),
+            (Some(CellsBug::Grant), _) if word.opened.is_empty() => {
+                let late = self.memory.lock().insert(request.cluster_id, word.ended.clone());
+                word.ended.extend(late.unwrap_or_default());
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether this answer tells the revision of a cell that [`CellsBug::Limit`] doesn't ask.
+    fn is_unasked(&self, node: usize, path: &str) -> bool {
+        self.has(CellsBug::Limit) && path == CONSULT && self.nodes.lock()[node].cell != 0
+    }
+}
+
+fn drop_floor(head: &mut Parts) {
+    let Some(ticket) = head.headers.get_mut(TICKET) else { return };
+    let (secret, _) = ticket.to_str().ok().and_then(|text| text.split_once('/')).expect("a node made the ticket");
+    *ticket = HeaderValue::try_from(format!("{secret}/0")).expect("it was a header's value");
+}
+
+fn decode<M: Message + Default>(message: Bytes) -> M {
+    M::decode(message).expect("a node sends whole messages")
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}

@@ -1,0 +1,122 @@
+//! Clients that list, watch the same or other keys from there, and resume on any node. They list again after a
+//! compaction has passed them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::World;
+use super::clients::revision;
+use super::layout::{self, Groups};
+use super::oracle::{Watched, revision_of};
+use crate::violation::{Guarantee, check};
+
+/// The last events must arrive within this time.
+const SETTLE_FOR: Duration = Duration::from_secs(1);
+
+/// Why a stream was given up.
+enum End {
+    Resume,
+    List,
+}
+
+pub(super) fn start(world: &Arc<World>) {
+    for _ in 0..=world.index(3) {
+        let groups = world.any_groups();
+        let listed = if world.chance(600) { groups.clone() } else { world.any_groups() };
+        world.executor.spawn(None, inform(world.clone(), listed, groups));
+    }
+}
+
+/// Checks that no watcher lacks an event.
+pub(super) async fn settle(world: &World) {
+    sleep(SETTLE_FOR).await;
+    let oracle = world.oracle.lock();
+    let mut current = oracle.watched.iter().filter(|watched| watched.is_current);
+    let stuck = current.find(|watched| oracle.events(&watched.groups, watched.to, i64::MAX).next().is_some());
+    let stuck = stuck.map(|watched| (watched.groups.clone(), watched.to));
+    drop(oracle);
+    world.judge(check(stuck.is_none(), Guarantee::Live, || format!("a watcher lacks the last events: {stuck:?}")));
+}
+
+async fn inform(world: Arc<World>, listed: Groups, groups: Groups) {
+    loop {
+        let Ok(from) = world.list(world.any_node(), &listed).await else {
+            sleep(world.millis(50, 300)).await;
+            continue;
+        };
+        let at = world.add_watcher(&groups, from);
+        while let End::Resume = watch(&world, at).await.unwrap_or(End::Resume) {
+            sleep(if world.is_stormy() { world.millis(0, 100) } else { world.millis(200, 400) }).await;
+        }
+        world.oracle.lock().watched[at].is_current = false;
+    }
+}
+
+impl World {
+    /// Returns the index of a new watcher.
+    pub(super) fn add_watcher(&self, groups: &Groups, from: i64) -> usize {
+        let watched = &mut self.oracle.lock().watched;
+        watched.push(Watched { groups: groups.clone(), from, to: from, events: Vec::new(), is_current: true });
+        watched.len() - 1
+    }
+
+    /// Returns the request that resumes a watcher at its cursor.
+    pub(super) fn resumption(&self, at: usize) -> pb::WatchCreateRequest {
+        let Watched { groups, to, .. } = &self.oracle.lock().watched[at];
+        let (key, range_end) = layout::range(groups);
+        pb::WatchCreateRequest {
+            key,
+            range_end,
+            start_revision: to + 1,
+            progress_notify: self.chance(300),
+            ..Default::default()
+        }
+    }
+
+    /// Moves a watcher's cursor as etcd's client does. Returns the cursor.
+    pub(super) fn received(&self, at: usize, response: pb::WatchResponse) -> i64 {
+        let mut oracle = self.oracle.lock();
+        let Watched { to, events, .. } = &mut oracle.watched[at];
+        let (before, first) = (*to, response.events.first().map(revision_of));
+        if !response.created {
+            *to = response.events.last().map_or(revision(response.header).max(*to), revision_of);
+        }
+        events.extend(response.events);
+        let to = *to;
+        drop(oracle);
+        self.judge(check(first.is_none_or(|first| first > before), Guarantee::Atomic, || {
+            format!("a watcher at {before} has got an event at {first:?}")
+        }));
+        to
+    }
+}
+
+/// Watches on one node. Returns `None` if the stream ends.
+async fn watch(world: &Arc<World>, at: usize) -> Option<End> {
+    let (node, groups) = (world.any_node(), world.oracle.lock().watched[at].groups.clone());
+    let (call, asks, until) = (world.begin(node, &groups), world.chance(500), Instant::now() + world.millis(10, 1500));
+    let mut stream = world.watch(node, world.resumption(at)).await?;
+    while !world.is_stormy() || Instant::now() < until {
+        let Ok(response) = timeout(world.millis(20, 200), stream.next()).await else {
+            if asks && world.is_stormy() {
+                stream.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            }
+            continue;
+        };
+        let response = response?;
+        if response.canceled {
+            return (response.compact_revision > 0).then_some(End::List);
+        }
+        let (is_created, header) = (response.created, revision(response.header));
+        let cursor = world.received(at, response);
+        world.trace(|| format!("node {node}: watcher {at} of {groups:?} is at {cursor}; created: {is_created}"));
+        // A node that can't reach the cell that told the start takes it for a future revision, and closes nothing.
+        if !is_created || header >= cursor {
+            world.tell(&call, cursor);
+        }
+    }
+    Some(End::Resume)
+}

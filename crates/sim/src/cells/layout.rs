@@ -1,0 +1,94 @@
+//! Which cell holds which keys, and the operator who sets that up.
+//!
+//! All keys belong to one resource, `/r`, which is split into *groups*. The home and the second cell hold two groups
+//! each that aren't neighbours, so a range may visit a cell twice.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tailwater_api::cells::{Add, Cell, Init, Join, Span, SteerRequest, SteerResponse, steer_request::Change};
+use tokio::time::{Instant, sleep};
+
+use super::{STORM_FOR, World};
+use crate::violation::{Guarantee, broken};
+
+pub(super) const GROUPS: usize = 6;
+/// The resource's prefix without its slash. No such key exists.
+pub(super) const BARE_PREFIX: &str = "/r";
+/// How long adding cells may take.
+const ADDED_WITHIN: Duration = STORM_FOR.saturating_mul(4);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    pub(super) cells: usize,
+}
+
+/// Neighbouring groups.
+pub(super) type Groups = RangeInclusive<usize>;
+
+impl Layout {
+    pub(super) fn owner(self, group: usize) -> usize {
+        Some(group % 4).filter(|cell| *cell < self.cells).unwrap_or(0)
+    }
+
+    pub(super) fn owners(self, groups: &Groups) -> impl Iterator<Item = usize> + use<> {
+        groups.clone().map(move |group| self.owner(group))
+    }
+}
+
+pub(super) fn key(group: usize, name: impl std::fmt::Display) -> Bytes {
+    format!("{BARE_PREFIX}/{group}/{name}").into()
+}
+
+/// Returns the first key and the end of the range.
+pub(super) fn range(groups: &Groups) -> (Bytes, Bytes) {
+    (format!("{BARE_PREFIX}/{}", groups.start()).into(), format!("{BARE_PREFIX}/{}", groups.end() + 1).into())
+}
+
+impl World {
+    pub(super) fn any_groups(&self) -> Groups {
+        let (one, other) = (self.index(GROUPS), self.index(GROUPS));
+        if self.chance(300) { one..=one } else { one.min(other)..=one.max(other) }
+    }
+
+    /// Returns a group that may be written to. The ranges of a cell must be empty when it is added.
+    pub(super) fn any_open_group(&self) -> usize {
+        Some(self.index(GROUPS)).filter(|group| self.layout.owner(*group) < *self.added.lock()).unwrap_or(0)
+    }
+}
+
+/// Does what `tailwater cells init` and `add` do, until the table has `count` cells. Returns whether it has.
+pub(super) async fn add_cells(world: &Arc<World>, count: usize) -> bool {
+    let deadline = Instant::now() + ADDED_WITHIN;
+    while *world.added.lock() < count {
+        let cell = *world.added.lock();
+        match add_cell(world, cell).await {
+            Ok(()) => *world.added.lock() += 1,
+            Err(_) if Instant::now() < deadline => sleep(world.millis(50, 200)).await,
+            Err(text) => {
+                world.judge(broken(Guarantee::Live, format!("cell {cell} can't be added: {text}")));
+                return false;
+            }
+        }
+    }
+    true
+}
+
+async fn add_cell(world: &Arc<World>, cell: usize) -> Result<(), String> {
+    let steer = async |cell, change| -> Result<SteerResponse, String> {
+        world
+            .call(world.any_member(cell), "/tailwater.cells.v1.Cells/Steer", &SteerRequest { change: Some(change) })
+            .await
+    };
+    let own = (0..GROUPS).filter(|group| world.layout.owner(*group) == cell);
+    let spans: Vec<_> = own.map(|group| range(&(group..=group))).map(|(start, end)| Span { start, end }).collect();
+    let home = steer(0, Change::Init(Init { name: "home".into(), ..Init::default() })).await?;
+    let (revision, home) = (home.revision, home.table.unwrap_or_default().cells.first().cloned());
+    let joined = steer(cell, Change::Join(Join { home, spans: spans.clone(), revision })).await?;
+    let new = Cell { name: format!("c{cell}"), spans, ..joined.own.unwrap_or_default() };
+    steer(0, Change::Add(Add { cell: Some(new), revision: joined.revision })).await?;
+    world.trace(|| format!("cell {cell} is added"));
+    Ok(())
+}

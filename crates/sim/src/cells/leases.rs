@@ -1,0 +1,77 @@
+//! Clients that attach keys in any cell to leases. They use the same IDs again, and put keys while they revoke.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use tailwater_api::etcdserverpb as pb;
+use tokio::time::sleep;
+
+use super::World;
+use super::layout::{self, GROUPS};
+use super::network::RANGE;
+use crate::violation::{Guarantee, broken, check};
+
+/// A lease of this many seconds outlasts the world.
+const LONG_TTL: i64 = 3600;
+/// How long the cells get to hear of the last leases that have ended.
+const SETTLE_FOR: Duration = Duration::from_millis(600);
+
+pub(super) fn start(world: &Arc<World>) {
+    for mut id in [100, 200] {
+        let world = world.clone();
+        world.clone().executor.spawn(None, async move {
+            let mut round = 0;
+            while world.is_stormy() {
+                round += 1;
+                // A call without an answer may still take effect, so its ID can't be used again.
+                id += i64::from(!use_lease(&world, id, round).await.unwrap_or(false));
+                sleep(world.millis(0, 50)).await;
+            }
+        });
+    }
+}
+
+/// Grants a lease and attaches a key. Returns whether it has revoked the lease, and not left it to expire.
+async fn use_lease(world: &Arc<World>, id: i64, round: u64) -> Result<bool, String> {
+    let (node, group, expires) = (|| world.any_node(), world.any_open_group(), world.chance(200));
+    let grant = pb::LeaseGrantRequest { id, ttl: if expires { 1 } else { LONG_TTL } };
+    world.call::<pb::LeaseGrantResponse>(node(), "/etcdserverpb.Lease/LeaseGrant", &grant).await?;
+    let name = format!("l{id}-{round}");
+    let written = world.put(node(), group, &name, id).await;
+    if !expires && written.as_ref().is_err_and(|text| text == tailwater_api::errors::LEASE_NOT_FOUND) {
+        world.judge(broken(Guarantee::Lease, format!("group {group} doesn't know lease {id}")));
+    }
+    written?;
+    world.oracle.lock().report.leased += u64::from(world.layout.owner(group) != 0);
+    if expires {
+        return Ok(false);
+    }
+    sleep(world.millis(0, 400)).await;
+    let get = pb::RangeRequest { key: layout::key(group, &name), ..Default::default() };
+    let found: pb::RangeResponse = world.call(node(), RANGE, &get).await?;
+    world.judge(check(found.count == 1, Guarantee::Lease, || format!("{name} is deleted, though its lease lives")));
+    let revoke = pb::LeaseRevokeRequest { id };
+    let racing = async {
+        sleep(world.millis(0, 15)).await;
+        world.put(node(), world.any_open_group(), format!("r{id}-{round}"), id).await
+    };
+    let revoking = world.call::<pb::LeaseRevokeResponse>(node(), "/etcdserverpb.Lease/LeaseRevoke", &revoke);
+    join(revoking, racing).await.0?;
+    world.oracle.lock().revoked.push(get.key);
+    Ok(true)
+}
+
+/// Checks that no key has outlived its lease.
+pub(super) async fn settle(world: &Arc<World>) {
+    let request = pb::LeaseLeasesRequest {};
+    let alive = world.call::<pb::LeaseLeasesResponse>(0, "/etcdserverpb.Lease/LeaseLeases", &request).await;
+    let Ok(alive) = alive else { return world.judge(broken(Guarantee::Live, "the home doesn't list its leases")) };
+    sleep(SETTLE_FOR).await;
+    let oracle = world.oracle.lock();
+    let is_alive = |id: i64| id == 0 || alive.leases.iter().any(|lease| lease.id == id);
+    let state = oracle.state(&(0..=GROUPS - 1), i64::MAX);
+    let left = state.into_iter().find(|kv| !is_alive(kv.lease) || oracle.revoked.contains(&kv.key));
+    drop(oracle);
+    world.judge(check(left.is_none(), Guarantee::Lease, || format!("a key has outlived its lease: {left:?}")));
+}

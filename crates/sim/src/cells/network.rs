@@ -1,0 +1,184 @@
+//! gRPC calls to the nodes' client ports. A call runs in the process that serves it, and each message takes a while.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::future::{BoxFuture, select};
+use futures_util::{StreamExt as _, stream};
+use http::{HeaderValue, Request, Response, header, request::Parts};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use prost::Message;
+use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tailwater_api::grpc::{self, FrameDecoder, RequestStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::World;
+use super::nodes::Door;
+
+pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+/// How long a client waits for an answer.
+const PATIENCE: Duration = Duration::from_secs(3);
+const UNAVAILABLE: i32 = 14;
+
+/// A client's watch stream.
+pub(super) struct WatchStream {
+    requests: mpsc::UnboundedSender<Bytes>,
+    responses: RequestStream<Body>,
+}
+
+impl WatchStream {
+    pub(super) fn send(&self, request: RequestUnion) {
+        drop(self.requests.send(framed(&pb::WatchRequest { request_union: Some(request) }.encode_to_vec())));
+    }
+
+    /// Returns `None` once the stream has ended. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<pb::WatchResponse> {
+        Some(Message::decode(self.responses.message().await.ok()??).expect("a node sends whole messages"))
+    }
+}
+
+impl World {
+    /// The time that a message takes. In the storm a few take much longer.
+    pub(super) async fn delay(&self) {
+        sleep(if self.is_stormy() && self.chance(20) { self.millis(5, 80) } else { self.millis(0, 1) }).await;
+    }
+
+    /// Makes a client's call. An error is the text of the status.
+    pub(super) async fn call<A: Message + Default>(
+        self: &Arc<Self>,
+        node: usize,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<A, String> {
+        let calling = async {
+            let (head, body) =
+                self.serve(node, call_of(path, framed(&request.encode_to_vec()).into()), false).await.into_parts();
+            let text = head.headers.get("grpc-message").map(|text| grpc::percent_decode(text.as_bytes()));
+            let answer = RequestStream::new(body, usize::MAX).message().await.ok().flatten();
+            Ok(A::decode(answer.ok_or(text.unwrap_or_default())?).expect("a node sends whole messages"))
+        };
+        timeout(PATIENCE, calling).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+    }
+
+    /// Opens a client's stream, and asks for one watcher.
+    pub(super) async fn watch(self: &Arc<Self>, node: usize, create: pb::WatchCreateRequest) -> Option<WatchStream> {
+        let (requests, mut queued) = mpsc::unbounded_channel();
+        let body = Body::from_stream(stream::poll_fn(move |cx| queued.poll_recv(cx)).map(Ok::<Bytes, Infallible>));
+        let response = timeout(PATIENCE, self.serve(node, call_of(WATCH, body), false)).await.ok()?;
+        let stream = WatchStream { requests, responses: RequestStream::new(response.into_body(), usize::MAX) };
+        stream.send(RequestUnion::CreateRequest(create));
+        Some(stream)
+    }
+
+    /// Passes on a call that one node routes to another.
+    pub(super) fn forward(self: &Arc<Self>, node: usize, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        self.serve(node, request, true)
+    }
+
+    fn serve(
+        self: &Arc<Self>,
+        node: usize,
+        request: Request<Body>,
+        is_routed: bool,
+    ) -> BoxFuture<'static, Response<Body>> {
+        let (reply, answer) = oneshot::channel();
+        let door = self.nodes.lock()[node].door.clone();
+        if let Some((door, _)) = door {
+            self.spawn_in(node, Serving { world: self.clone(), node, door, is_routed }.run(request, reply));
+        }
+        let world = self.clone();
+        Box::pin(async move {
+            let answer = answer.await;
+            world.delay().await;
+            answer.unwrap_or_else(|_| {
+                let mut refusal = Response::new(Body::empty());
+                *refusal.headers_mut() = grpc::trailers(UNAVAILABLE, "tailwater: the replica can't be reached");
+                refusal
+            })
+        })
+    }
+}
+
+/// A call inside the process that serves it.
+struct Serving {
+    world: Arc<World>,
+    node: usize,
+    door: Door,
+    /// Whether the call comes from another node. Only such calls are spoiled by planted bugs.
+    is_routed: bool,
+}
+
+impl Serving {
+    async fn run(self, request: Request<Body>, reply: oneshot::Sender<Response<Body>>) {
+        self.world.delay().await;
+        let (mut head, mut body) = request.into_parts();
+        if self.is_routed && self.world.bug.is_some() {
+            body = self.spoiled(&mut head, body).await;
+        }
+        let (path, request) = (head.uri.path().to_owned(), Request::from_parts(head, body));
+        let (mut head, body) = match &self.door {
+            Door::Member(gateway, _) => Box::pin(gateway.serve(request)).await.into_parts(),
+            Door::Gateway(forwarder) => Box::pin(forwarder.call(request)).await.into_parts(),
+        };
+        self.world.spoil_response_head(self.node, &path, &mut head.headers);
+        let (frames, mut sent) = mpsc::channel(2);
+        let sent = stream::poll_fn(move |cx| sent.poll_recv(cx)).map(Ok::<_, Infallible>);
+        drop(reply.send(Response::from_parts(head, Body::new(StreamBody::new(sent)))));
+        // Dropping the body ends the call once the caller is gone.
+        select(Box::pin(frames.closed()), Box::pin(self.send(&path, body, &frames))).await;
+    }
+
+    async fn spoiled(&self, head: &mut Parts, body: Body) -> Body {
+        let Door::Member(_, fanout) = &self.door else { return body };
+        let (world, mut requests) = (self.world.clone(), RequestStream::new(body, usize::MAX));
+        world.spoil_head(head);
+        if head.uri.path() != WATCH {
+            let message = requests.message().await.ok().flatten().unwrap_or_default();
+            let revision = fanout.snapshot().cursor.revision;
+            return framed(&world.spoil_request(head, message, revision).await).into();
+        }
+        let requests = stream::poll_fn(move |cx| requests.poll_message(cx).map(|message| message.ok().flatten()));
+        Body::from_stream(requests.map(move |message| Ok::<_, Infallible>(framed(&world.spoil_watch_request(message)))))
+    }
+
+    /// Copies the response, so that nothing outside the process holds its memory.
+    async fn send(&self, path: &str, mut body: Body, frames: &mpsc::Sender<Frame<Bytes>>) -> Option<()> {
+        let mut decoder = FrameDecoder::new(usize::MAX);
+        loop {
+            match body.frame().await?.ok()?.into_data() {
+                Ok(piece) => decoder.push(Bytes::copy_from_slice(&piece)),
+                Err(trailers) => return frames.send(trailers).await.ok(),
+            }
+            while let Some(message) = decoder.next_message().expect("a node frames its messages") {
+                let messages =
+                    if self.is_routed { self.world.spoil_response(self.node, path, message) } else { vec![message] };
+                for message in messages {
+                    if path == WATCH {
+                        self.world.delay().await;
+                    }
+                    frames.send(Frame::data(framed(&message))).await.ok()?;
+                }
+            }
+        }
+    }
+}
+
+fn call_of(path: &'static str, body: Body) -> Request<Body> {
+    let call = Request::post(path).version(http::Version::HTTP_2);
+    call.header(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc")).body(body).expect("a valid path")
+}
+
+fn framed(message: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
+    grpc::put_prefix(&mut out, message.len());
+    out.put_slice(message);
+    out.freeze()
+}

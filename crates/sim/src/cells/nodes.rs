@@ -1,0 +1,325 @@
+//! The processes: members, and gateways without a store. A member's threads take a turn whenever something has stirred
+//! them.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tailwater_consensus::raft_log::{SimDisk, SyncMode};
+use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble};
+use tailwater_eventlog::LocalSource;
+use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
+use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, Cells, Forwarder, Gateway, GatewayConfig};
+use tailwater_model::{Cursor, Member as Listed, MemberId, Source as _};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::World;
+use super::layout::Layout;
+use super::plane::Plane;
+use crate::member::listed;
+use crate::stage::Stage;
+use crate::violation::{Guarantee, broken};
+
+const TICK: Duration = Duration::from_millis(100);
+const ELECTION_TICKS: usize = 4;
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// How often a gateway without a store reads its cell's table.
+const TABLE_INTERVAL: Duration = Duration::from_millis(300);
+
+pub(super) struct Node {
+    /// The cell that the node is a member of, or that a gateway was pointed at.
+    pub(super) cell: usize,
+    /// `None` for a gateway without a store.
+    pub(super) disk: Option<SimDisk>,
+    /// The number of starts.
+    pub(super) run: u64,
+    pub(super) is_up: bool,
+    pub(super) consensus: Option<Consensus>,
+    pub(super) door: Option<(Door, Cells)>,
+    bell: Arc<Notify>,
+    /// Whether the member is cut off from other members. Its clients and the routing nodes still reach it.
+    pub(super) is_cut: bool,
+    /// Whether the member's fanout has stopped following.
+    pub(super) lags: bool,
+}
+
+/// What serves a node's client port.
+#[derive(Clone)]
+pub(super) enum Door {
+    Member(Gateway, Fanout),
+    Gateway(Forwarder),
+}
+
+/// One cell has three members in most worlds. The others have one, which is cheaper and fails more simply.
+pub(super) fn plan(stage: &Stage, layout: Layout) -> Vec<Node> {
+    let node = |cell, disk| Node {
+        cell,
+        disk,
+        run: 0,
+        is_up: false,
+        consensus: None,
+        door: None,
+        bell: Arc::default(),
+        is_cut: false,
+        lags: false,
+    };
+    let replicated = stage.index(layout.cells + 1);
+    let members = (0..layout.cells).flat_map(|cell| vec![cell; if cell == replicated { 3 } else { 1 }]);
+    let members = members.map(|cell| node(cell, Some(SimDisk::new(SyncMode::Honest))));
+    members.chain([node(0, None), node(stage.index(layout.cells - 1), None)]).collect()
+}
+
+fn cluster_id(cell: usize) -> u64 {
+    cell as u64 + 1
+}
+
+impl World {
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.lock().len()
+    }
+
+    /// Returns a node for a client. The nodes of a cell that wasn't added yet are another cluster.
+    pub(super) fn any_node(&self) -> usize {
+        let is_added = |node: &usize| self.nodes.lock()[*node].cell < *self.added.lock();
+        std::iter::repeat_with(|| self.index(self.node_count())).find(is_added).expect("there is no end")
+    }
+
+    pub(super) fn members(&self, cell: usize) -> Vec<usize> {
+        let nodes = self.nodes.lock();
+        (0..nodes.len()).filter(|at| nodes[*at].cell == cell && nodes[*at].disk.is_some()).collect()
+    }
+
+    pub(super) fn any_member(&self, cell: usize) -> usize {
+        let members = self.members(cell);
+        members[self.index(members.len())]
+    }
+
+    /// Runs a task in a node's process. Whatever the task does may have left work for the member's threads.
+    pub(super) fn spawn_in(&self, node: usize, task: impl Future<Output = ()> + Send + 'static) {
+        let bell = self.nodes.lock()[node].bell.clone();
+        self.executor.spawn(Some(node), async move {
+            let mut task = pin!(task);
+            poll_fn(|context| {
+                bell.notify_one();
+                task.as_mut().poll(context)
+            })
+            .await;
+        });
+    }
+}
+
+struct Wire {
+    world: Weak<World>,
+    from: usize,
+}
+
+impl PeerTransport for Wire {
+    fn send(&self, to: MemberId, message: Bytes) {
+        let (world, from) = (self.world.upgrade().expect("the world outlives its tasks"), self.from);
+        let to = usize::try_from(to.0).expect("a small ID") - 1;
+        world.clone().executor.spawn(None, async move {
+            world.delay().await;
+            let nodes = world.nodes.lock();
+            if let Some(consensus) = nodes[to].consensus.as_ref().filter(|_| !nodes[from].is_cut && !nodes[to].is_cut) {
+                consensus.receive(&message);
+                nodes[to].bell.notify_one();
+            }
+        });
+    }
+
+    fn set_members(&self, _members: &[Listed]) {}
+}
+
+/// Starts a node's process, unless it runs.
+pub(super) fn start(world: &Arc<World>, node: usize) {
+    let (cell, disk) = {
+        let it = &mut world.nodes.lock()[node];
+        if std::mem::replace(&mut it.is_up, true) {
+            return;
+        }
+        it.run += 1;
+        (it.cell, it.disk.clone())
+    };
+    let Some(disk) = disk else { return world.spawn_in(node, run_gateway(world.clone(), node, cell)) };
+    let members = world.members(cell).into_iter().map(|member| listed(member as u64 + 1)).collect();
+    let config = ConsensusConfig {
+        heartbeat_interval: TICK,
+        election_ticks: ELECTION_TICKS,
+        request_timeout: REQUEST_TIMEOUT,
+        block_cache_bytes: 1 << 20,
+        ..ConsensusConfig::new(world.root.join(node.to_string()), MemberId(node as u64 + 1), cluster_id(cell), members)
+    };
+    let any = || world.random.lock().any();
+    let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
+    let wire = Wire { world: Arc::downgrade(world), from: node };
+    let (consensus, parts, waiting) = match assemble(config, Arc::new(disk), Arc::new(wire), chosen) {
+        Ok(assembled) => assembled,
+        Err(error) => return world.judge(broken(Guarantee::Sound, format!("node {node} can't start: {error}"))),
+    };
+    consensus.set_home(Arc::new(Plane::new(world, node, 0)));
+    world.nodes.lock()[node].consensus = Some(consensus.clone());
+    world.spawn_in(node, async move { consensus.listen_to_home().await });
+    world.executor.spawn(Some(node), Threads { world: world.clone(), node, cell, parts, waiting, read: None }.run());
+}
+
+/// Kills a node's process. A member's state goes back to the last flush.
+pub(super) fn crash(world: &World, node: usize) {
+    world.executor.kill(node);
+    let it = &mut world.nodes.lock()[node];
+    // The routes refer back to the node, and would keep its database open.
+    it.door.take().into_iter().for_each(|(_, cells)| cells.follow(None));
+    (it.disk, it.consensus, it.is_up) = (it.disk.as_ref().map(SimDisk::kill), None, false);
+}
+
+async fn run_gateway(world: Arc<World>, node: usize, cell: usize) {
+    let forwarder = Forwarder::new(MESSAGE_BYTES_MAX, None);
+    connect(&world, &forwarder, cell);
+    let cells = Cells::over(&forwarder, cluster_id(cell));
+    let mut unopened = Some(Door::Gateway(forwarder));
+    loop {
+        let member = world.any_member(cell);
+        let shown = match &world.nodes.lock()[member].door {
+            Some((Door::Member(_, fanout), _)) => Some(fanout.snapshot()),
+            _ => None,
+        };
+        if let Some(shown) = shown {
+            cells.follow(shown.cells.clone());
+            unopened.take().into_iter().for_each(|door| open(&world, node, door, cells.clone()));
+        }
+        sleep(TABLE_INTERVAL).await;
+    }
+}
+
+/// Opens a node's client port, and keeps the node in touch with the other cells.
+fn open(world: &Arc<World>, node: usize, door: Door, cells: Cells) {
+    world.nodes.lock()[node].door = Some((door, cells.clone()));
+    let (mut others, known) = (cells.others(), world.clone());
+    world.spawn_in(node, async move { cells.run().await });
+    world.spawn_in(node, async move {
+        let mut connected = BTreeSet::new();
+        loop {
+            let now = others.borrow_and_update().clone();
+            connected.retain(|id| now.iter().any(|(cell, _)| cell.cluster_id == *id));
+            for (cell, forwarder) in now.iter().filter(|(cell, _)| connected.insert(cell.cluster_id)) {
+                connect(&known, forwarder, usize::try_from(cell.cluster_id).expect("a small ID") - 1);
+            }
+            let Ok(()) = others.changed().await else { return };
+        }
+    });
+}
+
+fn connect(world: &Arc<World>, forwarder: &Forwarder, cell: usize) {
+    for member in world.members(cell) {
+        let world = Arc::downgrade(world);
+        let serve = move |request| world.upgrade().expect("the world outlives its tasks").forward(member, request);
+        forwarder.add_served(member as u64 + 1, serve);
+    }
+}
+
+struct Threads {
+    world: Arc<World>,
+    node: usize,
+    cell: usize,
+    parts: Parts,
+    waiting: SourceReady,
+    read: Option<ReadPlane>,
+}
+
+struct ReadPlane {
+    source: LocalSource,
+    /// How far the oracle has read the source.
+    observed: Cursor,
+    fanout: Fanout,
+    parts: FanoutParts,
+    is_open: bool,
+}
+
+impl Threads {
+    async fn run(mut self) {
+        let (bell, mut next_tick) = (self.world.nodes.lock()[self.node].bell.clone(), Instant::now());
+        loop {
+            let _is_stirred = timeout_at(next_tick, bell.notified()).await;
+            sleep(self.world.millis(0, 2)).await;
+            let is_tick = Instant::now() >= next_tick;
+            if is_tick {
+                next_tick = Instant::now() + TICK;
+            }
+            if let Err(reason) = self.turn(is_tick) {
+                return self.world.judge(broken(Guarantee::Sound, format!("node {} stopped: {reason}", self.node)));
+            }
+        }
+    }
+
+    fn turn(&mut self, is_tick: bool) -> Result<(), String> {
+        self.parts.step_replica(is_tick)?;
+        while self.parts.step_log()? {
+            self.parts.step_replica(false)?;
+        }
+        while self.parts.step_apply()? {
+            self.observe()?;
+        }
+        if !self.world.nodes.lock()[self.node].lags {
+            self.serve();
+        }
+        if is_tick { self.parts.step_upkeep() } else { Ok(()) }
+    }
+
+    /// Shows the oracle what the member has applied, and builds the fanout once the cell is founded.
+    fn observe(&mut self) -> Result<(), String> {
+        if let Some(source) = self.waiting.poll() {
+            let config = FanoutConfig {
+                cluster_id: cluster_id(self.cell),
+                member_id: self.node as u64 + 1,
+                window_bytes_max: [2 << 10, 1 << 20][self.world.index(2)],
+                progress_interval: Duration::from_millis(700),
+                ..FanoutConfig::default()
+            };
+            let clock = Box::new(|| Instant::now().into_std());
+            let (fanout, parts) = tailwater_fanout::assemble(config, Arc::new(source.clone()), clock);
+            self.read = Some(ReadPlane { observed: source.tail.end(), source, fanout, parts, is_open: false });
+        }
+        let Some(ReadPlane { source, observed, .. }) = &mut self.read else { return Ok(()) };
+        let frames = source.follow(*observed, usize::MAX, Duration::ZERO).map_err(|error| error.to_string())?;
+        *observed = source.tail.end();
+        self.world.observe(self.cell, &frames);
+        Ok(())
+    }
+
+    fn serve(&mut self) {
+        let Some(ReadPlane { fanout, parts, is_open, .. }) = &mut self.read else { return };
+        parts.step_tail(Duration::ZERO);
+        parts.step_deliver();
+        while parts.step_history() {}
+        if fanout.is_ready() && !std::mem::replace(is_open, true) {
+            let plane = Arc::new(Plane::new(&self.world, self.node, self.cell));
+            let config = gateway_config(self.node, self.cell);
+            let gateway = Gateway::new(plane, fanout.clone(), None, config, Box::new(String::new));
+            let cells = Cells::beside(&gateway, None);
+            open(&self.world, self.node, Door::Member(gateway, fanout.clone()), cells);
+        }
+    }
+}
+
+fn gateway_config(node: usize, cell: usize) -> GatewayConfig {
+    GatewayConfig {
+        cluster_id: cluster_id(cell),
+        member_id: node as u64 + 1,
+        request_bytes_max: MESSAGE_BYTES_MAX,
+        txn_ops_max: 128,
+        request_timeout: REQUEST_TIMEOUT,
+        election_timeout: Duration::from_millis(400),
+        slow_request: Duration::MAX,
+        reported_version: "3.6.0".into(),
+        quota_bytes: 0,
+        access: AccessControl::default(),
+        json_gateway: false,
+        extensive_metrics: false,
+        auto_compaction: AutoCompaction::Off,
+        auth: AuthConfig::default(),
+    }
+}

@@ -1,0 +1,173 @@
+//! Judges the answers. The truth is what the cells' members have applied.
+//!
+//! | guarantee | what must hold |
+//! |---|---|
+//! | `Linearizable` | A write is above, and a read not below, all that its node has told, and all that any node has told of its cells. A list at R is what the history says of R. |
+//! | `Unique` | No revision is used by two cells. |
+//! | `Durable` | An acknowledged write is in the history, at its revision. |
+//! | `Reliable` | Over all its resumptions, a watcher gets exactly the history's events up to its cursor. So responses hold whole revisions, and no progress is too high. |
+//! | `Lease` | A key ends with its lease, in any cell, and not before. |
+//! | `Live` | A cell that is away holds up only what touches it. |
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::mvccpb::{Event, KeyValue};
+use tailwater_model::Frame;
+
+use super::layout::{self, Groups};
+use super::{CellsBug, CellsReport, World};
+use crate::violation::{Checked, Guarantee, check};
+
+/// One run of a node. What it has seen ends with it.
+type Run = (usize, u64);
+
+#[derive(Default)]
+pub(super) struct Oracle {
+    /// The cell and the events of each revision.
+    truth: BTreeMap<i64, (usize, Vec<Event>)>,
+    /// The highest revision that any node has told of each cell, and that each node has told of any.
+    told_of: BTreeMap<usize, i64>,
+    told_by: BTreeMap<Run, i64>,
+    writes: Vec<(i64, Bytes)>,
+    lists: Vec<(i64, Groups, Vec<KeyValue>)>,
+    pub(super) watched: Vec<Watched>,
+    /// Keys whose lease was revoked.
+    pub(super) revoked: Vec<Bytes>,
+    pub(super) report: CellsReport,
+}
+
+/// What a watcher has received after the revision `from`, up to its cursor `to`.
+pub(super) struct Watched {
+    pub(super) groups: Groups,
+    pub(super) from: i64,
+    pub(super) to: i64,
+    pub(super) events: Vec<Event>,
+    /// False once its informer has listed again.
+    pub(super) is_current: bool,
+}
+
+/// A call that is about to be made.
+pub(super) struct Begun {
+    pub(super) node: usize,
+    pub(super) run: u64,
+    groups: Groups,
+    /// The answer must not go behind this revision.
+    pub(super) least: i64,
+}
+
+pub(super) fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+impl World {
+    pub(super) fn judge(&self, checked: Checked) {
+        if let Err(violation) = checked {
+            self.trace(|| format!("BROKEN {violation}"));
+            self.oracle.lock().report.violation.get_or_insert(violation);
+        }
+    }
+
+    pub(super) fn observe(&self, cell: usize, frames: &[Arc<Frame>]) {
+        let events = frames.iter().flat_map(|frame| &frame.events);
+        let events: Vec<_> = events.map(|event| Event::decode(&event.bytes()[..]).expect("encoded at apply")).collect();
+        for record in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
+            let revision = revision_of(&record[0]);
+            let (owner, known) = self.oracle.lock().truth.entry(revision).or_insert((cell, record.to_vec())).clone();
+            self.judge(check(owner == cell, Guarantee::Unique, || {
+                format!("cells {owner} and {cell} have used {revision}")
+            }));
+            self.judge(check(known == record, Guarantee::Identical, || format!("members differ at {revision}")));
+        }
+    }
+
+    pub(super) fn begin(&self, node: usize, groups: &Groups) -> Begun {
+        let (run, oracle) = (self.nodes.lock()[node].run, self.oracle.lock());
+        let told_of = self.layout.owners(groups).filter_map(|cell| oracle.told_of.get(&cell));
+        let is_counted = |teller: &Run| *teller == (node, run) || self.has(CellsBug::Gateways);
+        let told_by = oracle.told_by.iter().filter(|(teller, _)| is_counted(teller)).map(|(_, told)| told);
+        Begun { node, run, groups: groups.clone(), least: told_of.chain(told_by).copied().max().unwrap_or(0) }
+    }
+
+    /// Notes that a node has told that the cells of a call have reached `revision`.
+    pub(super) fn tell(&self, call: &Begun, revision: i64) {
+        let oracle = &mut *self.oracle.lock();
+        let raise = |told: &mut i64| *told = revision.max(*told);
+        raise(oracle.told_by.entry((call.node, call.run)).or_default());
+        self.layout.owners(&call.groups).for_each(|cell| raise(oracle.told_of.entry(cell).or_default()));
+    }
+
+    /// Judges the revision of a linearizable answer. A write passes its unique value.
+    pub(super) fn answered(&self, call: &Begun, revision: i64, written: Option<Bytes>) {
+        let (Begun { node, groups, least, .. }, what) = (call, if written.is_some() { "write" } else { "read" });
+        self.trace(|| format!("node {node}: a {what} of {groups:?} at {revision}"));
+        self.judge(check(revision >= least + i64::from(written.is_some()), Guarantee::Linearizable, || {
+            format!("node {node} has answered a {what} of {groups:?} at {revision}, after {least} was told")
+        }));
+        self.tell(call, revision);
+        self.oracle.lock().writes.extend(written.map(|value| (revision, value)));
+    }
+
+    pub(super) fn listed(&self, revision: i64, groups: &Groups, kvs: Vec<KeyValue>) {
+        self.oracle.lock().lists.push((revision, groups.clone(), kvs));
+    }
+
+    /// Checks everything that needs the whole history.
+    pub(super) fn report(&self) -> CellsReport {
+        let checked = self.oracle.lock().check();
+        self.judge(checked);
+        let (oracle, mut hasher) = (self.oracle.lock(), DefaultHasher::new());
+        oracle.truth.values().flat_map(|(_, events)| events).for_each(|event| event.encode_to_vec().hash(&mut hasher));
+        CellsReport {
+            writes: oracle.writes.len() as u64,
+            lists: oracle.lists.len() as u64,
+            events: oracle.watched.iter().map(|watched| watched.events.len() as u64).sum(),
+            history: hasher.finish(),
+            ..oracle.report.clone()
+        }
+    }
+}
+
+impl Oracle {
+    /// Returns the events of `groups` after `from`, up to `to`.
+    pub(super) fn events(&self, groups: &Groups, from: i64, to: i64) -> impl Iterator<Item = &Event> {
+        let (start, end) = layout::range(groups);
+        let events = self.truth.range(from + 1..to.max(from).saturating_add(1)).flat_map(|(_, (_, events))| events);
+        events.filter(move |event| event.kv.as_ref().is_some_and(|kv| start <= kv.key && kv.key < end))
+    }
+
+    /// Returns the keys of `groups` at `revision`.
+    pub(super) fn state(&self, groups: &Groups, revision: i64) -> Vec<KeyValue> {
+        let kvs = self.events(groups, 0, revision).filter_map(|event| event.kv.as_ref());
+        let newest: BTreeMap<_, _> = kvs.map(|kv| (&kv.key, kv)).collect();
+        newest.into_values().filter(|kv| kv.version > 0).cloned().collect()
+    }
+
+    fn check(&self) -> Checked {
+        for (revision, value) in &self.writes {
+            let events = self.truth.get(revision).into_iter().flat_map(|(_, events)| events);
+            let is_kept = events.filter_map(|event| event.kv.as_ref()).any(|kv| kv.value == value);
+            check(is_kept, Guarantee::Durable, || format!("the write at {revision} is not in the history"))?;
+        }
+        for (revision, groups, kvs) in &self.lists {
+            let state = self.state(groups, *revision);
+            check(*kvs == state, Guarantee::Linearizable, || {
+                let brief = |kvs: &[KeyValue]| kvs.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>();
+                format!("a list of {groups:?} at {revision} has the writes {:?}, not {:?}", brief(kvs), brief(&state))
+            })?;
+        }
+        for Watched { groups, from, to, events, .. } in &self.watched {
+            check(events.iter().eq(self.events(groups, *from, *to)), Guarantee::Reliable, || {
+                let got: Vec<_> = events.iter().map(revision_of).collect();
+                let truth: Vec<_> = self.events(groups, *from, *to).map(revision_of).collect();
+                let same = got.iter().zip(&truth).take_while(|(one, other)| one == other).count();
+                let (got, truth) = (got.get(same), truth.get(same));
+                format!("a watcher of {groups:?} from {from} to {to} has got {got:?} in place of {truth:?}")
+            })?;
+        }
+        Ok(())
+    }
+}
