@@ -3,8 +3,10 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use futures_util::future::try_join;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared, WeakShared, try_join};
 use http::request::Parts;
+use parking_lot::Mutex;
 use tailwater_api::cells::{self, ConsultRequest, ConsultResponse, SteerRequest, SteerResponse};
 use tailwater_api::cells::{leader_request, steer_request, step::Change};
 use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
@@ -33,6 +35,13 @@ impl Seen {
         self.0.fetch_max(revision, Ordering::AcqRel);
     }
 }
+
+type Close = BoxFuture<'static, Result<(), Fault>>;
+
+/// A node's closing command in flight. Whoever waits for it drives it. A lock wouldn't do: a watch stream is only polled
+/// while its client reads, and would hold up all other calls.
+#[derive(Default)]
+pub(crate) struct Closing(Mutex<Option<WeakShared<Close>>>);
 
 impl Gateway {
     /// Checks the ticket of a call that another node has routed here, and takes over its floor and its client's name.
@@ -74,25 +83,42 @@ impl Gateway {
     /// Waits until this node shows at least the revision `floor`, and has the cell close it if no write does. A node
     /// has at most one closing command in flight.
     pub(crate) async fn raise(&self, floor: Revision) -> Result<(), Fault> {
-        let is_behind = |snapshot: &ReadSnapshot| snapshot.cells.is_some() && snapshot.cursor.revision < floor;
         let raising = async {
+            // Keeps the command in flight while other entries arrive.
+            let mut _held = None;
             loop {
                 let snapshot = self.fanout().snapshot();
-                if !is_behind(&snapshot) {
+                if snapshot.cells.is_none() || snapshot.cursor.revision >= floor {
                     return Ok(());
                 }
+                let (closing, is_own) = self.close(floor);
+                _held = Some(closing.clone());
                 tokio::select! {
                     biased;
-                    _turn = self.closing().lock() => if is_behind(&self.fanout().snapshot()) {
-                        let floor = floor.max(self.seen().get());
-                        let applied = self.write_plane().propose_above(floor, None, step(Change::Close(cells::Close {})));
-                        self.reach(applied.await?.position).await?;
-                    },
+                    closed = closing => if is_own { closed? },
                     reached = self.fanout().reach(Position(snapshot.cursor.position.0 + 1)) => reached?,
                 }
             }
         };
         tokio::time::timeout(self.config().request_timeout, raising).await.unwrap_or(Err(Fault::Timeout))
+    }
+
+    /// Returns the closing command in flight, or else a new one. Also returns whether it is new.
+    fn close(&self, floor: Revision) -> (Shared<Close>, bool) {
+        let mut closing = self.closing().0.lock();
+        if let Some(known) = closing.as_ref().and_then(WeakShared::upgrade).filter(|known| known.peek().is_none()) {
+            return (known, false);
+        }
+        let gateway = self.clone();
+        let close = async move {
+            let floor = floor.max(gateway.seen().get());
+            let applied =
+                gateway.write_plane().propose_above(floor, None, step(Change::Close(cells::Close {}))).await?;
+            gateway.reach(applied.position).await
+        };
+        let new = close.boxed().shared();
+        *closing = new.downgrade();
+        (new, true)
     }
 
     /// Returns the leases that a command names, if this cell may have to learn of them from the home.
@@ -191,3 +217,6 @@ fn add_leases(txn: &TxnRequest, leases: &mut Vec<i64>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::GatewayConfig;
 use crate::auth::{AuthView, Credentials, Passwords, Tokens, VouchForwarder, is_stale};
-use crate::cell::Seen;
+use crate::cell::{Closing, Seen};
 use crate::metrics::Calls;
 use crate::route::position::Place;
 use crate::route::{Forwarder, WeakCells};
@@ -59,8 +59,7 @@ struct Shared {
     /// Routes calls once the cell is one of several.
     cells: OnceLock<WeakCells>,
     seen: Arc<Seen>,
-    /// Held while a closing command is in flight.
-    closing: tokio::sync::Mutex<()>,
+    closing: Closing,
     config: GatewayConfig,
     tokens: Tokens,
     passwords: Passwords,
@@ -108,7 +107,7 @@ impl Gateway {
                 forwarder: OnceLock::new(),
                 cells: OnceLock::new(),
                 seen: Arc::default(),
-                closing: tokio::sync::Mutex::default(),
+                closing: Closing::default(),
                 config,
                 tokens,
                 passwords,
@@ -333,7 +332,7 @@ impl Gateway {
         &self.shared.seen
     }
 
-    pub(crate) fn closing(&self) -> &tokio::sync::Mutex<()> {
+    pub(crate) fn closing(&self) -> &Closing {
         &self.shared.closing
     }
 

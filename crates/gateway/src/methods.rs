@@ -141,6 +141,7 @@ mod tests {
             "etcd/v3lock.proto",
             "grpc/health.proto",
             "tailwater/mirror.proto",
+            "tailwater/cells.proto",
         ] {
             let text = std::fs::read_to_string(root.join(file)).expect("the proto file is there");
             let (mut package, mut service) = ("", "");

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
 use http_body_util::Full;
 use metrics::{counter, gauge};
 use parking_lot::RwLock;
@@ -230,11 +230,26 @@ impl Forwarder {
         };
         let answer = match self.routes() {
             Some(routes) => routes.route(&method, &head, body).await,
-            None => self.forward(&method, &head.headers, body).await,
+            None if method.kind == Kind::BidiStream => self.forward(&method, &head.headers, body).await,
+            None => self.forward_or_route(&method, &head, body).await,
         };
         let outcome = if answer.is_ok() { "forwarded" } else { "refused" };
         counter!(FORWARDED, "outcome" => outcome).increment(1);
         answer.unwrap_or_else(|fault| refusal(&fault))
+    }
+
+    /// Forwards a call with a single request. If the cluster has just got a table of cells, routes it by that instead.
+    async fn forward_or_route(&self, method: &Method, head: &Parts, body: Body) -> Result<Response<Body>, Fault> {
+        headers::check_size(&head.headers)?;
+        let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
+        let answer = self.forward_unary(method, &head.headers, &message).await;
+        if cells::is_misrouted(&answer)
+            && let Some(cells) = self.shared.cells.get().and_then(WeakCells::upgrade)
+            && let Some(routes) = cells.await_routes().await
+        {
+            return routes.route(method, head, framed(&message).into()).await;
+        }
+        answer
     }
 
     async fn forward(&self, method: &Method, headers: &HeaderMap, body: Body) -> Result<Response<Body>, Fault> {
@@ -248,9 +263,18 @@ impl Forwarder {
             return Ok(self.deliver(replica.call(call).await?));
         }
         let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
-        let ranges = wanted::ranges(method, &message)?;
+        self.forward_unary(method, headers, &message).await
+    }
+
+    async fn forward_unary(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        message: &Bytes,
+    ) -> Result<Response<Body>, Fault> {
+        let ranges = wanted::ranges(method, message)?;
         let is_read = READS.contains(&method.path) || ranges.is_read;
-        self.forward_message(method.path, headers, &message, &ranges.ranges, is_read).await
+        self.forward_message(method.path, headers, message, &ranges.ranges, is_read).await
     }
 
     /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.

@@ -39,6 +39,12 @@ const SERVED_BY_LEARNERS: &[&str] = &[
 const SERVED_UNREADY: &[&str] =
     &["/etcdserverpb.Maintenance/Status", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
+/// The body of a call. Routing among cells may have read it already, and have decoded a txn.
+pub(crate) enum Input {
+    Unread(Body),
+    Read(bytes::Bytes, Option<pb::TxnRequest>),
+}
+
 impl Gateway {
     /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
     /// HTTP.
@@ -49,11 +55,13 @@ impl Gateway {
             if inflate::names_encoding(request.headers()) {
                 return Box::pin(self.serve_inflated(request)).await;
             }
+            let is_first = !request.headers().contains_key(POSITION_MIN);
             if let Some(routes) = self.routes().filter(|_| !request.headers().contains_key(ticket::TICKET)) {
-                return Box::pin(routes.call(request)).await;
+                // A node that forwards without a ticket lacks the table. It sends no floors, so its clients could see
+                // revisions go back.
+                return if is_first { Box::pin(routes.call(request)).await } else { refusal(&Fault::other_cell()) };
             }
             // Never forward a call that has already been forwarded, because that could cause a loop.
-            let is_first = !request.headers().contains_key(POSITION_MIN);
             return match self.forwarder().filter(|_| is_first && is_routed(request.uri().path())) {
                 Some(forwarder) => Box::pin(forwarder.call(self.vouch(request))).await,
                 None => self.call(request).await,
@@ -84,7 +92,7 @@ impl Gateway {
         if has_ticket && let Err(fault) = self.accept_ticket(&mut head) {
             return refusal(&fault);
         }
-        let mut response = self.call_here(&head, body).await;
+        let mut response = self.call_here(&head, Input::Unread(body)).await;
         if has_ticket {
             ticket::tell(response.headers_mut(), self.current_header().revision);
         }
@@ -92,7 +100,7 @@ impl Gateway {
     }
 
     /// Like [`Gateway::call`], for a call whose ticket has been checked, or that needs none.
-    pub(crate) async fn call_here(&self, head: &Parts, body: Body) -> Response<Body> {
+    pub(crate) async fn call_here(&self, head: &Parts, input: Input) -> Response<Body> {
         if head.method != http::Method::POST {
             return not_post(head);
         }
@@ -109,10 +117,10 @@ impl Gateway {
         let mut observation = Observation::start(self.clone(), method);
         let answer = match limit {
             Some(limit) if method.kind == Kind::Unary => {
-                let answer = self.answer(&method, head, body, &mut observation);
+                let answer = self.answer(&method, head, input, &mut observation);
                 tokio::time::timeout(limit, answer).await.unwrap_or(Err(Fault::DeadlineExceeded))
             }
-            _ => self.answer(&method, head, body, &mut observation).await,
+            _ => self.answer(&method, head, input, &mut observation).await,
         };
         match answer {
             Ok(answer) => {
@@ -137,7 +145,7 @@ impl Gateway {
         &self,
         method: &Method,
         head: &Parts,
-        body: Body,
+        input: Input,
         observation: &mut Observation,
     ) -> Result<Answer, Fault> {
         let headers = &head.headers;
@@ -163,17 +171,20 @@ impl Gateway {
         let credentials = Credentials::of(head);
         self.learn(&credentials).await?;
         self.admit(method, &credentials).await?;
-        if method.kind == Kind::BidiStream {
-            return Ok(Answer::Stream(match method.path {
-                "/etcdserverpb.Watch/Watch" => {
-                    let peer = head.extensions.get::<SocketAddr>().copied();
-                    let call = WatchCall::open(self.clone(), *method, credentials, body, requires_leader, peer);
-                    Box::new(call.with_floors(headers.contains_key(ticket::TICKET)))
-                }
-                _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials, body)),
-            }));
-        }
-        let message = grpc::collect_unary(body, self.config().message_bytes_max()).await?;
+        let (message, txn) = match input {
+            Input::Unread(body) if method.kind == Kind::BidiStream => {
+                return Ok(Answer::Stream(match method.path {
+                    "/etcdserverpb.Watch/Watch" => {
+                        let peer = head.extensions.get::<SocketAddr>().copied();
+                        let call = WatchCall::open(self.clone(), *method, credentials, body, requires_leader, peer);
+                        Box::new(call.with_floors(headers.contains_key(ticket::TICKET)))
+                    }
+                    _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials, body)),
+                }));
+            }
+            Input::Unread(body) => (grpc::collect_unary(body, self.config().message_bytes_max()).await?, None),
+            Input::Read(message, txn) => (message, txn),
+        };
         observation.received(message.len());
         if is_learner && method.path == RANGE {
             // This decodes the request twice, but only on learners.
@@ -186,7 +197,7 @@ impl Gateway {
         Ok(match method.path {
             RANGE => Answer::Range(Box::new(self.range(by, decode(message)?).await?)),
             "/etcdserverpb.KV/Put" => Answer::message(&self.put(by, decode(message)?).await?)?,
-            "/etcdserverpb.KV/Txn" => self.txn(by, decode(message)?).await?,
+            "/etcdserverpb.KV/Txn" => self.txn(by, txn.map_or_else(|| decode(message), Ok)?).await?,
             // Rarer methods are boxed, because every call allocates and copies the largest state that it could need.
             _ => match method.service() {
                 "v3electionpb.Election" | "v3lockpb.Lock" => {

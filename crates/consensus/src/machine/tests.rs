@@ -12,6 +12,7 @@ use tailwater_api::write;
 use super::*;
 
 mod auth;
+mod cells;
 mod level;
 mod mirror;
 

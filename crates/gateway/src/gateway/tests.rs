@@ -16,7 +16,7 @@ use super::*;
 use crate::{AccessControl, AuthConfig, AutoCompaction};
 
 /// A write plane that confirms a position, and does nothing else.
-struct Confirms(Arc<AtomicU64>);
+pub(crate) struct Confirms(pub(crate) Arc<AtomicU64>);
 
 pub(crate) fn no_leader<T: Send + 'static>() -> Reply<'static, T> {
     Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
@@ -24,7 +24,10 @@ pub(crate) fn no_leader<T: Send + 'static>() -> Reply<'static, T> {
 
 impl WritePlane for Confirms {
     fn propose_as(&self, _caller: Option<Caller>, _command: Command) -> Reply<'_, Applied> {
-        no_leader()
+        Box::pin(async {
+            tokio::task::yield_now().await;
+            no_leader().await
+        })
     }
 
     fn barrier(&self) -> Reply<'_, Position> {

@@ -33,10 +33,13 @@ mod list;
 mod reply;
 mod txn;
 
+pub(super) use calls::is_misrouted;
 pub(super) use client::{CONSULT, Client};
 
 /// How often a node asks each cell for its revision.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a call waits for the first table.
+const TABLE_WITHIN: Duration = Duration::from_secs(3);
 /// Every this many rounds, idle cells are raised too. Their watchers then get progress notifications, and the home
 /// knows how far to compact.
 const CLOSING_ROUNDS: u64 = 10;
@@ -195,6 +198,13 @@ impl Cells {
 
     pub(super) fn routes(&self) -> Option<Arc<Routes>> {
         self.shared.routes.load_full()
+    }
+
+    /// Waits for the first table, which a gateway only gets when it next asks its cell.
+    pub(super) async fn await_routes(&self) -> Option<Arc<Routes>> {
+        let mut changes = self.others();
+        drop(tokio::time::timeout(TABLE_WITHIN, changes.wait_for(|_| self.routes().is_some())).await);
+        self.routes()
     }
 
     /// Adopts a table that a cell has told without its secret, if it has more cells.

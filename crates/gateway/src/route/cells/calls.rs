@@ -28,7 +28,7 @@ use crate::auth::Credentials;
 use crate::caller::Answers;
 use crate::methods::{self, Kind, Method};
 use crate::route::{WATCH, call_headers, framed, headers, wanted, watch};
-use crate::rpc::{decode, not_post, refusal};
+use crate::rpc::{Input, decode, not_post, refusal};
 use crate::status::{Code, Fault};
 use crate::{Gateway, checks, snapshot};
 
@@ -99,7 +99,7 @@ impl Routes {
             return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, body));
         }
         if let Some(gateway) = self.here(Slot::HOME) {
-            return Ok(gateway.call_here(head, body).await);
+            return Ok(gateway.call_here(head, Input::Unread(body)).await);
         }
         let answer = client.forwarder(Slot::HOME).await.forward(method, &client.headers(), body).await;
         answer.map(|response| client.noted(response)).map_err(|fault| client.naming(Slot::HOME, fault))
@@ -140,7 +140,8 @@ impl Call<'_> {
             }
             (_, "LeaseRevoke") => self.revoke(self.request::<pb::LeaseRevokeRequest>()?.id).await,
             (_, "LeaseTimeToLive") => self.time_to_live(self.request()?).await,
-            (_, "LeaseGrant" | "LeaseLeases") => self.send(Slot::HOME).await,
+            (_, "LeaseGrant") => self.grant(self.request::<pb::LeaseGrantRequest>()?.id).await,
+            (_, "LeaseLeases") => self.leases().await,
             // Every cell has the users, so clients can log in while the home is away.
             (_, "Authenticate" | "AuthStatus") => self.send_to_any(Slot::HOME).await,
             (_, "UserGet" | "UserList" | "RoleGet" | "RoleList") => self.send(Slot::HOME).await,
@@ -191,7 +192,7 @@ impl Call<'_> {
         if owners.sole().is_none() && !txn::writes(&request) {
             return Box::pin(self.client()?.read_txn(owners, &request)).await;
         }
-        self.send(self.sole(owners)?).await
+        self.send_decoded(self.sole(owners)?, Some(request)).await
     }
 
     /// Returns the one cell that a write touches.
@@ -204,24 +205,60 @@ impl Call<'_> {
         })
     }
 
-    /// Sends a change to the home, and has the other cells hear of it. A cell that is out of reach hears when it is
-    /// back. If `needs_all`, the client is told so: it may believe that it has just locked someone out.
+    /// Sends a change to the home, and has the other cells hear of it.
     async fn change_home(&self, needs_all: bool) -> Result<Response<Body>, Fault> {
         let mut answer: Headed = Answers::of(self.send(Slot::HOME).await?)?.only().await?;
-        let (node, request) = (self.client()?.node(), ConsultRequest { hear: true, ..ConsultRequest::default() });
-        let heard = node.consult_in_reach(self.others(), &request).await;
-        if let Some((slot, _)) = heard.iter().find(|(_, heard)| needs_all && heard.is_err()) {
-            let name = self.routes.name(*slot);
-            let text =
-                format!("tailwater: the change is made, but the cell {name} keeps the old rules until it answers");
-            return Err(Fault::Other(Code::Unavailable, text));
-        }
-        answer.header.iter_mut().for_each(|header| header.revision = node.seen().get().0);
+        self.spread(needs_all).await?;
+        answer.header.iter_mut().for_each(|header| header.revision = self.routes.cells.shared.seen.get().0);
         Ok(reply(&answer))
     }
 
+    /// Has the other cells hear the home's word. A cell that is out of reach hears when it is back. If `needs_all`, the
+    /// client is told so: it may believe, say, that it has just locked someone out.
+    async fn spread(&self, needs_all: bool) -> Result<(), Fault> {
+        // The home may have a cell that this node doesn't know yet.
+        let mut heard = self.client()?.node().consult_in_reach(Slots::of(Slot::HOME), &Default::default()).await;
+        let routes = self.routes.cells.routes().unwrap_or_else(|| self.routes.clone());
+        let (others, hear) =
+            (routes.table.all().without(Slot::HOME), ConsultRequest { hear: true, ..Default::default() });
+        heard.extend(routes.client(self.head)?.node().consult_in_reach(others, &hear).await);
+        let Some((slot, _)) = heard.iter().find(|(_, heard)| needs_all && heard.is_err()) else { return Ok(()) };
+        let text = format!("tailwater: the change is made, but the cell {} hasn't confirmed it", routes.name(*slot));
+        Err(Fault::Other(Code::Unavailable, text))
+    }
+
+    /// An ID that the client chooses may have had an earlier lease. A cell that hasn't heard of its end would attach keys
+    /// to that one, and then delete them.
+    async fn grant(&self, id: i64) -> Result<Response<Body>, Fault> {
+        let answer = self.send(Slot::HOME).await;
+        if id != 0 && status(&answer).is_none() {
+            self.spread(true).await?;
+        }
+        answer
+    }
+
+    /// With auth, the client must be allowed to read the keys of all leases, which only their cells can check.
+    async fn leases(&self) -> Result<Response<Body>, Fault> {
+        let answer = self.send(Slot::HOME).await;
+        if status(&answer).is_none() && self.has_auth() {
+            let (client, request) = (self.client()?, pb::LeaseLeasesRequest {});
+            try_join_all(
+                self.others().iter().map(|slot| client.unary::<Headed>(slot, self.method.path, &request, &[])),
+            )
+            .await?;
+        }
+        answer
+    }
+
+    /// Whether auth is enabled, as this node's replica or the last cell that it asked says.
+    fn has_auth(&self) -> bool {
+        let shared = &self.routes.cells.shared;
+        shared.has_auth.load(Ordering::Relaxed)
+            || shared.here.as_ref().is_some_and(|here| here.fanout().snapshot().auth.enabled)
+    }
+
     async fn revoke(&self, id: i64) -> Result<Response<Body>, Fault> {
-        if self.routes.cells.shared.has_auth.load(Ordering::Relaxed) {
+        if self.has_auth() {
             let request = ConsultRequest { revoke: Some(id), ..ConsultRequest::default() };
             self.client()?.gather(self.others(), &request).await?;
         }
@@ -294,8 +331,13 @@ impl Call<'_> {
 
     /// Passes the call on to one cell as it is.
     async fn send(&self, slot: Slot) -> Result<Response<Body>, Fault> {
+        self.send_decoded(slot, None).await
+    }
+
+    /// Like [`Call::send`]. This node's own replica doesn't have to decode `txn` again.
+    async fn send_decoded(&self, slot: Slot, txn: Option<pb::TxnRequest>) -> Result<Response<Body>, Fault> {
         match self.routes.here(slot) {
-            Some(gateway) => Ok(gateway.call_here(self.head, Body::from(framed(self.message))).await),
+            Some(gateway) => Ok(gateway.call_here(self.head, Input::Read(self.message.clone(), txn)).await),
             None => Box::pin(self.forward(slot)).await,
         }
     }
@@ -319,7 +361,7 @@ impl Call<'_> {
     async fn send_to_own(&self) -> Result<Response<Body>, Fault> {
         let (shared, body) = (&self.routes.cells.shared, Body::from(framed(self.message)));
         if let Some(gateway) = &shared.here {
-            return Ok(gateway.call_here(self.head, body).await);
+            return Ok(gateway.call_here(self.head, Input::Unread(body)).await);
         }
         let client = self.client()?;
         Ok(client.noted(shared.own.1.forward(self.method, &client.headers(), body).await?))
@@ -355,6 +397,7 @@ fn status(answer: &Result<Response<Body>, Fault>) -> Option<(Code, &str)> {
     Some((Code::from_number(text("grpc-status")?.parse().ok()?), text("grpc-message")?))
 }
 
-fn is_misrouted(answer: &Result<Response<Body>, Fault>) -> bool {
+/// Whether a call had no effect because it was routed by another table than the cell's.
+pub(in crate::route) fn is_misrouted(answer: &Result<Response<Body>, Fault>) -> bool {
     status(answer).is_some_and(|(_, text)| text == errors::OTHER_CELL)
 }
