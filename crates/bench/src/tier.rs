@@ -6,6 +6,7 @@
 //! how late they were actually sent. etcd has no fanouts, so its watchers are spread over the members.
 
 pub(crate) mod bound;
+pub(crate) mod cells;
 pub(crate) mod clients;
 mod cluster;
 pub(crate) mod figures;

@@ -124,7 +124,7 @@ impl TxnPut {
 }
 
 /// Updates keys that no other client writes. Each update is conditional on the key's last known revision.
-pub(super) struct Updater {
+pub(crate) struct Updater {
     kv: Kv,
     keys: Vec<(Bytes, i64)>,
     next: usize,
@@ -132,7 +132,7 @@ pub(super) struct Updater {
 }
 
 impl Updater {
-    pub(super) fn new(channel: &Connection, keys: impl Iterator<Item = String>, val_size: usize) -> Self {
+    pub(crate) fn new(channel: &Connection, keys: impl Iterator<Item = String>, val_size: usize) -> Self {
         Self::with_revisions(channel, keys.map(|key| (key.into(), 0)).collect(), val_size)
     }
 
