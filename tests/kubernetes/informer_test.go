@@ -27,13 +27,13 @@ type informer struct {
 	lists    atomic.Int64 // number of lists, including watches with initial events
 
 	mutex    sync.Mutex
-	seen     map[string]map[int64]bool // name, resource version
-	backward []string                  // versions that came after newer ones
+	seen     map[string]map[int64]time.Time // name, resource version
+	backward []string                       // versions that came after newer ones
 }
 
 func startInformer(t testing.TB, s *apiServer, resource schema.GroupVersionResource) *informer {
 	t.Helper()
-	i := &informer{server: s, resource: resource, seen: map[string]map[int64]bool{}}
+	i := &informer{server: s, resource: resource, seen: map[string]map[int64]time.Time{}}
 	config := rest.CopyConfig(s.config)
 	config.Wrap(func(inner http.RoundTripper) http.RoundTripper { return countLists{inner, &i.lists} })
 	client, err := dynamic.NewForConfig(config)
@@ -57,13 +57,13 @@ func startInformer(t testing.TB, s *apiServer, resource schema.GroupVersionResou
 		i.mutex.Lock()
 		defer i.mutex.Unlock()
 		if i.seen[name] == nil {
-			i.seen[name] = map[int64]bool{}
+			i.seen[name] = map[int64]time.Time{}
 		}
 		if version < newest[name] {
 			i.backward = append(i.backward, fmt.Sprintf("%s at %d after %d", name, version, newest[name]))
 		}
 		newest[name] = version
-		i.seen[name][version] = true
+		i.seen[name][version] = time.Now()
 	}
 	_, err = i.inner.AddEventHandler(cache.ResourceEventHandlerFuncs{
 		AddFunc: note, UpdateFunc: func(_, o any) { note(o) }, DeleteFunc: note,
@@ -131,7 +131,7 @@ func (i *informer) unseen(acknowledged []written) []written {
 	defer i.mutex.Unlock()
 	var missing []written
 	for _, w := range acknowledged {
-		if !i.seen[w.name][w.version] {
+		if i.seen[w.name][w.version].IsZero() {
 			missing = append(missing, w)
 		}
 	}

@@ -16,10 +16,11 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// written is an acknowledged write: the object's name and its new version.
+// written is an acknowledged write: the object's name, its new version, and when the write began and ended.
 type written struct {
-	name    string
-	version int64
+	name         string
+	version      int64
+	begun, ended time.Time
 }
 
 // load writes objects of one resource through several API servers. Each object has a single writer. After an error,
@@ -202,7 +203,7 @@ func (l *load) note(name string, started time.Time, result *unstructured.Unstruc
 	defer l.mutex.Unlock()
 	l.slowest = max(l.slowest, time.Since(started))
 	if result != nil {
-		l.acknowledged = append(l.acknowledged, written{name, version(result)})
+		l.acknowledged = append(l.acknowledged, written{name, version(result), started, time.Now()})
 	}
 }
 

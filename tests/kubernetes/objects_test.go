@@ -79,17 +79,22 @@ func (s *apiServer) in(resource schema.GroupVersionResource) dynamic.ResourceInt
 
 // prefix returns the key prefix of a resource's objects in the store.
 func prefix(resource schema.GroupVersionResource) string {
-	if resource == leases {
-		return fmt.Sprintf("/registry/leases/%s/", namespace)
+	if resource == leases || resource == events {
+		return fmt.Sprintf("/registry/%s/%s/", resource.Resource, namespace)
 	}
 	return fmt.Sprintf("/registry/%s/%s/%s/", resource.Group, resource.Resource, namespace)
 }
 
-// object returns a custom object or a lease with the given count. Custom objects also get a payload of the given size.
+// object returns a custom object, a lease or an event with the given count. Custom objects also get a payload of the given size.
 func object(resource schema.GroupVersionResource, name string, count int64, bytes int) *unstructured.Unstructured {
 	if resource == leases {
 		o := lease(name)
 		_ = unstructured.SetNestedField(o.Object, count, "spec", "leaseTransitions")
+		return o
+	}
+	if resource == events {
+		o := event(name)
+		o.Object["count"] = count
 		return o
 	}
 	plural := resource.Resource
@@ -120,6 +125,9 @@ func objectBytes() int {
 }
 
 func count(o *unstructured.Unstructured) int64 {
+	if o.GetKind() == "Event" {
+		return o.Object["count"].(int64)
+	}
 	field := "count"
 	if o.GetKind() == "Lease" {
 		field = "leaseTransitions"

@@ -13,13 +13,13 @@ import (
 // down is the minimum downtime of a cell.
 const down = 4 * time.Second
 
-// TestCells uses --etcd-servers-overrides to put leases and events in a separate cell, then kills each cell in turn. No
+// TestOverrides uses --etcd-servers-overrides to put leases and events in a separate cell, then kills each cell in turn. No
 // request for the other cell's resources may fail.
 //
 // Overrides only apply to built-in resources, not to custom resources or their definitions. The API server adds a
 // health check per cell, so /readyz and /livez fail while any cell is down. Load balancers must exclude those checks,
 // for example with /readyz?exclude=etcd-override-readiness-0.
-func TestCells(t *testing.T) {
+func TestOverrides(t *testing.T) {
 	if short() {
 		t.Skip("not in the shortest form")
 	}

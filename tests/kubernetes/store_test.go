@@ -17,7 +17,8 @@ import (
 // store is one cell and the fanouts that follow it. On etcd, the members take the place of the fanouts.
 type store struct {
 	members []*node
-	fronts  []*node // the nodes that API servers connect to
+	peers   []string // the peer URLs of the members
+	fronts  []*node  // the nodes that API servers connect to
 	client  *clientv3.Client
 }
 
@@ -54,7 +55,7 @@ func startStore(t testing.TB, members, fanouts int) *store {
 		s.members = append(s.members, add(name, append([]string{"--data-dir=" + filepath.Join(place, name),
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer}, common...)...))
 	}
-	s.fronts = s.members
+	s.fronts, s.peers = s.members, peers
 	if !onEtcd() && fanouts > 0 {
 		s.fronts = nil
 		for i := range fanouts {
