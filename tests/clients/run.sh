@@ -5,6 +5,8 @@
 #   ETCDCTL              etcdctl 3.6 (default: from PATH)
 #   REFERENCE=1 ETCD=…   start a real etcd instead, to check the suites themselves
 #   MIRROR               an etcd; each server is then a fanout of three members that mirror it, and auth is left out
+#   CELLS=1              each server is the home of three cells (tests/cells/layout.txt). The suites that expect etcd's
+#                        numbers go through tailwater-renumber, which must lie beside TAILWATER_BIN
 #   TARGET_DIR           where the virtual environment and node_modules go (default: target)
 # A suite whose tool is missing is named by a line "LEFT OUT: …"; with CI=true that is a failure.
 set -euo pipefail
@@ -79,6 +81,32 @@ launch_mirror() {
     done
 }
 
+# launch_cells NAME: starts three cells. The last process has the log of NAME.
+launch_cells() {
+    local name words home peer
+    while read -r name words; do
+        next_url
+        peer=${peer:-$url}
+        launch_member "$1-$name" one "$url" "one=$url" "$TAILWATER_BIN" serve --watch-progress-notify-interval "$progress_interval"
+        await_server "$1-$name" || return 1
+        if [[ -z ${home:-} ]]; then
+            home=http://$endpoint
+            "$TAILWATER_BIN" cells init --endpoints "$home" >"$build/server-$1.log" || return 1
+        else
+            # shellcheck disable=SC2086 # the words are flags
+            "$TAILWATER_BIN" cells add "$name" --cell "http://$endpoint" $words --endpoints "$home" >/dev/null || return 1
+        fi
+    done < <(echo home && cat "$here/../cells/layout.txt")
+    endpoint=${home#http://}
+    if [[ $1 == go || $1 == *etcdctl ]]; then
+        next_url
+        endpoint=${url#http://}
+        "$(dirname "$TAILWATER_BIN")/tailwater-renumber" "$endpoint" "$home" "$peer" >"$build/server-$1.log" 2>&1 &
+        servers+=($!)
+        await_server "$1"
+    fi
+}
+
 # start_server NAME: sets endpoint to a fresh server's address.
 start_server() {
     if [[ -n ${TAILWATER_ENDPOINTS:-} && ${REFERENCE:-} != 1 ]]; then
@@ -91,12 +119,20 @@ start_server() {
     else
         command=("${TAILWATER_BIN:?set TAILWATER_BIN or TAILWATER_ENDPOINTS}" serve)
     fi
-    if [[ -n ${MIRROR:-} ]]; then
+    if [[ ${CELLS:-} == 1 ]]; then
+        launch_cells "$1"
+        return
+    elif [[ -n ${MIRROR:-} ]]; then
         launch_mirror "$1"
     else
         next_url
         launch_member "$1" one "$url" "one=$url" "${command[@]}" --watch-progress-notify-interval "$progress_interval"
     fi
+    await_server "$1"
+}
+
+# await_server NAME: waits until the last process that was started is ready.
+await_server() {
     for _ in $(seq 300); do
         if ! kill -0 "${servers[-1]}" 2>/dev/null; then
             break

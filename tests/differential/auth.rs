@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 use tailwater_api::{authpb, etcdserverpb as pb};
+use tailwater_tests::cells::{self, TWO_CELLS};
 use tailwater_tests::{Failure, RawClient};
 
 use crate::run::Difference;
@@ -179,6 +180,8 @@ impl Generator {
 
     fn put(&mut self) -> pb::PutRequest {
         let (key, lease, prev_kv) = (self.bytes(&KEYS), self.one(&LEASES), self.random.random_bool(0.2));
+        // Among several cells, the rights to a lease only follow from its keys in the home.
+        let lease = if cells::cell_of(&key) == 0 { lease } else { 0 };
         pb::PutRequest { key, value: "v".into(), lease, prev_kv, ..Default::default() }
     }
 
@@ -299,16 +302,20 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
         }
         let step = generator.step();
         let mut answers = Vec::new();
-        for side in &mut sides {
+        for side in sides.iter_mut().rev() {
             // The login result is compared too.
             let login = match step.user {
                 Some(user) => side.login(user).await,
                 None => Ok(()),
             };
             answers.push((login, side.call(&step).await));
+            if answers[0].1.as_ref().is_err_and(|failure| failure.message.starts_with(TWO_CELLS)) {
+                break;
+            }
         }
-        if answers[0] != answers[1] {
-            let (reference, subject) = (&answers[0], &answers[1]);
+        if let [subject, reference] = &answers[..]
+            && reference != subject
+        {
             let text = format!(
                 "step {at} of auth seed {seed}: {:?} calls {} {}\n  reference: {reference:?}\n  subject:   {subject:?}",
                 step.user, step.path, step.text

@@ -10,7 +10,7 @@ use crate::run::Run;
 /// (id, TTL in seconds) of the leases; far enough apart that they expire one after the other on both servers.
 const LEASES: [(i64, i64); 3] = [(1, 2), (2, 4), (3, 60)];
 /// Keys and their leases. A key's last put wins, and lease 0 detaches the key.
-const PUTS: [(&str, i64); 7] = [("z", 1), ("a", 1), ("m", 2), ("b", 1), ("m", 1), ("b", 0), ("y", 2)];
+const PUTS: [(&str, i64); 7] = [("w", 1), ("b", 1), ("k", 2), ("g", 1), ("k", 1), ("g", 0), ("y", 2)];
 
 /// Lets leases expire on both endpoints and compares everything.
 ///

@@ -8,6 +8,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::compare::TargetUnion;
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 
+use tailwater_tests::cells;
+
 use crate::operation::{ASSIGNED_LEASES, Operation};
 
 /// A small set, so that operations collide. It includes the lowest and highest bytes, and keys that are prefixes of
@@ -169,7 +171,16 @@ impl Generator {
         let value = if ignore_value && !self.one_in(4) { Bytes::new() } else { self.value() };
         let with_lease = self.one_in(4) && (!ignore_lease || self.one_in(4));
         let lease = if with_lease { self.lease() } else { 0 };
-        pb::PutRequest { key: self.key(), value, lease, prev_kv: self.one_in(3), ignore_value, ignore_lease }
+        let key = self.key();
+        let fits = !cells::is_chosen() || usize::try_from(lease.rem_euclid(3)) == Ok(cells::cell_of(&key));
+        pb::PutRequest {
+            key,
+            value,
+            lease: if fits { lease } else { 0 },
+            prev_kv: self.one_in(3),
+            ignore_value,
+            ignore_lease,
+        }
     }
 
     fn range(&mut self) -> pb::RangeRequest {

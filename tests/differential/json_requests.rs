@@ -2,6 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tailwater_tests::cells::cell_of;
 
 use crate::json_text::{Node, Writer};
 
@@ -134,8 +135,9 @@ impl Generator {
 
     fn put(&mut self) -> Fields {
         let value = self.one(&[&b"v"[..], b"", b"\xff\xee\xdd", b"a longer one"]);
-        let mut fields = vec![("key", self.key()), ("value", Node::Bytes(value.to_vec()))];
-        if self.one_in(4) {
+        let key = self.one(&KEYS);
+        let mut fields = vec![("key", Node::Bytes(key.to_vec())), ("value", Node::Bytes(value.to_vec()))];
+        if self.one_in(4) && cell_of(key) == cell_of(b"recipe") {
             fields.push(("lease", Node::Int(self.one(&LEASES))));
         }
         if self.one_in(3) {

@@ -9,6 +9,8 @@
 //! * `DIFF_OPS`: operations per run (default 300, or 2000 with `ACCEPTANCE=1`).
 //! * `SEED=n`: replays one run.
 //! * `MIRROR=PATH`: the subject is a mirror of the etcd program at PATH. Auth is left out.
+//! * `CELLS=1`: the subject is three cells, whose revisions are compared by rank. Writes that they refuse because they
+//!   touch two cells are skipped, and a lease only gets keys of one cell, since its end is a write too.
 //! * `DIFF_ETCD=1`: uses a second etcd as the subject, which validates the tests themselves.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -31,6 +33,7 @@ mod waiting;
 mod watchers;
 
 use run::Difference;
+use tailwater_tests::cells::{self, ThreeCells};
 use tailwater_tests::cluster::Mirrored;
 use tailwater_tests::{Kind, Options, Server, left_out, program};
 
@@ -58,12 +61,14 @@ fn operations() -> usize {
 enum Started {
     Server(Server),
     Mirror(Box<Mirrored>),
+    Cells(ThreeCells),
 }
 
 impl Started {
     fn log(&self) -> String {
         match self {
             Self::Server(server) => server.log(),
+            Self::Cells(three) => three.cells[0].log(),
             Self::Mirror(mirrored) => mirrored.cluster.log(Mirrored::FANOUTS[0]),
         }
     }
@@ -96,6 +101,10 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
         }
     }
     let options = Options { flags, etcd_flags: vec!["--unsafe-no-fsync".into(), "--log-level=error".into()] };
+    if kind == Kind::Tailwater && cells::is_chosen() {
+        let three = ThreeCells::start(&options).await?;
+        return Ok((three.front.url().to_owned(), Some(Started::Cells(three))));
+    }
     let server = Server::start(kind, &options).await?;
     Ok((server.url().to_owned(), Some(Started::Server(server))))
 }

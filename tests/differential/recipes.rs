@@ -16,6 +16,7 @@ use tailwater_api::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 use tailwater_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use tailwater_tests::cells::cell_of;
 use tailwater_tests::{Failure, RawClient};
 
 use crate::run::{ANSWER, Difference, Run};
@@ -289,6 +290,9 @@ impl Generator {
             _ => return true,
         };
         let prefix = format!("{name}/").into_bytes();
+        if keys.kvs.iter().any(|kv| lease != 0 && kv.lease == lease && cell_of(&kv.key) != cell_of(&prefix)) {
+            return false;
+        }
         let first = keys.kvs.iter().find(|kv| kv.key.starts_with(&prefix));
         // A call with a server-assigned lease must not block, because the test doesn't know its key.
         let key = own_key(name, lease);

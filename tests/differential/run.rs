@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_tests::cells::{self, TWO_CELLS};
 use tailwater_tests::{Failure, RawClient};
 
 use crate::answer::{Answer, Names, same};
@@ -95,9 +96,20 @@ impl Side {
             drop(self.call("/etcdserverpb.Lease/LeaseRevoke", request.encode_to_vec().into()).await);
         }
         let every = Bytes::from_static(b"\0");
-        let request = pb::DeleteRangeRequest { key: every.clone(), range_end: every, prev_kv: false };
-        let body = self.call("/etcdserverpb.KV/DeleteRange", request.encode_to_vec().into()).await.map_err(failed)?;
-        Ok(pb::DeleteRangeResponse::decode(body)?.header.context("no header")?.revision)
+        let all = pb::RangeRequest { key: every.clone(), range_end: every.clone(), ..Default::default() };
+        let list = async || {
+            let body = self.call("/etcdserverpb.KV/Range", all.encode_to_vec().into()).await.map_err(failed)?;
+            anyhow::Ok(pb::RangeResponse::decode(body)?)
+        };
+        let ranges = match cells::is_chosen() {
+            true => list().await?.kvs.into_iter().map(|kv| (kv.key, Bytes::new())).collect(),
+            false => vec![(every.clone(), every)],
+        };
+        for (key, range_end) in ranges {
+            let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+            self.call("/etcdserverpb.KV/DeleteRange", request.encode_to_vec().into()).await.map_err(failed)?;
+        }
+        Ok(list().await?.header.context("no header")?.revision)
     }
 
     async fn put(&self, key: &'static str) -> anyhow::Result<()> {
@@ -202,7 +214,11 @@ impl Run {
         for side in [&self.reference, &self.subject] {
             side.bound.store(self.at.current + 1, Ordering::SeqCst);
         }
-        let both = async { tokio::try_join!(self.reference.perform(operation), self.subject.perform(operation)) };
+        let both = async {
+            let subject = self.subject.perform(operation).await?;
+            let is_skipped = matches!(&subject, Answer::Failed(failure) if failure.message.starts_with(TWO_CELLS));
+            anyhow::Ok((if is_skipped { subject.clone() } else { self.reference.perform(operation).await? }, subject))
+        };
         let Ok(both) = tokio::time::timeout(ANSWER * 3, both).await else { bail!("no answer within {:?}", ANSWER * 3) };
         let (reference, subject) = both?;
         self.note(operation, &reference);

@@ -5,10 +5,12 @@
 //! * [`Node`] is a Tailwater server that can be killed and restarted on the same directory.
 //! * [`SyncedDisk`] tracks which data in that directory would survive a power cut.
 //! * [`cluster`] starts several members and injects network, process and disk faults.
+//! * [`cells`] puts three cells behind one endpoint, and shows their revisions as etcd would number them.
 //! * [`WallClock`] skews the time of day that a server sees.
 //! * [`RawClient`] calls any method with arbitrary bytes, so tests can send malformed requests.
 //! * [`proxy`] forwards every call and corrupts responses in one chosen way, to prove that a test can fail.
 
+pub mod cells;
 pub mod cluster;
 mod disk;
 mod methods;

@@ -1,6 +1,11 @@
 //! The methods that clients call, from the descriptors of the proto files.
 
-use prost_reflect::{DescriptorPool, MessageDescriptor};
+use std::sync::LazyLock;
+
+use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+
+static POOL: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it"));
 
 const SERVICES: [&str; 9] = [
     "etcdserverpb.KV",
@@ -42,13 +47,18 @@ impl Method {
 /// When the descriptors lack a service, which the build prevents.
 #[must_use]
 pub fn methods() -> Vec<Method> {
-    let pool = DescriptorPool::decode(tailwater_api::DESCRIPTORS).expect("the build has written it");
-    let services = SERVICES.map(|name| pool.get_service_by_name(name).expect("a service of the proto files"));
-    let method = |method: prost_reflect::MethodDescriptor| Method {
+    let services = SERVICES.map(|name| POOL.get_service_by_name(name).expect("a service of the proto files"));
+    let method = |method: MethodDescriptor| Method {
         path: format!("/{}/{}", method.parent_service().full_name(), method.name()),
         input: method.input(),
         client_streams: method.is_client_streaming(),
         server_streams: method.is_server_streaming(),
     };
     services.iter().flat_map(|service| service.methods().map(method).collect::<Vec<_>>()).collect()
+}
+
+/// Finds a method by its path.
+pub(crate) fn find(path: &str) -> Option<MethodDescriptor> {
+    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+    POOL.get_service_by_name(service)?.methods().find(|method| method.name() == name)
 }

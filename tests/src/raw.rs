@@ -68,7 +68,7 @@ impl From<Status> for Failure {
 #[derive(Clone, Debug)]
 pub struct RawClient {
     channel: Channel,
-    token: Option<AsciiMetadataValue>,
+    header: Option<(&'static str, AsciiMetadataValue)>,
 }
 
 impl RawClient {
@@ -81,7 +81,7 @@ impl RawClient {
             .tcp_nodelay(true)
             .initial_connection_window_size(16 << 20)
             .initial_stream_window_size(4 << 20);
-        Ok(Self { channel: endpoint.connect_lazy(), token: None })
+        Ok(Self { channel: endpoint.connect_lazy(), header: None })
     }
 
     /// Returns a client that shares this connection and sends `token` with each call.
@@ -89,19 +89,27 @@ impl RawClient {
     /// # Errors
     /// When `token` is not a valid header value.
     pub fn with_token(&self, token: &str) -> anyhow::Result<Self> {
-        Ok(Self { channel: self.channel.clone(), token: Some(token.parse()?) })
+        self.with_header("token", token)
+    }
+
+    /// Like [`RawClient::with_token`], for any header.
+    ///
+    /// # Errors
+    /// When `value` is not a valid header value.
+    pub fn with_header(&self, name: &'static str, value: &str) -> anyhow::Result<Self> {
+        Ok(Self { channel: self.channel.clone(), header: Some((name, value.parse()?)) })
     }
 
     /// Returns a client with the token of `from` and the connection of `to`.
     #[must_use]
     pub fn moved(from: &Self, to: &Self) -> Self {
-        Self { channel: to.channel.clone(), token: from.token.clone() }
+        Self { channel: to.channel.clone(), header: from.header.clone() }
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.clone());
+        if let Some((name, value)) = &self.header {
+            request.metadata_mut().insert(*name, value.clone());
         }
         request
     }

@@ -4,6 +4,8 @@
 // standard input (\n is a line break); the lines up to the next command are what it must print, standard output
 // first, then standard error without the client's own log lines, then "exit N" when it fails. "#" starts a comment.
 //
+// With CELLS=1, a line "#cells $ command" replaces the command before it, which would write to two cells.
+//
 // An empty line of output is written {empty}: blank lines of a transcript only set its steps apart.
 //
 // In an expected line {name} stands for something that changes from run to run: the first time it is seen its text
@@ -125,6 +127,8 @@ func parse(t *testing.T, file string) []step {
 	var steps []step
 	for number, line := range strings.Split(strings.TrimRight(string(text), "\n"), "\n") {
 		switch {
+		case strings.HasPrefix(line, "#cells $ ") && os.Getenv("CELLS") == "1":
+			steps[len(steps)-1].command = strings.TrimPrefix(line, "#cells $ ")
 		case strings.HasPrefix(line, "#"):
 		case strings.HasPrefix(line, "$ "):
 			command, stdin, _ := strings.Cut(line[2:], " <<< ")

@@ -73,7 +73,7 @@ func TestAuthPermitsAndDenies(t *testing.T) {
 	found, err := user.Get(ctx, prefix, clientv3.WithPrefix())
 	check(t, err)
 	equal(t, "keys", keys(prefix, found.Kvs), "a")
-	_, err = user.Txn(ctx).Then(clientv3.OpPut(prefix+"b", "1"), clientv3.OpGet("elsewhere")).Commit()
+	_, err = user.Txn(ctx).Then(clientv3.OpPut(prefix+"b", "1"), clientv3.OpGet(t.Name())).Commit()
 	checkError(t, err, rpctypes.ErrPermissionDenied)
 	_, err = user.Compact(ctx, found.Header.Revision)
 	checkError(t, err, rpctypes.ErrPermissionDenied)

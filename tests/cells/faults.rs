@@ -1,0 +1,48 @@
+//! Cells that lose a leader, stay away or restart.
+
+use tailwater_tests::Kind;
+use tailwater_tests::cluster::{Cluster, Fanout, Setup};
+use tonic::Code;
+
+use crate::support::{add, events, eventually, keys, list, put, three_cells, try_put, watch};
+
+#[tokio::test]
+async fn a_dead_home_stops_only_its_own_keys() {
+    let mut cells = three_cells().await;
+    put(cells[1].url(), "c").await;
+    cells[0].kill().unwrap();
+    let url = cells[1].url();
+    let refusal =
+        eventually(async || try_put(url, "a", 0).await.err().filter(|it| it.message().contains("home"))).await;
+    assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, "tailwater: the cell home doesn't answer"));
+    assert!(try_put(url, "b", 0).await.unwrap() < try_put(url, "c", 0).await.unwrap());
+}
+
+// The links between members are tasks, and must run while a command blocks this thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fanout_serves_all_cells_through_an_election_and_a_restart_of_everything() {
+    let mut home = Cluster::start(Setup::new(Kind::Tailwater, 1)).await.unwrap();
+    let mut cell = Cluster::start(Setup::new(Kind::Tailwater, 3)).await.unwrap();
+    let fanout = home.start_fanout(Fanout::following([0])).await.unwrap();
+    let url = home.url(fanout).to_owned();
+    add(&url, &cell.urls().join(","), "b").unwrap();
+    let first = put(&url, "b1").await;
+    let leader = cell.leader().await.unwrap();
+    cell.kill(leader).unwrap();
+    put(&url, "a").await;
+    let last = put(&url, "b2").await;
+    let before = list(&url).await;
+    assert_eq!(keys(&before), ["a", "b1", "b2"]);
+    for cluster in [&mut home, &mut cell] {
+        cluster.kill_all().unwrap();
+        cluster.heal().await.unwrap();
+    }
+    if !home.is_running(fanout) {
+        home.restart(fanout).await.unwrap();
+    }
+    assert_eq!(list(&url).await, before);
+    assert!(put(&url, "a").await > last);
+    assert_eq!(keys(&events(&mut watch(&url, first).await, 3).await)[..3], ["b1", "a", "b2"]);
+    home.finish();
+    cell.finish();
+}

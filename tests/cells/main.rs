@@ -1,0 +1,10 @@
+//! Several cells behind one endpoint, as processes and with their real revisions. `CELLS=1` runs the suites that compare
+//! with etcd on three cells.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+mod calls;
+mod faults;
+mod snapshots;
+mod support;
+mod table;
