@@ -13,6 +13,6 @@ etcd:
     keyFile: /etc/kubernetes/pki/apiserver-etcd-client.key
 apiServer:
   extraArgs:
-  # Events and leases in clusters (cells) of their own; leave it out when there is one.
+  # Only for events and leases in separate clusters. Several cells behind one endpoint need no such flag.
   - name: etcd-servers-overrides
     value: /events#https://10.0.1.1:2379;https://10.0.1.2:2379,coordination.k8s.io/leases#https://10.0.2.1:2379

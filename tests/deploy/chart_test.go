@@ -84,6 +84,8 @@ func TestValuesThatCannotWorkAreRefused(t *testing.T) {
 		{"{tls: {enabled: true, certManager: {enabled: true}}, scopedFanouts: [{name: a, prefixes: [/a/]}]}", "StatefulSet"},
 		{"{tls: {enabled: true, certManager: {enabled: true, issuerRef: {name: one}}}}", "may be a node"},
 		{"{scopedFanouts: [{name: a}]}", "prefixes"},
+		{"cell: {prefixes: [/a]}", "need cell.home"},
+		{"cell: {home: \"http://a:2379\", prefixes: [/a]}", "cell.releases"},
 		{"{cells: [{resources: [events], servers: [\"http://a:2379\"]}]}", "resources"},
 	} {
 		_, _, err := render(valuesOf(t, "default", test.values))

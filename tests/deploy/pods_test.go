@@ -78,6 +78,9 @@ func podsOf(objects []runtime.Object) []*pod {
 			one.labels[label] = value
 		}
 	}
+	for _, job := range of[*batch.Job](objects) {
+		add(pod{name: job.Name + "-x2kqp"}, job.Spec.Template)
+	}
 	for _, alone := range of[*core.Pod](objects) {
 		add(pod{name: alone.Name}, core.PodTemplateSpec{ObjectMeta: alone.ObjectMeta, Spec: alone.Spec})
 	}

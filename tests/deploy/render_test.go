@@ -101,6 +101,10 @@ func valuesOf(t testing.TB, name string, changes ...string) map[string]any {
 
 // render returns the manifests and the notes of a release.
 func render(values map[string]any) (manifests, notes string, err error) {
+	return renderAs(release, values)
+}
+
+func renderAs(release string, values map[string]any) (manifests, notes string, err error) {
 	chart, err := loader.LoadDir(chartPath)
 	if err != nil {
 		return "", "", err

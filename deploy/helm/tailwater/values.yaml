@@ -145,6 +145,22 @@ relay:
 #   replicas: 2
 scopedFanouts: []
 
+# Nodes without a store that clients connect to instead of the fanouts. Among several cells they stay ready while any cell
+# answers, which the home's fanouts don't. Values that are missing here come from fanout.
+gateway:
+  enabled: false
+  replicas: 2
+
+# Makes this release one of several cells behind one endpoint. deploy/helm/cells has two layouts.
+cell:
+  # The releases of all cells, in this namespace. With TLS they must share their issuers.
+  releases: []
+  # The client URL of the home. Leave it empty in the home.
+  home: ""
+  # This cell's keys: prefixes, and ranges such as {from: /a, to: /b}. They can't be changed later.
+  prefixes: []
+  ranges: []
+
 # TLS on every client and peer URL, with a certificate asked of everybody. /metrics and health stay plain.
 tls:
   enabled: false
@@ -207,7 +223,7 @@ snapshot:
   # Containers that run once the snapshot is good, to carry it elsewhere; it is at /snapshots/$(JOB_NAME).db.
   extraContainers: []
 
-# Other clusters (releases) behind the same API server: NOTES prints the flag.
+# Separate clusters behind the same API server, by --etcd-servers-overrides: NOTES prints the flag. Prefer cell, above.
 # - resources: [/events, coordination.k8s.io/leases]
 #   servers: [http://tailwater-events-fanout.etcd.svc:2379]
 cells: []

@@ -48,10 +48,10 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{- join "," $urls }}
 {{- end }}
 
-{{/* Where clients connect: the fanouts if there are any. */}}
+{{/* Where clients connect: the gateways or the fanouts, if there are any. */}}
 {{- define "tailwater.clientService" -}}
 {{- $name := include "tailwater.fullname" . }}
-{{- if .Values.fanout.enabled }}{{ $name }}-fanout{{ else if eq .Values.members.roles "all" }}{{ $name }}{{ else if .Values.relay.enabled }}{{ $name }}-relay{{ else }}
+{{- if .Values.gateway.enabled }}{{ $name }}-gateway{{ else if .Values.fanout.enabled }}{{ $name }}-fanout{{ else if eq .Values.members.roles "all" }}{{ $name }}{{ else if .Values.relay.enabled }}{{ $name }}-relay{{ else }}
 {{- fail "members.roles=consensus serves no clients: enable fanout or relay" }}{{ end }}
 {{- end }}
 
@@ -73,12 +73,19 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{- $tier := mergeOverwrite (deepCopy $.Values.fanout) (deepCopy .) (dict "component" (printf "fanout-%s" .name)) }}
 {{- $tiers = append $tiers $tier }}
 {{- end }}
-{{- if and .Values.tls.enabled .Values.scopedFanouts }}
+{{- if and .Values.tls.enabled (or .Values.scopedFanouts .Values.gateway.enabled .Values.cell.releases) }}
 {{- range $tiers }}
 {{- if ne .kind "StatefulSet" }}
-{{- fail (printf "with tls.enabled and scopedFanouts, %s must be of kind StatefulSet: calls are sent on to names, which a certificate can hold" .component) }}
+{{- fail (printf "with tls.enabled and scopedFanouts, gateways or cells, %s must be of kind StatefulSet: calls are sent on to names, which a certificate can hold" .component) }}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- if .Values.gateway.enabled }}
+{{- if and (not $tiers) (ne .Values.members.roles "all") }}
+{{- fail "members.roles=consensus serves no gateways: enable fanout or relay" }}
+{{- end }}
+{{- $own := dict "component" "gateway" "autoscaling" (dict "enabled" false) "prefixes" list }}
+{{- $tiers = append $tiers (mergeOverwrite (deepCopy .Values.fanout) (deepCopy .Values.gateway) $own) }}
 {{- end }}
 {{- dict "tiers" $tiers | toJson }}
 {{- end }}

@@ -93,8 +93,11 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* Takes root. */}}
-{{- define "tailwater.tlsMounts" -}}
+{{/* What every node mounts. A snapshot of several cells is put together in /tmp. Takes root. */}}
+{{- define "tailwater.nodeMounts" -}}
+{{- if .root.Values.cell.releases }}
+- {name: tmp, mountPath: /tmp}
+{{- end }}
 {{- if .root.Values.tls.enabled }}
 - {name: tls-server, mountPath: /etc/tailwater/tls/server, readOnly: true}
 - {name: tls-peer, mountPath: /etc/tailwater/tls/peer, readOnly: true}
@@ -102,7 +105,10 @@ topologySpreadConstraints:
 {{- end }}
 
 {{/* Takes root. */}}
-{{- define "tailwater.tlsVolumes" -}}
+{{- define "tailwater.nodeVolumes" -}}
+{{- if .root.Values.cell.releases }}
+- {name: tmp, emptyDir: {}}
+{{- end }}
 {{- if .root.Values.tls.enabled }}
 {{- range $side := list "server" "peer" }}
 - name: tls-{{ $side }}

@@ -6,6 +6,7 @@
 {{- $of := dict "root" $root "component" $tier.component "pod" $tier }}
 {{- $named := eq $tier.kind "StatefulSet" }}
 {{- $relays := eq $tier.component "relay" }}
+{{- $holds := ne $tier.component "gateway" }}
 {{- $url := printf "%s://$(POD_NAME).%s-peers.%s" $scheme $name (include "tailwater.domain" $root) }}
 {{- include "tailwater.checkGrace" (dict "name" $tier.component "pod" $tier) }}
 ---
@@ -136,7 +137,7 @@ spec:
         args:
         - serve
         - --name=$(POD_NAME)
-        - --roles=fanout,gateway
+        - --roles={{ ternary "fanout,gateway" "gateway" $holds }}
         - --upstream={{ include "tailwater.upstream" (dict "root" $root "tier" $tier) }}
         {{- with $tier.prefixes }}
         - --prefixes={{ join "," . }}
@@ -152,9 +153,11 @@ spec:
         - --initial-advertise-peer-urls={{ $url }}:2380
         {{- end }}
         - --max-connection-age={{ $tier.maxConnectionAge }}
+        {{- if $holds }}
         - --window-bytes={{ int64 $tier.windowBytes }}
         - --watch-memory-bytes={{ int64 $tier.watchMemoryBytes }}
         - --list-memory-bytes={{ int64 $tier.listMemoryBytes }}
+        {{- end }}
         {{- range $tier.extraArgs }}
         - {{ . | quote }}
         {{- end }}
@@ -182,10 +185,10 @@ spec:
         {{- end }}
         securityContext: {{- include "tailwater.containerSecurity" $root | nindent 10 }}
         resources: {{- toYaml $tier.resources | nindent 10 }}
-        {{- with include "tailwater.tlsMounts" $of }}
+        {{- with include "tailwater.nodeMounts" $of }}
         volumeMounts: {{- . | nindent 8 }}
         {{- end }}
-      {{- with include "tailwater.tlsVolumes" $of }}
+      {{- with include "tailwater.nodeVolumes" $of }}
       volumes: {{- . | nindent 6 }}
       {{- end }}
 {{- end }}

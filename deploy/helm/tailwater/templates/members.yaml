@@ -155,13 +155,13 @@ spec:
         resources: {{- toYaml $members.resources | nindent 10 }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/tailwater}
-        {{- include "tailwater.tlsMounts" $of | nindent 8 }}
-      {{- if or .Values.tls.enabled (not $members.persistence.enabled) }}
+        {{- include "tailwater.nodeMounts" $of | nindent 8 }}
+      {{- if or .Values.tls.enabled .Values.cell.releases (not $members.persistence.enabled) }}
       volumes:
       {{- if not $members.persistence.enabled }}
       - {name: data, emptyDir: {}}
       {{- end }}
-      {{- include "tailwater.tlsVolumes" $of | nindent 6 }}
+      {{- include "tailwater.nodeVolumes" $of | nindent 6 }}
       {{- end }}
   {{- if $members.persistence.enabled }}
   volumeClaimTemplates:

@@ -39,6 +39,10 @@ metadata:
     {{- end }}
 spec:
   {{- $rules := $root.Files.Get "files/rules/tailwater.yaml" }}
+  {{- if $root.Values.cell.releases }}
+  {{- /* Among several cells, each write takes up to 64 revisions. */}}
+  {{- $rules = print ($rules | replace "fanouts\"} > 1000\n" "fanouts\"} > 64000\n") ($root.Files.Get "files/rules/cells.yaml") }}
+  {{- end }}
   {{- range $job := list "members" "fanouts" }}
   {{- $rules = $rules | replace (printf `job="tailwater-%s"` $job) (printf `job="%s-%s",namespace="%s"` $name $job $root.Release.Namespace) }}
   {{- end }}

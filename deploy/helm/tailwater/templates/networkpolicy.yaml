@@ -1,6 +1,8 @@
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "tailwater.fullname" . }}
 {{- $own := dict "app.kubernetes.io/name" (default .Chart.Name .Values.nameOverride) "app.kubernetes.io/instance" .Release.Name }}
+{{- $nodes := list (dict "key" "app.kubernetes.io/instance" "operator" "In" "values" .Values.cell.releases) }}
+{{- $app := omit $own "app.kubernetes.io/instance" }}
 # Who may come in. Nodes reach each other; peer URLs are for nodes alone.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -18,15 +20,23 @@ spec:
     from:
     - podSelector:
         matchLabels: {{- toYaml $own | nindent 10 }}
+    {{- if $.Values.cell.releases }}
+    - podSelector:
+        matchLabels: {{- toYaml $app | nindent 10 }}
+        matchExpressions: {{- toYaml $nodes | nindent 8 }}
+    {{- end }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
   - ports:
     - {port: 2380}
     from:
     - podSelector:
-        matchLabels: {{- toYaml $own | nindent 10 }}
+        matchLabels: {{- toYaml (ternary $own $app (empty .Values.cell.releases)) | nindent 10 }}
         matchExpressions:
-        - {key: app.kubernetes.io/component, operator: NotIn, values: [snapshot, test]}
+        - {key: app.kubernetes.io/component, operator: NotIn, values: [cell, snapshot, test]}
+        {{- if .Values.cell.releases }}
+        {{- toYaml $nodes | nindent 8 }}
+        {{- end }}
   - ports:
     - {port: 2381}
     {{- with .Values.networkPolicy.monitoring }}

@@ -1,0 +1,6 @@
+cell:
+  releases: [main, events]
+  home: http://main-tailwater-gateway:2379
+  prefixes: [/registry/events]
+# Events are rarely read, so the members serve them.
+fanout: {enabled: false}
