@@ -134,6 +134,12 @@ impl Gateway {
         leases
     }
 
+    /// Fails if this node has missed that its cell has joined a home. The home may then have a lease that the cell lacks.
+    pub(crate) async fn check_alone(&self) -> Result<(), Fault> {
+        self.settle(false).await?;
+        if self.fanout().snapshot().cells.is_some() { Err(Fault::other_cell()) } else { Ok(()) }
+    }
+
     /// Has the cell apply the home's current word, and waits until this node shows the result.
     pub(crate) async fn hear_home(&self, leases: Vec<i64>) -> Result<(), Fault> {
         let request = cells::LeaderRequest { request: Some(leader_request::Request::Hear(cells::Hear { leases })) };

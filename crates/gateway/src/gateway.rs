@@ -385,15 +385,20 @@ impl Gateway {
         }
         check_limits(&command)?;
         let (caller, view) = self.authorize_command(credentials, &command).await?;
-        let (past, leases) = {
+        let (past, leases, was_alone) = {
             // The resulting position belongs to the past in which the command was proposed.
             let snapshot = self.fanout().snapshot();
-            (snapshot.past, self.leases_of_home(&snapshot, &command))
+            (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
         };
-        if !view.rules.is_enabled() && leases.is_empty() {
-            return self.settle_proposal(past, self.propose_for(caller, command).await).await;
+        let answer = if !view.rules.is_enabled() && leases.is_empty() {
+            self.settle_proposal(past, self.propose_for(caller, command).await).await
+        } else {
+            Box::pin(self.propose_with_retry(credentials, caller, command, (past, leases))).await
+        };
+        if was_alone && answer.as_ref().is_err_and(|fault| *fault == ApplyError::LeaseNotFound.into()) {
+            Box::pin(self.check_alone()).await?;
         }
-        Box::pin(self.propose_with_retry(credentials, caller, command, (past, leases))).await
+        answer
     }
 
     /// Proposes a command that may be refused for a reason that passes. Users or roles may have changed without this
