@@ -52,6 +52,11 @@ impl Gateway {
         Ok(())
     }
 
+    /// The number of cells in this replica's table.
+    pub(crate) fn cell_count(&self) -> usize {
+        self.fanout().snapshot().cells.as_ref().map_or(0, |table| table.cells().len())
+    }
+
     /// Fails unless this node's cell holds all keys of a request. `owners` returns the cells that hold them.
     pub(crate) fn check_cell(&self, owners: impl Fn(&CellTable) -> Slots) -> Result<(), Fault> {
         match &self.fanout().snapshot().cells {

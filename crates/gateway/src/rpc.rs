@@ -94,7 +94,7 @@ impl Gateway {
         }
         let mut response = self.call_here(&head, Input::Unread(body)).await;
         if has_ticket {
-            ticket::tell(response.headers_mut(), self.current_header().revision);
+            ticket::tell(response.headers_mut(), self.current_header().revision, self.cell_count());
         }
         response
     }

@@ -15,6 +15,13 @@ pub(crate) const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-cl
 /// Response header: a revision that is at least the one in the response.
 const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
 
+/// Response header: the number of cells in the replica's table, once it has answered.
+const CELLS: HeaderName = HeaderName::from_static("tailwater-cells");
+
+/// What [`CELLS`] said. It is an extension of the response, so that clients don't get it.
+#[derive(Clone, Copy)]
+pub(crate) struct CellCount(pub(crate) usize);
+
 /// Makes the tickets of one table.
 pub(crate) struct Tickets(String);
 
@@ -55,14 +62,16 @@ pub(super) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
     Some(floor)
 }
 
-/// Tells the routing node a revision.
-pub(crate) fn tell(headers: &mut HeaderMap, revision: i64) {
+/// Tells the routing node a revision, and the size of the table.
+pub(crate) fn tell(headers: &mut HeaderMap, revision: i64, cells: usize) {
     headers.insert(REVISION, revision.into());
+    headers.insert(CELLS, cells.into());
 }
 
-/// Removes the revision from a response's headers. Returns 0 if there is none.
-pub(crate) fn take_told(headers: &mut HeaderMap) -> i64 {
-    headers.remove(REVISION).and_then(|told| told.to_str().ok()?.parse().ok()).unwrap_or(0)
+/// Removes what a replica has told from its response's headers. Returns 0 for what is missing.
+pub(crate) fn take_told(headers: &mut HeaderMap) -> (i64, CellCount) {
+    let mut take = |name| headers.remove(name).and_then(|told| told.to_str().ok()?.parse::<i64>().ok()).unwrap_or(0);
+    (take(REVISION), CellCount(usize::try_from(take(CELLS)).unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use super::reply::{reply, streaming};
 use super::{CONSULT, Client, Routes, txn};
 use crate::auth::Credentials;
 use crate::caller::Answers;
+use crate::cell::ticket::CellCount;
 use crate::methods::{self, Kind, Method};
 use crate::route::{WATCH, call_headers, framed, headers, wanted, watch};
 use crate::rpc::{Input, decode, not_post, refusal};
@@ -170,17 +171,30 @@ impl Call<'_> {
                 false => Box::pin(client.range(owners, &request, is_stream)).await,
             };
         };
-        // kube-apiserver takes the revision of a consistent list from a Get of the resource's prefix. So that revision
-        // must cover every cell with keys below it.
-        if request.range_end.is_empty() && !request.serializable && request.revision <= 0 {
-            let prefix = request.key.strip_suffix(b"/").unwrap_or(&request.key);
-            let below = self.routes.table.owners(&[prefix, b"/"].concat(), &[prefix, b"0"].concat()).without(slot);
-            if below != Slots::default() {
-                let barrier = ConsultRequest { linearizable: true, ..ConsultRequest::default() };
-                Box::pin(self.client()?.gather(below, &barrier)).await?;
-            }
+        if !request.range_end.is_empty() || request.serializable || request.revision > 0 {
+            return self.send(slot).await;
         }
-        self.send(slot).await
+        // kube-apiserver takes the revision of a consistent list from a Get of the resource's prefix. So that revision
+        // must cover every cell with keys below it, including one that this node only hears of now.
+        let prefix = request.key.strip_suffix(b"/").unwrap_or(&request.key);
+        let below = self.routes.table.owners(&[prefix, b"/"].concat(), &[prefix, b"0"].concat()).without(slot);
+        if below != Slots::default() {
+            let barrier = ConsultRequest { linearizable: true, ..ConsultRequest::default() };
+            Box::pin(self.client()?.gather(below, &barrier)).await?;
+        }
+        let response = self.send(slot).await?;
+        if self.has_missed_a_cell(&response) { Err(Fault::other_cell()) } else { Ok(response) }
+    }
+
+    /// Whether the table has grown since this call was routed, as far as this node or the answering replica knows.
+    fn has_missed_a_cell(&self, response: &Response<Body>) -> bool {
+        let cells = &self.routes.cells;
+        let counts = [
+            response.extensions().get().map(|CellCount(told)| *told),
+            cells.shared.here.as_ref().map(Gateway::cell_count),
+            cells.routes().map(|routes| routes.forwarders.len()),
+        ];
+        counts.into_iter().any(|count| count > Some(self.routes.forwarders.len()))
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<Response<Body>, Fault> {

@@ -102,7 +102,9 @@ impl Client {
 
     /// Notes the revision that a cell has told in its response.
     pub(super) fn noted(&self, mut response: Response<Body>) -> Response<Body> {
-        self.seen().raise(ticket::take_told(response.headers_mut()));
+        let (revision, cells) = ticket::take_told(response.headers_mut());
+        self.seen().raise(revision);
+        response.extensions_mut().insert(cells);
         response
     }
 
