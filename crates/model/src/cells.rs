@@ -215,6 +215,8 @@ impl From<&Span> for KeyRange {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use proptest::prelude::*;
 
     use super::*;

@@ -26,17 +26,19 @@ pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// How long a client waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// A watch stream drops further requests while this many wait. Only progress requests ever do.
+const REQUESTS_MAX: usize = 64;
 const UNAVAILABLE: i32 = 14;
 
 /// A client's watch stream.
 pub(super) struct WatchStream {
-    requests: mpsc::UnboundedSender<Bytes>,
+    requests: mpsc::Sender<Bytes>,
     responses: RequestStream<Body>,
 }
 
 impl WatchStream {
     pub(super) fn send(&self, request: RequestUnion) {
-        drop(self.requests.send(framed(&pb::WatchRequest { request_union: Some(request) }.encode_to_vec())));
+        drop(self.requests.try_send(framed(&pb::WatchRequest { request_union: Some(request) }.encode_to_vec())));
     }
 
     /// Returns `None` once the stream has ended. Cancel safe.
@@ -70,7 +72,7 @@ impl World {
 
     /// Opens a client's stream, and asks for one watcher.
     pub(super) async fn watch(self: &Arc<Self>, node: usize, create: pb::WatchCreateRequest) -> Option<WatchStream> {
-        let (requests, mut queued) = mpsc::unbounded_channel();
+        let (requests, mut queued) = mpsc::channel(REQUESTS_MAX);
         let body = Body::from_stream(stream::poll_fn(move |cx| queued.poll_recv(cx)).map(Ok::<Bytes, Infallible>));
         let response = timeout(PATIENCE, self.serve(node, call_of(WATCH, body), false)).await.ok()?;
         let stream = WatchStream { requests, responses: RequestStream::new(response.into_body(), usize::MAX) };

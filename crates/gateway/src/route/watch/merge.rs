@@ -53,12 +53,14 @@ struct Modified {
     mod_revision: i64,
 }
 
+/// The watcher unless it is refused, and the create response.
+type Opened = (Option<Watcher>, Bytes);
+
 pub(super) struct Merge {
     client: Client,
     /// The size at which a response is split into fragments, if the watcher allows that.
     fragment_bytes: usize,
-    /// Resolves to the watcher unless it is refused, and to the create response.
-    opening: Option<BoxFuture<'static, Result<(Option<Watcher>, Bytes), End>>>,
+    opening: Option<BoxFuture<'static, Result<Opened, End>>>,
     watcher: Option<Watcher>,
     /// Whether the client has asked for progress, and the watcher hasn't been told yet.
     wants_progress: bool,
@@ -198,7 +200,7 @@ impl Watcher {
 }
 
 /// Creates the legs. Each cell closes the revision before the start, so that no later write can fall before it.
-async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<(Option<Watcher>, Bytes), End> {
+async fn open(client: Client, create: pb::WatchCreateRequest) -> Result<Opened, End> {
     let range = range_of(&create);
     let mut start = create.start_revision;
     if start == 0 {
