@@ -23,6 +23,8 @@ async fn a_dead_home_stops_only_its_own_keys() {
 async fn a_fanout_serves_all_cells_through_an_election_and_a_restart_of_everything() {
     let mut home = Cluster::start(Setup::new(Kind::Tailwater, 1)).await.unwrap();
     let mut cell = Cluster::start(Setup::new(Kind::Tailwater, 3)).await.unwrap();
+    home.links().admit_strangers();
+    cell.links().admit_strangers();
     let fanout = home.start_fanout(Fanout::following([0])).await.unwrap();
     let url = home.url(fanout).to_owned();
     add(&url, &cell.urls().join(","), "b").unwrap();

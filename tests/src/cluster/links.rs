@@ -57,6 +57,8 @@ struct State {
     links: BTreeMap<(usize, usize), watch::Sender<Link>>,
     /// The running process of each slot.
     processes: BTreeMap<usize, u32>,
+    /// The slot that stands for all other processes, if they may connect.
+    strangers: Option<usize>,
 }
 
 impl Links {
@@ -81,6 +83,11 @@ impl Links {
         for sender in self.lock().links.values() {
             sender.send_replace(Link::Open);
         }
+    }
+
+    /// Lets processes outside this cluster connect, as the nodes of other cells do.
+    pub fn admit_strangers(&self) {
+        self.lock().strangers = Some(usize::MAX);
     }
 
     /// Records which process runs in `slot`.
@@ -165,7 +172,7 @@ async fn forward(
     links: Links,
 ) -> std::io::Result<()> {
     // Drop connections that don't come from a running node of this cluster.
-    let Some(from) = links.slot_of(source, accepted_at).await else { return Ok(()) };
+    let Some(from) = links.slot_of(source, accepted_at).await.or_else(|| links.lock().strangers) else { return Ok(()) };
     let (there, back) = (links.subscribe(from, to), links.subscribe(to, from));
     if *there.borrow() == Link::Cut || *back.borrow() == Link::Cut {
         return Ok(());
