@@ -22,7 +22,7 @@ async function fitsPhone(tab, width) {
   const seen = JSON.parse(await tab.evaluate(`JSON.stringify({
     width: document.documentElement.scrollWidth,
     cut: [...document.querySelectorAll('#nodes td, #nodes tbody th')].filter((cell) => cell.scrollWidth > cell.clientWidth + 1).map((cell) => cell.className + ' ' + cell.textContent),
-    first: [...document.querySelectorAll('main > *')].sort((a, b) => a.getBoundingClientRect().top - b.getBoundingClientRect().top)[0].id,
+    first: [...document.querySelectorAll('main > :not([hidden])')].sort((a, b) => a.getBoundingClientRect().top - b.getBoundingClientRect().top)[0].id,
     versions: [...document.querySelectorAll('#nodes .version')].filter((cell) => cell.clientHeight > 0).map((cell) => cell.textContent),
   })`));
   assert.ok(seen.width <= width, `the page is ${seen.width} wide on a phone of ${width}`);
