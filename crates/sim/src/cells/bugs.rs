@@ -1,6 +1,6 @@
 //! Planted bugs. Each leaves out one rule of the protocol, by changing the messages between nodes.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,8 +67,8 @@ impl CellsBug {
     ];
 }
 
-/// The ended leases that each cell has heard of last, by cluster ID.
-pub(super) type Memory = BTreeMap<u64, Vec<i64>>;
+/// The IDs of all leases that have ever ended.
+pub(super) type Memory = BTreeSet<i64>;
 
 impl World {
     pub(super) fn spoil_head(&self, head: &mut Parts) {
@@ -134,9 +134,10 @@ impl World {
                 table.cells.swap(1, 2)
             }
             (Some(CellsBug::Word), _) => word.opened.clone_from(&request.leases),
-            (Some(CellsBug::Grant), _) if word.opened.is_empty() => {
-                let late = self.memory.lock().insert(request.cluster_id, word.ended.clone());
-                word.ended.extend(late.unwrap_or_default());
+            (Some(CellsBug::Grant), _) => {
+                let mut ended = self.memory.lock();
+                ended.extend(&word.ended);
+                word.ended = ended.iter().copied().collect();
             }
             _ => {}
         }
