@@ -9,6 +9,7 @@ mod renumber;
 use std::process::Command;
 
 use anyhow::ensure;
+use tailwater_tls::TlsConfig;
 
 use crate::{Kind, Options, Server, program};
 pub use renumber::Renumbering;
@@ -74,6 +75,7 @@ impl ThreeCells {
             )?;
             cells.push(cell);
         }
-        Ok(Self { front: Renumbering::start("127.0.0.1:0", cells[0].url(), &home_peer).await?, cells })
+        let front = Renumbering::start("127.0.0.1:0", cells[0].url(), &home_peer, TlsConfig::default()).await?;
+        Ok(Self { front, cells })
     }
 }

@@ -84,6 +84,11 @@ impl RawClient {
         Ok(Self { channel: endpoint.connect_lazy(), header: None })
     }
 
+    /// A client on a connection that exists.
+    pub(crate) fn over(channel: Channel) -> Self {
+        Self { channel, header: None }
+    }
+
     /// Returns a client that shares this connection and sends `token` with each call.
     ///
     /// # Errors

@@ -11,9 +11,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message as _;
 use tailwater_api::cells::ConsultRequest;
 use tailwater_model::{Frame, KeyRange, MemberId, Source as _};
+use tailwater_tls::ClientTls;
 use tailwater_transport::{LinkConfig, RemoteSource, RemoteSourceConfig, describe};
 use tokio::sync::watch;
 
+use super::renumber::channel;
 use crate::RawClient;
 
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -38,8 +40,8 @@ struct Known {
 
 impl Ledger {
     /// Starts following all cells. Nothing may have been written yet.
-    pub(super) async fn start(home: &str, home_peer: &str) -> anyhow::Result<Self> {
-        let link = LinkConfig::default();
+    pub(super) async fn start(home: &str, home_peer: &str, tls: &ClientTls) -> anyhow::Result<Self> {
+        let link = LinkConfig::for_client_urls(tls.clone());
         let table =
             describe(home_peer, 0, PATIENCE, &link).await?.cells.context("the cluster has no table of cells")?;
         let ticket = format!("{}/0", URL_SAFE_NO_PAD.encode(&table.message().secret));
@@ -48,13 +50,11 @@ impl Ledger {
         for (slot, cell) in table.cells().iter().enumerate() {
             let peer = if slot == 0 { home_peer } else { &cell.peer_urls[0] };
             let node = describe(peer, cell.cluster_id, PATIENCE, &link).await?.node;
-            cells.push(
-                RawClient::new(if slot == 0 { home } else { &node.client_urls[0] })?
-                    .with_header("tailwater-cell", &ticket)?,
-            );
+            let channel = channel(if slot == 0 { home } else { &node.client_urls[0] }, tls)?;
+            cells.push(RawClient::over(channel).with_header("tailwater-cell", &ticket)?);
             strangers.extend((slot > 0).then_some(node.id.0));
-            let (config, known) =
-                (RemoteSourceConfig::new(vec![peer.to_owned()], MemberId(rand::random())), Arc::downgrade(&known));
+            let config = RemoteSourceConfig::new(vec![peer.to_owned()], MemberId(rand::random()));
+            let (config, known) = (RemoteSourceConfig { link: link.clone(), ..config }, Arc::downgrade(&known));
             std::thread::spawn(move || follow(config, slot, &known).expect("the cells' tails can be read"));
         }
         known.subscribe().wait_for(|known| known.reached.iter().all(|reached| *reached > 0)).await?;

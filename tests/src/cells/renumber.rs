@@ -19,7 +19,8 @@ use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, Value};
 use regex::bytes::{Captures, Regex};
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::grpc;
-use tokio::net::{TcpListener, TcpStream};
+use tailwater_tls::{Arrival as _, ClientTls, Door, Protocol, ServerTls, Target, TlsConfig};
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
@@ -46,34 +47,37 @@ pub struct Renumbering {
 
 #[derive(Debug)]
 struct Shared {
-    upstream: String,
+    upstream: Target,
+    tls: ClientTls,
     channel: Channel,
     member_id: u64,
     ledger: Ledger,
 }
 
 impl Renumbering {
-    /// Serves at `address`, and forwards to `upstream`, a member of the home with the peer URL `home_peer`.
+    /// Serves at `address`, and forwards to `upstream`, a member of the home with the peer URL `home_peer`. With a
+    /// certificate in `tls`, the proxy serves TLS too.
     ///
     /// # Errors
     /// When the address is taken, or the cells don't answer.
-    pub async fn start(address: &str, upstream: &str, home_peer: &str) -> anyhow::Result<Self> {
-        // With a small window, a client that doesn't read still holds up the server.
-        let endpoint = Endpoint::from_shared(upstream.to_owned())?.initial_stream_window_size(64 << 10);
-        let channel = endpoint.initial_connection_window_size(1 << 30).connect().await?;
-        let ledger = Ledger::start(upstream, home_peer).await?;
+    pub async fn start(address: &str, upstream: &str, home_peer: &str, tls: TlsConfig) -> anyhow::Result<Self> {
+        let door = if tls.has_certificate() { Door::either(ServerTls::new(&tls)?) } else { Door::plain() };
+        let tls = ClientTls::new(TlsConfig { is_self_signed: true, ..tls });
+        let channel = channel(upstream, &tls)?;
+        let ledger = Ledger::start(upstream, home_peer, &tls).await?;
         let status =
             pb::maintenance_client::MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?;
         let member_id = status.into_inner().header.context("a status without header")?.member_id;
-        let shared = Arc::new(Shared { upstream: upstream.to_owned(), channel, member_id, ledger });
+        let upstream = Target::of(upstream).context("not a URL")?;
+        let shared = Arc::new(Shared { upstream, tls, channel, member_id, ledger });
         let listener = TcpListener::bind(address).await?;
         let url = format!("http://{}", listener.local_addr()?);
         let task = tokio::spawn(async move {
-            while let Ok((socket, _)) = listener.accept().await {
-                let shared = shared.clone();
+            while let Ok((socket, remote)) = listener.accept().await {
+                let (shared, door) = (shared.clone(), door.clone());
                 let service = hyper::service::service_fn(move |request| forward(shared.clone(), request));
                 tokio::spawn(async move {
-                    socket.set_nodelay(true)?;
+                    let socket = socket.enter(&door, remote).await.map_err(|_| "the handshake failed")?.stream;
                     let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                     server.http2().max_concurrent_streams(None);
                     server.serve_connection(TokioIo::new(socket), service).await
@@ -96,6 +100,18 @@ impl Drop for Renumbering {
     }
 }
 
+/// Returns a connection to a client URL, which opens with the first call.
+pub(super) fn channel(url: &str, tls: &ClientTls) -> anyhow::Result<Channel> {
+    let (target, tls) = (Target::of(url).context("not a URL")?, tls.clone());
+    // With a small window, a client that doesn't read still holds up the server.
+    let endpoint = Endpoint::from_shared(target.origin())?.initial_stream_window_size(64 << 10);
+    let connector = tower::service_fn(move |_| {
+        let (target, tls) = (target.clone(), tls.clone());
+        async move { target.dial(Some(&tls), Protocol::Http2).await.map(TokioIo::new) }
+    });
+    Ok(endpoint.initial_connection_window_size(1 << 30).connect_with_connector_lazy(connector))
+}
+
 async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> anyhow::Result<Response<Body>> {
     let ((mut head, body), starts) = (request.into_parts(), Arc::default());
     let is_grpc = head.version == http::Version::HTTP_2;
@@ -113,8 +129,7 @@ async fn forward(shared: Arc<Shared>, request: Request<Incoming>) -> anyhow::Res
         let response = shared.channel.clone().oneshot(request.map(tonic::body::Body::new)).await?;
         response.map(|body| translator(false).body(body))
     } else {
-        let socket = TcpStream::connect(shared.upstream.trim_start_matches("http://")).await?;
-        socket.set_nodelay(true)?;
+        let socket = shared.upstream.dial(Some(&shared.tls), Protocol::Http1).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
         tokio::spawn(connection);
         let (head, body) = request.into_parts();

@@ -19,6 +19,9 @@ pub(crate) struct ConnectFlags {
     /// Key of --cert
     #[arg(long, requires = "cert")]
     pub(crate) key: Option<PathBuf>,
+    /// Accept any server certificate, as a node with --auto-tls needs
+    #[arg(long, conflicts_with = "cacert")]
+    pub(crate) insecure_skip_tls_verify: bool,
     /// User, as NAME:PASSWORD, or as NAME with --password
     #[arg(long)]
     pub(crate) user: Option<String>,
@@ -28,9 +31,9 @@ pub(crate) struct ConnectFlags {
 }
 
 impl ConnectFlags {
-    /// Splits a list of endpoints. An endpoint without a scheme uses TLS if a TLS file is given.
+    /// Splits a list of endpoints. An endpoint without a scheme uses TLS if a TLS flag is given.
     pub(crate) fn urls(&self, endpoints: &str) -> Vec<String> {
-        let is_secure = self.cacert.is_some() || self.cert.is_some();
+        let is_secure = self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
         endpoints.split(',').map(|endpoint| with_scheme(endpoint.trim(), is_secure)).collect()
     }
 
@@ -39,6 +42,7 @@ impl ConnectFlags {
             trusted_ca_file: self.cacert.clone(),
             client_cert_file: self.cert.clone(),
             client_key_file: self.key.clone(),
+            is_self_signed: self.insecure_skip_tls_verify,
             ..TlsConfig::default()
         })
     }
