@@ -35,6 +35,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".tailwater.write.v1.Command.command.mirror")
         .boxed(".tailwater.write.v1.WriteResponse.response.move")
         .boxed(".tailwater.write.v1.Command.command.cells")
+        .boxed(".tailwater.write.v1.Command.command.member_replace")
         .boxed(".tailwater.write.v1.WriteRequest.request.cells")
         .boxed(".tailwater.write.v1.WriteResponse.response.cells")
         .compile_fds(descriptors)?;

@@ -23,6 +23,7 @@ mod certificates;
 mod clocks;
 mod disk;
 mod faults;
+mod healing;
 mod history;
 mod leader_loss;
 mod leases;

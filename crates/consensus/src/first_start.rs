@@ -3,7 +3,7 @@
 //!
 //! The member polls the other members. [`FirstStart`] takes their responses and decides the next step. The caller does
 //! the IO: it sends the requests, persists the list in [`Step::Hold`], and responds to other members with
-//! [`FirstStart::standing`].
+//! [`FirstStart::standing`]. A member that is refused may ask the leader for a new ID; see [`FirstStart::may_claim`].
 
 mod cell;
 mod core;
@@ -104,7 +104,7 @@ pub struct Standing {
     pub name: String,
     /// The random number that identifies the data directory; 0 if none was generated.
     pub disk: u64,
-    /// The ID of the cluster that the member runs in, or that it would create.
+    /// The ID of the cluster that the member runs in, or that it would create; 0 if it only waits to join one.
     pub cluster_id: u64,
     /// The member's progress through its first start.
     pub state: State,

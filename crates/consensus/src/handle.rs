@@ -27,9 +27,11 @@ use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared, W
 use crate::{Applied, ApplyError, ConsensusConfig, PeerTransport, ProposeError, SourceReady, reach};
 
 pub(crate) mod cells;
+mod healing;
 mod leases;
 mod mirror;
 
+pub use healing::{Claim, ClaimError};
 pub use mirror::MirrorView;
 
 /// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and

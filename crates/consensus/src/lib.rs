@@ -17,6 +17,7 @@
 //! * send commands and barriers to the leader, because other members return `NoLeader` and do nothing;
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
 //!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
+//! * pass the claims of members with empty data directories to [`Consensus::admit`];
 //! * in a cluster of several cells ([`Consensus::table`]), connect the member to the home ([`Consensus::set_home`]) and
 //!   run [`Consensus::listen_to_home`];
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
@@ -47,7 +48,7 @@ mod write_plane;
 pub use answer::{Answer, Applied, ApplyError, ProposeError};
 pub use auth::{Auth, AuthError, LeaseKeys, LoginMark, ROOT, Right, Shown, Vouched};
 pub use config::ConsensusConfig;
-pub use handle::{Consensus, ConsensusStatus, InstallError, LeaseInfo, MirrorView, StartError};
+pub use handle::{Claim, ClaimError, Consensus, ConsensusStatus, InstallError, LeaseInfo, MirrorView, StartError};
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
 };

@@ -55,6 +55,10 @@ pub fn check_limits(command: &Command) -> Result<(), LimitError> {
         Command::MemberAdd(add) => {
             (add.member.as_ref().is_none_or(|member| urls_fit(&member.peer_urls)), LimitError::MemberUrls)
         }
+        Command::MemberReplace(replace) => {
+            let fits = |member: &tailwater_api::tail::Member| urls_fit(&member.peer_urls);
+            (replace.member.as_ref().is_none_or(fits), LimitError::MemberUrls)
+        }
         Command::MemberUpdate(update) => (urls_fit(&update.peer_urls), LimitError::MemberUrls),
         _ => return Ok(()),
     };

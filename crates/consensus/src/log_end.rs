@@ -80,8 +80,8 @@ fn has_other_voters(found: &FoundLog, machine: &Machine, config: &ConsensusConfi
             for command in commands(entry).map_err(raft_log_error)? {
                 match command.command.as_ref().and_then(Change::of) {
                     Some(Change::Add { id, is_learner: false } | Change::Promote(id)) => voters.insert(id.0),
-                    Some(Change::Remove(id)) => voters.remove(&id.0),
-                    Some(Change::Add { .. }) | None => false,
+                    Some(Change::Remove(id) | Change::Replace { old: Some(id), .. }) => voters.remove(&id.0),
+                    Some(Change::Add { .. } | Change::Replace { .. }) | None => false,
                 };
             }
         }

@@ -47,8 +47,8 @@ use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 use encode::PREFIXES;
 pub(crate) use lease::{LeaseChange, LeaseRecord};
-pub(crate) use level::USUAL_LEVEL;
 pub use level::{CELLS_LEVEL, FORMAT_LEVEL};
+pub(crate) use level::{HEALING_LEVEL, USUAL_LEVEL};
 pub(crate) use members::{Cell, conf_state_of, member_message};
 
 /// The machine's read access to storage: one event at a time, located through the key index.
@@ -117,6 +117,8 @@ pub(crate) struct Machine {
     auth_fact: bool,
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
+    /// The learners that the leader promotes by itself.
+    successors: BTreeSet<MemberId>,
     cluster_version: String,
     /// The cell's format level.
     level: u32,
@@ -170,6 +172,7 @@ impl Machine {
             auth_fact: false,
             members: BTreeMap::new(),
             removed: BTreeSet::new(),
+            successors: BTreeSet::new(),
             cluster_version: String::new(),
             level: 1,
             terms: TermTable::default(),
@@ -339,6 +342,7 @@ impl Machine {
             Command::MemberAdd(request) => Ok(self.member_add(request)?),
             Command::MemberRemove(request) => Ok(self.member_remove(&request)?),
             Command::MemberPromote(request) => Ok(self.member_promote(&request)?),
+            Command::MemberReplace(request) => Ok(self.member_replace(*request)?),
             Command::MemberUpdate(request) => Ok(self.member_update(request)?),
             Command::ForceNewCluster(request) => Ok(self.force_new_cluster(&request)),
             command if !changes_auth(&command) => Err(MachineError::Unknown),

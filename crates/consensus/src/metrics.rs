@@ -26,6 +26,12 @@ pub const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
 pub const LEASES_REVOKED: &str = "etcd_debugging_lease_revoked_total";
 /// Gauge: the cluster's format level, as applied by this member.
 pub const FORMAT_LEVEL: &str = "tailwater_format_level";
+/// Gauge: on the leader, how many more voters may fail before writes stop. 0 on other members.
+pub const SPARE_VOTERS: &str = "tailwater_spare_voters";
+/// Gauge: learners that the leader will promote once they have caught up.
+pub const MEMBERS_HEALING: &str = "tailwater_members_healing";
+/// Counter: members with empty data directories that this member has admitted as leader.
+pub const MEMBERS_ADMITTED: &str = "tailwater_members_admitted_total";
 /// Histogram, seconds: one write to the event log.
 pub const COMMIT_SECONDS: &str = "etcd_disk_backend_commit_duration_seconds";
 /// Histogram: commands in one raft entry.
@@ -41,11 +47,11 @@ pub const LATE_HEARTBEATS: &str = "etcd_server_heartbeat_send_failures_total";
 /// anything that happens before that sample would be missed.
 pub(crate) fn register() {
     let counters = [LEADER_CHANGES, PUTS, DELETES, TXNS, LEASES_GRANTED, LEASES_REVOKED, SLOW_APPLIES, LATE_HEARTBEATS];
-    for name in counters.into_iter().chain([raft_log::WRITTEN_BYTES]) {
+    for name in counters.into_iter().chain([MEMBERS_ADMITTED, raft_log::WRITTEN_BYTES]) {
         metrics::counter!(name).increment(0);
     }
     let gauges = [HAS_LEADER, IS_LEADER, PROPOSALS_COMMITTED, PROPOSALS_APPLIED, PROPOSALS_PENDING, FORMAT_LEVEL];
-    for name in gauges.into_iter().chain([raft_log::RECENT_BYTES]) {
+    for name in gauges.into_iter().chain([SPARE_VOTERS, MEMBERS_HEALING, raft_log::RECENT_BYTES]) {
         metrics::gauge!(name).increment(0.0);
     }
     let histograms = [COMMIT_SECONDS, COMMANDS_PER_ENTRY, APPLY_SECONDS];

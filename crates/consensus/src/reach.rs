@@ -51,7 +51,8 @@ pub(crate) fn check(
             }
             !is_there(id) || healthy() > quorum(left)
         }
-        Change::Promote(_) => true,
+        // The leader's core has stricter rules for these.
+        Change::Promote(_) | Change::Replace { .. } => true,
     };
     if is_enough { Ok(()) } else { Err(ProposeError::UnhealthyCluster) }
 }

@@ -13,7 +13,7 @@ pub(crate) mod core;
 pub(crate) mod driver;
 pub(crate) mod entry;
 pub(crate) mod lessor;
-mod level;
+pub(crate) mod level;
 pub(crate) mod log;
 pub(crate) mod progress;
 pub(crate) mod question;

@@ -365,6 +365,8 @@ fn shared(
         replicated: AtomicU64::new(0),
         bootstrapped: AtomicBool::new(machine.bootstrapped()),
         level: AtomicU32::new(0),
+        level_wishes: Mutex::default(),
+        health: Mutex::default(),
         ticks: AtomicU64::new(0),
         syncs: AtomicU64::new(0),
         sync_micros: AtomicU64::new(0),

@@ -3,7 +3,9 @@
 pub(crate) mod auth_flags;
 pub(crate) mod duration;
 mod follow;
+mod healing;
 pub(crate) mod roles;
+pub(crate) mod text_file;
 mod tls;
 mod urls;
 
@@ -17,6 +19,7 @@ use tailwater_model::{KeyRange, MemberId, defaults};
 use tailwater_transport::{LinkConfig, NodeDescription};
 
 use self::follow::Follow;
+pub(crate) use self::healing::Healing;
 use self::roles::Roles;
 pub(crate) use self::tls::{TlsSides, explain};
 use self::urls::Urls;
@@ -69,6 +72,7 @@ pub(crate) struct Config {
     pub(crate) peer_listens: Vec<Listen>,
     pub(crate) tls: TlsSides,
     pub(crate) follow: Follow,
+    pub(crate) healing: Healing,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
@@ -191,6 +195,7 @@ impl Config {
             peer_listens,
             tls,
             follow: Follow::from_flags(roles, &flags.follow)?,
+            healing: Healing::from_flags(roles, flags)?,
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,

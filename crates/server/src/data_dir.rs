@@ -26,6 +26,7 @@ mod access;
 pub(crate) mod lock_file;
 mod log_owner;
 mod log_place;
+pub(crate) mod set_aside;
 
 pub(crate) use access::{keep_new_files_private, original_umask};
 pub(crate) use log_owner::claim as claim_log;
@@ -159,6 +160,7 @@ impl DataDir {
     pub(crate) fn lock(path: &Path) -> Result<Locked, DataDirError> {
         let unusable = |reason| DataDirError::Unusable { path: path.display().to_string(), reason };
         fs::create_dir_all(path).map_err(unusable)?;
+        set_aside::finish(path).map_err(unusable)?;
         let is_existing = Self::is_founded(path);
         if !is_existing {
             refuse_data(path)?;

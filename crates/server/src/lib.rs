@@ -33,7 +33,7 @@ use crate::node::fanout_node::FanoutNode;
 use crate::node::gateway_node::GatewayNode;
 use crate::node::host::{self, Ending};
 use crate::node::member::MemberNode;
-use crate::startup::{bootstrap, open_files, threads};
+use crate::startup::{bootstrap, open_files, removed, threads};
 
 /// Runs the command selected by the arguments and the environment, and returns its exit code.
 #[must_use]
@@ -117,8 +117,11 @@ fn serve(config: Config) -> anyhow::Result<Ending> {
         data_dir::move_log_to(&config.data_dir, place)?;
     }
     data_dir::claim_log(&config.data_dir)?;
-    let Some(node) = MemberNode::build(&config, locked)? else { return Ok(Ending::Own) };
+    let Some(node) = MemberNode::build(&config, locked)? else { return removed::go_on(&config) };
     let outcome = node.run();
     node.drain();
-    outcome
+    match outcome? {
+        Ending::Removed => removed::go_on(&config),
+        ending => Ok(ending),
+    }
 }

@@ -5,6 +5,7 @@ pub(crate) mod cells;
 pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod hashes;
+pub(crate) mod healing;
 pub(crate) mod in_turn;
 pub(crate) mod logins;
 pub(crate) mod no_source;

@@ -5,5 +5,6 @@ pub(crate) mod first_start;
 pub(crate) mod founding;
 pub(crate) mod ids;
 pub(crate) mod open_files;
+pub(crate) mod removed;
 pub(crate) mod threads;
 pub(crate) mod welcome;

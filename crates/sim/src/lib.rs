@@ -7,7 +7,7 @@
 //!
 //! # What is real and what is not
 //!
-//! Real: raft-rs and the replica's core, the first-start logic, the comparison of members' log histories, the raft log
+//! Real: raft-rs and the replica's core, the first-start logic, healing, the comparison of members' log histories, the raft log
 //! (its format and recovery), the apply machine, the event log with RocksDB, the tail, the fanout (store, registry and
 //! delivery), and the gateways' handle to the write plane. Their threads are not started. Instead, the world runs one
 //! *turn* of a thread at a time through [`tailwater_consensus::Parts`] and [`tailwater_fanout::FanoutParts`]. Tokio

@@ -102,12 +102,13 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
     }
     let report = run(WorldConfig { seed, operations: arguments.operations, bug: arguments.bug(Bug::ALL) }, sink)?;
-    let Report { answered, crashes, setbacks, emptied, events, .. } = report;
+    let Report { answered, crashes, setbacks, emptied, healed, events, .. } = report;
     let counts = vec![
         (answered, "answered"),
         (crashes, "crashes"),
         (setbacks, "disks put back"),
         (emptied, "emptied"),
+        (healed, "healed"),
         (events, "events watched"),
     ];
     Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts })

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{Applied, ProposeError};
+use tailwater_consensus::first_start::Standing;
+use tailwater_consensus::{Applied, Claim, ClaimError, ProposeError};
 use tailwater_model::{KeyRange, LeaseId, MemberId, Position, Revision};
 
 /// The type and arguments of a client request.
@@ -69,6 +70,8 @@ pub(crate) enum Ask {
     Barrier,
     KeepAlive(LeaseId),
     MoveLeader(MemberId),
+    /// A claim, and what the leader finds at the claimed address.
+    Claim(Box<(Claim, Result<Standing, String>)>),
 }
 
 /// The leader's response.
@@ -78,6 +81,7 @@ pub(crate) enum Reply {
     Barrier(Result<Position, ProposeError>),
     KeepAlive(Result<Option<i64>, ProposeError>),
     MoveLeader,
+    Claim(MemberId, Result<(), ClaimError>),
 }
 
 /// Builds the value that an operation writes: the operation ID, the index of the put, and padding.

@@ -58,11 +58,21 @@ pub enum Bug {
     CommitForgotten,
     /// A leader never steps down, no matter how slow its disk is.
     SlowLeader,
+    /// The successor of a lost member is added as a voter.
+    AddVoterFirst,
+    /// A successor is promoted before it has caught up.
+    PromoteEarly,
+    /// Empty members found a cluster once a majority of them is empty.
+    FoundWhenSilent,
+    /// Members keep `--initial-cluster-state=new` after their first start, and all lose their disks.
+    StateStaysNew,
+    /// The leader believes a claim without asking at the member's address.
+    NoProof,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 22] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -80,7 +90,19 @@ impl Bug {
         Self::Outvoted,
         Self::CommitForgotten,
         Self::SlowLeader,
+        Self::AddVoterFirst,
+        Self::PromoteEarly,
+        Self::FoundWhenSilent,
+        Self::StateStaysNew,
+        Self::NoProof,
     ];
+
+    fn is_of_healing(self) -> bool {
+        matches!(
+            self,
+            Self::AddVoterFirst | Self::PromoteEarly | Self::FoundWhenSilent | Self::StateStaysNew | Self::NoProof
+        )
+    }
 
     /// Returns the final disk scenario that is needed to expose the bug.
     fn undone(self) -> Option<Undone> {
@@ -157,6 +179,10 @@ pub(crate) struct Plan {
     pub(crate) wall_clock: WallClock,
     /// Whether a single member's disk is occasionally rolled back.
     pub(crate) setbacks: bool,
+    /// Whether empty members claim a place by themselves. Otherwise an operator replaces them.
+    pub(crate) heals: bool,
+    /// Whether disks are lost amid all other faults.
+    pub(crate) loses_disks: bool,
     /// The disk scenario to run at the end.
     pub(crate) undone: Option<Undone>,
 }
@@ -193,12 +219,17 @@ impl Plan {
                 (3, Some((60_000, 900_000)), None)
             }
             Some(Bug::Outvoted | Bug::CommitForgotten | Bug::SlowLeader) => (3, None, None),
+            // Only a cell of five accepts another voter while one is down.
+            Some(bug) if bug.is_of_healing() => (5, Some((200_000, 900_000)), None),
             _ => (members, fault_gap, admin_gap),
         };
         // The other scenarios need several members and fixed membership.
         let undone = undone.map(|undone| if members == 1 || admin_gap.is_some() { Undone::All } else { undone });
         let setbacks = random.chance(500) && bug.is_none() && members > 1 && admin_gap.is_none();
+        let heals = bug.map_or_else(|| members > 1 && admin_gap.is_none() && random.chance(700), Bug::is_of_healing);
         Self {
+            heals,
+            loses_disks: heals && !setbacks,
             setbacks: setbacks || matches!(bug, Some(Bug::LossUntold | Bug::EmptiedVotes | Bug::VoteAfterCutLog)),
             wall_clock: if undone.is_some() { WallClock::Right } else { wall_clock },
             undone,

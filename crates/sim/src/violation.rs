@@ -31,6 +31,8 @@ pub enum Guarantee {
     Lease,
     /// The cluster makes progress once the faults end.
     Live,
+    /// Healing removes no member that has its disk, lets none vote that lacks the data, and founds no second cluster.
+    Healing,
     /// A member never stops unexpectedly, and can always restart from its disk.
     Sound,
 }

@@ -7,6 +7,7 @@ mod compare;
 mod copy;
 mod faults;
 mod first_start;
+mod heal;
 mod nodes;
 mod reads;
 mod replace;
@@ -41,6 +42,7 @@ use clients::Client;
 pub(crate) use copy::Copy;
 use faults::Lift;
 pub(crate) use first_start::Asking;
+use heal::{Heal, Healing};
 use setback::Setback;
 use sick::Sick;
 use undo::Undo;
@@ -106,6 +108,7 @@ enum Event {
     Pause(usize),
     /// The operator takes the next step in replacing a member.
     Replace(usize),
+    Heal(Heal),
     /// A member publishes its client URLs.
     Publish(At),
     StartNode(usize),
@@ -192,6 +195,8 @@ pub struct Report {
     pub setbacks: u64,
     /// Number of disks wiped.
     pub emptied: u64,
+    /// Number of members that were healed without an operator.
+    pub healed: u64,
     /// Number of state copies installed.
     pub copies: u64,
     /// Number of membership changes.
@@ -244,6 +249,7 @@ pub(crate) struct World {
     setback: Setback,
     setbacks: u64,
     emptied: u64,
+    healing: Healing,
     sick: Sick,
     undo: Undo,
     /// Whether the world had settled at the previous check.
@@ -306,6 +312,7 @@ impl World {
             setback: Setback::default(),
             setbacks: 0,
             emptied: 0,
+            healing: Healing::default(),
             sick: Sick::default(),
             undo: Undo::default(),
             rested: false,
@@ -363,6 +370,7 @@ impl World {
             expired: self.oracle.leases.expired(),
             setbacks: self.setbacks,
             emptied: self.emptied,
+            healed: self.healing.healed,
             copies: self.copies,
             changes: self.admin.changes(),
             shrunk: self.admin.shrunk(),
@@ -420,6 +428,7 @@ impl World {
                 Ok(())
             }
             Event::Replace(member) => self.replace(member),
+            Event::Heal(step) => self.heal(step),
             Event::Publish(at) => self.publish(at),
             Event::StartNode(node) => {
                 self.start_node(node);
@@ -496,6 +505,11 @@ impl World {
             self.advanced = self.now;
             self.runtime.block_on(tokio::time::advance(Duration::from_micros(passed)));
         }
+    }
+
+    /// Whether the world hasn't yet settled for the first time. Random faults happen only until then.
+    fn is_first_stage(&self) -> bool {
+        matches!(self.sick, Sick::Ahead) && !self.undo.has_begun() && !self.healing.has_had_outage
     }
 
     fn is_running(&self, at: At) -> bool {

@@ -13,6 +13,7 @@ mod directory;
 mod endpoint;
 #[doc(hidden)]
 pub mod fuzzing;
+mod healing;
 mod hello;
 mod http_client;
 mod led;
@@ -28,6 +29,7 @@ pub use acceptor::{Acceptor, Caller, Permit};
 pub use backoff::Backoff;
 pub use directory::Directory;
 pub use endpoint::{ConnectError, LinkConfig, connect};
+pub use healing::{HealingService, send_claim};
 pub use hello::{Greeter, PROTOCOL_VERSION, RefusalReason};
 pub use http_client::{FetchError, MemberList, fetch_members, fetch_text};
 pub use listener::{Listener, Listening};

@@ -33,7 +33,7 @@ use self::link::Link;
 pub use self::past::ComparisonService;
 pub use self::service::PeerService;
 use crate::led::find_led;
-use crate::{Directory, Greeter, LinkConfig};
+use crate::{Directory, Greeter, LinkConfig, RefusalReason};
 
 /// Maximum number of refusals to remember, so that each is logged only once.
 const REFUSALS_MAX: usize = 64;
@@ -382,6 +382,17 @@ impl Inner {
     /// Whether a member was permanently removed. Absence from the member list is no proof, as the list may be stale.
     fn is_removed(&self, member: MemberId) -> bool {
         self.sink().is_some_and(|sink| sink.is_removed(member))
+    }
+
+    /// Validates a hello. A removed sender learns of its removal even if it meant another member, because all members
+    /// that it knows may have been replaced.
+    fn check_hello(&self, hello: Option<&Hello>) -> Result<MemberId, Status> {
+        self.greeter.check(hello).or_else(|refusal| {
+            if let (Some(hello), Some(RefusalReason::WrongMember(_))) = (hello, RefusalReason::of(&refusal)) {
+                self.check_removed(MemberId(hello.from))?;
+            }
+            Err(refusal)
+        })
     }
 
     /// Rejects a sender that is no longer a member.

@@ -65,6 +65,7 @@ impl Auth {
             | Command::RaiseLevel(_)
             | Command::Mirror(_)
             | Command::Cells(_)
+            | Command::MemberReplace(_)
             | Command::Bootstrap(_)
             | Command::PublishMember(_)
             | Command::ForceNewCluster(_)

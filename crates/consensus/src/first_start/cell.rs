@@ -23,11 +23,11 @@ pub struct Own {
 pub(super) type Witness = (Vec<Founder>, GroupView);
 
 /// Decides the next step from the reports of running members. Also returns whether the step is final regardless of
-/// further reports. Returns `None` if it is too early to decide.
+/// further reports. Returns `None` if it is too early to decide. `disk` is the number of this data directory.
 ///
 /// If this member has started before, a quorum stored a log entry about that start. The leader therefore has the entry,
 /// and any set of `voters - quorum + 1` voters includes at least one that has it.
-pub(super) fn judge(witnesses: &[Witness], own: &Own) -> Option<(Step, bool)> {
+pub(super) fn judge(witnesses: &[Witness], own: &Own, disk: u64) -> Option<(Step, bool)> {
     let leads = |group: &GroupView| group.leader == Some(group.id);
     let leading = witnesses.iter().filter(|(_, group)| leads(group)).max_by_key(|(_, one)| one.term);
     let newest = leading.or_else(|| witnesses.iter().max_by_key(|(_, one)| one.applied));
@@ -45,6 +45,14 @@ pub(super) fn judge(witnesses: &[Witness], own: &Own) -> Option<(Step, bool)> {
     let Some(this) = find(group, own) else {
         return Some((Step::Refuse(unknown(own)), is_certain));
     };
+    let begin = || {
+        let identity = Identity { member_id: this.id.0, cluster_id: group.cluster_id };
+        (Step::Begin(Beginning { identity, founds: false, members: group.members.clone() }), true)
+    };
+    if this.id.0 == disk {
+        // The leader has granted this directory's claim.
+        return Some(begin());
+    }
     let has_founded = witnesses.iter().any(|(founders, _)| founders.iter().any(|founder| founder.id == this.id));
     // As in etcd, a member publishes its name and client URLs at every start. Founding members have names from the
     // outset, so if the member serves clients, only its URLs prove an earlier start.
@@ -53,10 +61,7 @@ pub(super) fn judge(witnesses: &[Witness], own: &Own) -> Option<(Step, bool)> {
         return Some((Step::Refuse(replace(this, group, own)), is_certain));
     }
     // Without a report from the leader or enough voters, an unreachable member might know of an earlier start.
-    is_certain.then(|| {
-        let identity = Identity { member_id: this.id.0, cluster_id: group.cluster_id };
-        (Step::Begin(Beginning { identity, founds: false, members: group.members.clone() }), true)
-    })
+    is_certain.then(begin)
 }
 
 fn sorted(urls: &[String]) -> Vec<String> {

@@ -17,6 +17,11 @@ use super::{Beginning, Founder, Founding, GroupView, Standing, State, Told};
 /// this long to apply the entries that they knew of before a restart.
 pub(super) const SETTLING: Duration = Duration::from_secs(2);
 
+/// A storage outage can give every member an empty volume. That must not become an empty cluster.
+const ALL_EMPTY: &str = "the data directories of all members are empty, and --initial-cluster-state=existing never founds \
+                         a cluster: bring back the disks, restore a backup, or found an empty cluster with \
+                         --initial-cluster-state=new";
+
 /// The latest response from a node.
 #[derive(Clone, Debug)]
 pub enum Word {
@@ -111,7 +116,7 @@ impl FirstStart {
         Standing {
             name: self.own.name.clone(),
             disk: self.told.disk,
-            cluster_id: self.founding.identity.cluster_id,
+            cluster_id: if self.founding.joins { 0 } else { self.founding.identity.cluster_id },
             state: if self.told.founders.is_empty() { State::Empty } else { State::Holds },
             founders: self.told.founders.clone(),
         }
@@ -158,6 +163,22 @@ impl FirstStart {
         }
     }
 
+    /// Whether a [`Claim`](crate::Claim) could end a [`Step::Refuse`]: the directory has promised nothing, and all
+    /// running members belong to one cluster.
+    #[must_use]
+    pub fn may_claim(&self) -> bool {
+        let mut clusters = self.running().filter(|(_, one)| one.group.has_history).map(|(_, one)| one.group.cluster_id);
+        self.told.founders.is_empty() && clusters.next().is_some_and(|first| clusters.all(|other| other == first))
+    }
+
+    /// Returns the peer URLs of the member that says that it leads.
+    #[must_use]
+    pub fn leader(&self) -> Option<&[String]> {
+        let groups = self.nodes.iter().filter_map(|(urls, node)| Some((urls, &node.running()?.group)));
+        let leading = groups.filter(|(_, group)| group.leader == Some(group.id));
+        leading.max_by_key(|(_, group)| group.term).map(|(urls, _)| urls.as_slice())
+    }
+
     fn learn(&mut self, member: &Member, is_named: bool) {
         let mut urls = member.peer_urls.clone();
         urls.sort();
@@ -191,9 +212,13 @@ impl FirstStart {
                 |(node, running): &&(&Node, &Running)| running.is_caught_up.unwrap_or_else(|| has_settled(node));
             let witness = |(_, running): &(&Node, &'_ Running)| (running.founders.clone(), running.group.clone());
             let witnesses: Vec<_> = with_history.iter().filter(can_tell).map(witness).collect();
-            return cell::judge(&witnesses, &self.own).unwrap_or((Step::Wait(Waits::Others), true));
+            return cell::judge(&witnesses, &self.own, self.told.disk).unwrap_or((Step::Wait(Waits::Others), true));
         }
-        if self.founding.joins { (Step::Wait(self.silent()), true) } else { self.found_with_others() }
+        if !self.founding.joins {
+            return self.found_with_others();
+        }
+        let are_empty = self.nodes.values().all(|node| node.standing().is_some());
+        (Step::Wait(if are_empty { Waits::Operator(ALL_EMPTY.into()) } else { self.silent() }), true)
     }
 
     /// Decides the next step when no member of a bootstrapped cell has responded.
@@ -218,7 +243,8 @@ impl FirstStart {
         let cluster_id = self.founding.identity.cluster_id;
         if let Some(other) = standings.iter().find(|standing| standing.cluster_id != cluster_id) {
             return wait(Waits::Operator(format!(
-                "{} would found another cluster: give all members the same --initial-cluster and --initial-cluster-token",
+                "{} would found another cluster, or none: give all members the same --initial-cluster, \
+                 --initial-cluster-state and --initial-cluster-token",
                 other.name
             )));
         }

@@ -274,9 +274,33 @@ impl Disk {
     }
 }
 
-/// Members act on stale responses in any order and are killed and restarted, while addresses switch between disks.
+/// A flaw that is planted around the real logic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mistake {
+    /// A member drops its list when it hears of another disk.
+    TakesBack,
+    /// A member assumes that one silent member agrees with it.
+    TrustsSilence,
+    /// A member starts as soon as it has a list.
+    OneStep,
+}
+
 #[test]
 fn at_most_one_list_of_founders_starts_with_a_majority() {
+    let founded = walks(4000, None).expect("no walk founds two clusters");
+    assert!(founded > 1000, "only {founded} walks founded a cluster");
+}
+
+#[test]
+fn each_planted_mistake_founds_two_clusters() {
+    for mistake in [Mistake::TakesBack, Mistake::TrustsSilence, Mistake::OneStep] {
+        assert!(walks(200_000, Some(mistake)).is_err(), "{mistake:?}");
+    }
+}
+
+/// Members act on stale responses in any order and are killed and restarted, while addresses switch between disks.
+/// Returns how many walks founded a cluster, or the first walk that founded two.
+fn walks(count: usize, mistake: Option<Mistake>) -> Result<usize, usize> {
     let (mut seed, mut founded) = (0x9e37_79b9_7f4a_7c15_u64, 0);
     let mut random = move |below: usize| {
         seed ^= seed << 13;
@@ -284,7 +308,7 @@ fn at_most_one_list_of_founders_starts_with_a_majority() {
         seed ^= seed << 17;
         (seed >> 33) as usize % below
     };
-    for walk in 0..4000 {
+    for walk in 0..count {
         let mut disks: Vec<Disk> = (0..3).map(|slot| Disk::new(slot, slot as u64 + 10)).collect();
         let mut at = [0, 1, 2];
         for _ in 0..40 + random(120) {
@@ -302,15 +326,24 @@ fn at_most_one_list_of_founders_starts_with_a_majority() {
                 }
                 9..55 => {
                     let slot = random(3);
-                    let word = disks[at[slot]].word();
-                    disks[this].core.hear(&urls(slot), word, START);
+                    let (mut word, number) = (disks[at[slot]].word(), disks[at[slot]].told.disk);
+                    let disk = &mut disks[this];
+                    if mistake == Some(Mistake::TrustsSilence) && slot == 2 {
+                        word = Word::Waiting(Standing { disk: number, ..standing(slot, disk.told.founders.clone()) });
+                    }
+                    let is_new = !disk.has_started && disk.told.founders.iter().all(|founder| founder.disk != number);
+                    if mistake == Some(Mistake::TakesBack) && is_new {
+                        disk.told.founders.clear();
+                        disk.core.on_written(disk.told.clone());
+                    }
+                    disk.core.hear(&urls(slot), word, START);
                 }
                 _ if disks[this].has_started => {}
                 _ => match disks[this].core.next(START) {
                     Step::Hold(founders) => {
                         let disk = &mut disks[this];
                         assert!(disk.told.founders.is_empty(), "walk {walk}: a list is never exchanged");
-                        disk.told.founders = founders;
+                        (disk.told.founders, disk.has_started) = (founders, mistake == Some(Mistake::OneStep));
                         disk.core.on_written(disk.told.clone());
                     }
                     Step::Begin(_) => disks[this].has_started = true,
@@ -329,8 +362,10 @@ fn at_most_one_list_of_founders_starts_with_a_majority() {
                 lists.push(&disk.told.founders);
             }
         }
-        assert!(lists.len() <= 1, "walk {walk}: two groups, {lists:?}");
+        if lists.len() > 1 {
+            return Err(walk);
+        }
         founded += lists.len();
     }
-    assert!(founded > 1000, "only {founded} walks founded a group");
+    Ok(founded)
 }

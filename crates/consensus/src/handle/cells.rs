@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,8 +26,6 @@ const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct CellsState {
     table: watch::Sender<Option<Arc<CellTable>>>,
     home: Mutex<Option<Arc<dyn WritePlane>>>,
-    /// The number of commands that wait for [`CELLS_LEVEL`].
-    awaiting_level: AtomicUsize,
     next_ticket: AtomicU64,
     /// The leases that each caller of [`Consensus::hear_home`] wants, by its ticket.
     wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
@@ -49,7 +47,6 @@ impl CellsState {
         Self {
             table: watch::Sender::new(machine.table().cloned()),
             home: Mutex::default(),
-            awaiting_level: AtomicUsize::new(0),
             next_ticket: AtomicU64::new(0),
             wanted: Mutex::default(),
             served: tokio::sync::Mutex::default(),
@@ -62,11 +59,6 @@ impl CellsState {
         if self.table.borrow().as_ref().is_none_or(|known| !Arc::ptr_eq(known, table)) {
             self.table.send_replace(Some(table.clone()));
         }
-    }
-
-    /// Whether the leader should raise the format level to [`CELLS_LEVEL`].
-    pub(crate) fn wants_level(&self) -> bool {
-        self.awaiting_level.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -116,11 +108,9 @@ impl Consensus {
 
     /// Waits until all members can read the steps of cells.
     pub(super) async fn reach_cells_level(&self) -> Result<(), ProposeError> {
-        let (shared, config) = (&self.shared, &self.shared.config);
-        shared.cells.awaiting_level.fetch_add(1, Ordering::Relaxed);
-        let _waiting = Finally(|| _ = shared.cells.awaiting_level.fetch_sub(1, Ordering::Relaxed));
+        let config = &self.shared.config;
         for _ in 0..3 * config.election_ticks {
-            if shared.level.load(Ordering::Relaxed) >= CELLS_LEVEL {
+            if self.want_level(CELLS_LEVEL, None).is_ok() {
                 return Ok(());
             }
             // Fails unless this member leads.

@@ -7,6 +7,7 @@
 //! | `lease/` + id (8 bytes) | granted TTL (8 bytes), remaining TTL (8 bytes), seconds; in the home of several cells, then the position of the grant (8 bytes) |
 //! | `member/` + id (8 bytes) | encoded `tailwater.tail.v1.Member` |
 //! | `removed/` + id (8 bytes) | nothing; the member was removed |
+//! | `successor/` + id (8 bytes) | nothing; the leader promotes this learner by itself; from format level 5 on |
 //! | `alarm/` + member id (8 bytes) + kind (1 byte: 1 NOSPACE, 2 CORRUPT) | nothing |
 //! | `auth` | whether auth is on (1 byte, 0 or 1), auth revision (8 bytes), token secret (the rest) |
 //! | `auth/user/` + name | encoded `authpb.User` |
@@ -54,6 +55,7 @@ const TERM: &[u8] = b"term/";
 const LEASE: &[u8] = b"lease/";
 const MEMBER: &[u8] = b"member/";
 const REMOVED: &[u8] = b"removed/";
+const SUCCESSOR: &[u8] = b"successor/";
 const ALARM: &[u8] = b"alarm/";
 /// The key of the auth row, and the key prefix of the user and role rows.
 pub(super) const AUTH: &[u8] = b"auth";
@@ -61,10 +63,11 @@ const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
 /// The prefixes that cover all rows that the machine loads.
-pub(crate) const PREFIXES: [&[u8]; 14] = [
+pub(crate) const PREFIXES: [&[u8]; 15] = [
     LEASE,
     MEMBER,
     REMOVED,
+    SUCCESSOR,
     ALARM,
     AUTH,
     CLUSTER_ID,
@@ -95,6 +98,10 @@ pub(super) fn member_key(id: MemberId) -> Vec<u8> {
 
 pub(super) fn removed_key(id: MemberId) -> Vec<u8> {
     [REMOVED, &id.0.to_be_bytes()].concat()
+}
+
+pub(super) fn successor_key(id: MemberId) -> Vec<u8> {
+    [SUCCESSOR, &id.0.to_be_bytes()].concat()
 }
 
 /// The key of the row for the term that begins at this position.
@@ -174,6 +181,8 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         machine.members.insert(member.id, member);
     } else if let Some(id) = key.strip_prefix(REMOVED) {
         machine.removed.insert(MemberId(u64::from_be_bytes(id.try_into().ok()?)));
+    } else if let Some(id) = key.strip_prefix(SUCCESSOR) {
+        machine.successors.insert(MemberId(u64::from_be_bytes(id.try_into().ok()?)));
     } else if let Some(mut alarm) = key.strip_prefix(ALARM) {
         let member = MemberId(alarm.try_get_u64().ok()?);
         let kind = match alarm {

@@ -7,10 +7,11 @@
 //! | 2 | the command that raises the level, the table of terms, the revision at which a password was set, the refusal of reads below revision -1 in txns that write, and more than one learner |
 //! | 3 | the state and the steps of a mirror |
 //! | 4 | the table of cells, floors, and revisions that jump |
+//! | 5 | the command that replaces a member, and the successors that wait for their promotion |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
-//! mirror is founded at level 3, and a cell goes to level 4 when it becomes one of several. The level never decreases, and a program refuses to open a state whose level it
-//! doesn't support.
+//! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
+//! never decreases, and a program refuses to open a state whose level it doesn't support.
 //!
 //! The table of terms starts at the position where the level became 2. At any given position, it is the same on all
 //! members.
@@ -24,11 +25,13 @@ use crate::Answer;
 use crate::term_table::TermTable;
 
 /// The highest format level that this program supports.
-pub const FORMAT_LEVEL: u32 = 4;
+pub const FORMAT_LEVEL: u32 = 5;
+/// The level that introduced members that replace themselves.
+pub(crate) const HEALING_LEVEL: u32 = 5;
 /// The level that introduced clusters of several cells.
 pub const CELLS_LEVEL: u32 = 4;
 
-/// The highest level that a cell needs unless it is a mirror or one of several. Staying there keeps a rollback possible.
+/// The highest level that a cell needs unless it uses a later feature. Staying there keeps a rollback possible.
 pub(crate) const USUAL_LEVEL: u32 = 2;
 
 /// The level that introduced mirrors.

@@ -2,13 +2,13 @@
 //! version.
 //!
 //! Invariants: after bootstrap, `conf_state` lists exactly the members, with voters and learners in separate sorted
-//! lists; no ID is both a member and removed.
+//! lists; no ID is both a member and removed; every successor is a learner.
 
 use raft::eraftpb::ConfState;
 use tailwater_api::{tail, write};
 use tailwater_model::{Fact, HistoryId, Member, MemberId, Revision, StorageError};
 
-use super::level::{LEARNERS_LEVEL, MIRROR_LEVEL};
+use super::level::{HEALING_LEVEL, LEARNERS_LEVEL, MIRROR_LEVEL};
 use super::{Machine, MachineError, encode};
 use crate::{Answer, ApplyError};
 
@@ -21,6 +21,8 @@ pub(crate) struct Cell {
     pub(crate) members: Vec<Member>,
     /// Sorted IDs of removed members. They are never reused.
     pub(crate) removed: Vec<MemberId>,
+    /// Sorted IDs of the learners that the leader promotes by itself.
+    pub(crate) successors: Vec<MemberId>,
 }
 
 impl Machine {
@@ -87,12 +89,7 @@ impl Machine {
     /// Adds a member. As with the other membership changes, the checks run in the same order as in etcd.
     pub(super) fn member_add(&mut self, request: write::MemberAdd) -> Result<Answer, ApplyError> {
         let member = request.member.map(member).ok_or(ApplyError::MemberNotFound)?;
-        if self.removed.contains(&member.id) || member.id == MemberId(0) {
-            return Err(ApplyError::MemberNotFound);
-        }
-        if self.members.contains_key(&member.id) {
-            return Err(ApplyError::MemberExists);
-        }
+        self.check_unused(member.id)?;
         self.check_peer_urls(member.id, &member.peer_urls)?;
         let learners = self.members.values().filter(|known| known.is_learner).count();
         let learners_max = if self.level() < LEARNERS_LEVEL { 1 } else { request.learners_max.max(1) };
@@ -105,14 +102,43 @@ impl Machine {
 
     pub(super) fn member_remove(&mut self, request: &write::MemberRemove) -> Result<Answer, ApplyError> {
         let id = MemberId(request.id);
+        self.removable(id)?;
+        self.drop_member(id);
+        Ok(self.changed_members())
+    }
+
+    /// Removes a member, if the request names one, and adds its successor as a learner. Successors don't count against
+    /// the limit for learners.
+    pub(super) fn member_replace(&mut self, request: write::MemberReplace) -> Result<Answer, ApplyError> {
+        let new = request.member.map(member).filter(|_| self.level() >= HEALING_LEVEL);
+        let new = Member { is_learner: true, ..new.ok_or(ApplyError::MemberNotFound)? };
+        self.check_unused(new.id)?;
+        let old = MemberId(request.old_id);
+        let votes = old == MemberId(0) || !self.removable(old)?.is_learner || self.successors.contains(&old);
+        self.check_peer_urls(old, &new.peer_urls)?;
+        if old != MemberId(0) {
+            self.drop_member(old);
+        }
+        if votes {
+            self.successors.insert(new.id);
+            self.store(encode::successor_key(new.id), Some(vec![encode::FORMAT]));
+        }
+        self.put_member(new);
+        Ok(self.changed_members())
+    }
+
+    fn check_unused(&self, id: MemberId) -> Result<(), ApplyError> {
+        if self.removed.contains(&id) || id == MemberId(0) {
+            return Err(ApplyError::MemberNotFound);
+        }
+        if self.members.contains_key(&id) { Err(ApplyError::MemberExists) } else { Ok(()) }
+    }
+
+    fn removable(&self, id: MemberId) -> Result<&Member, ApplyError> {
         let member = self.members.get(&id).ok_or(ApplyError::MemberNotFound)?;
         // A cell without voters could never commit again. Don't rely on the leader's checks alone to prevent that.
         let voters = self.members.values().filter(|known| !known.is_learner).count();
-        if !member.is_learner && voters == 1 {
-            return Err(ApplyError::MemberNotFound);
-        }
-        self.drop_member(id);
-        Ok(self.changed_members())
+        if !member.is_learner && voters == 1 { Err(ApplyError::MemberNotFound) } else { Ok(member) }
     }
 
     pub(super) fn member_promote(&mut self, request: &write::MemberPromote) -> Result<Answer, ApplyError> {
@@ -168,6 +194,7 @@ impl Machine {
             conf_state: self.conf_state.clone(),
             members: self.members.values().cloned().collect(),
             removed: self.removed.iter().copied().collect(),
+            successors: self.successors.iter().copied().collect(),
         }
     }
 
@@ -190,6 +217,11 @@ impl Machine {
     }
 
     fn members_changed(&mut self) {
+        let has_arrived = |id: &MemberId| self.members.get(id).is_none_or(|member| !member.is_learner);
+        for id in self.successors.iter().copied().filter(has_arrived).collect::<Vec<_>>() {
+            self.successors.remove(&id);
+            self.store(encode::successor_key(id), None);
+        }
         let members: Vec<_> = self.members.values().cloned().collect();
         self.conf_state = conf_state_of(&members);
         self.store(encode::CONF_STATE.to_vec(), Some(encode::conf_state(&self.conf_state)));

@@ -9,6 +9,7 @@ mod commits;
 mod doubt;
 mod election;
 mod grace;
+mod healing;
 mod install;
 mod membership;
 mod past;
@@ -32,6 +33,8 @@ use commits::changes_cell;
 use doubt::Doubt;
 pub(crate) use election::next_term;
 use grace::Grace;
+use healing::Reign;
+pub(crate) use healing::{Health, SILENT_TIMEOUTS};
 pub(crate) use install::Install;
 pub(crate) use membership::Change;
 use past::Stray;
@@ -131,6 +134,9 @@ pub(crate) struct ReplicaCore {
     /// The applied membership, and the index of the entry that last changed it.
     members: Vec<Member>,
     cell_index: u64,
+    /// The learners that this member promotes while it leads.
+    successors: Vec<MemberId>,
+    reign: Reign,
     /// The tick of the last message from each member.
     heard: BTreeMap<u64, u64>,
     /// The tick at which each lagging member was last asked to copy the state.
@@ -228,6 +234,8 @@ impl ReplicaCore {
             refused: Vec::new(),
             members: cell.members,
             cell_index: config.applied.0,
+            successors: cell.successors,
+            reign: Reign::default(),
             removed: cell.removed.contains(&config.member_id),
             heard: BTreeMap::new(),
             snapshots: BTreeMap::new(),
@@ -316,6 +324,7 @@ impl ReplicaCore {
         self.tick_raft();
         self.hand_over_if_slow();
         self.retry_snapshots();
+        self.heal();
         self.ask_leader();
         self.ask_whether_removed();
         if self.in_flight.as_ref().is_some_and(|(_, asked, _)| self.ticks - asked >= self.config.barrier_retry_ticks) {

@@ -179,6 +179,7 @@ impl Driver {
         let stands_aside = self.shared.rival().is_some();
         self.core.stand_aside(stands_aside);
         self.core.tick();
+        self.publish_health();
         self.raise_level();
         let ticks = self.shared.ticks.fetch_add(1, Ordering::Relaxed) + 1;
         let no_leader = self.standing.leader == MemberId(0);
@@ -401,6 +402,14 @@ impl Driver {
         metrics::gauge!(crate::metrics::IS_LEADER).set(if standing.is_leader { 1.0 } else { 0.0 });
         let leader = Some(standing.leader).filter(|leader| *leader != MemberId(0));
         self.send_apply(ApplyJob::Leader(leader, standing.term))
+    }
+
+    fn publish_health(&self) {
+        let health = self.core.health();
+        let spare = health.as_ref().map_or(0, |health| health.spare);
+        metrics::gauge!(crate::metrics::SPARE_VOTERS).set(spare as f64);
+        metrics::gauge!(crate::metrics::MEMBERS_HEALING).set(self.shared.cell.lock().successors.len() as f64);
+        *self.shared.health.lock() = health;
     }
 
     fn publish_status(&mut self) {

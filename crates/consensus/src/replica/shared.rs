@@ -12,9 +12,10 @@ use tailwater_api::mirror::Phase;
 use tailwater_model::{Fact, MemberId};
 use tokio::sync::{oneshot, watch};
 
-use super::core::{BarrierWaiter, CatchUp, Install, Known, Pending};
+use super::core::{BarrierWaiter, CatchUp, Health, Install, Known, Pending};
 use super::driver::REMOVED;
 use super::lessor::Lessor;
+use super::level::LevelWishes;
 use super::progress::Progress;
 use super::question::Question;
 use crate::handle::cells::CellsState;
@@ -95,6 +96,9 @@ pub(crate) struct Shared {
     pub(crate) bootstrapped: AtomicBool,
     /// The cell's format level in the applied state.
     pub(crate) level: AtomicU32,
+    pub(crate) level_wishes: Mutex<LevelWishes>,
+    /// The state of the cell as of the last tick; `None` unless this member led it then.
+    pub(crate) health: Mutex<Option<Health>>,
     pub(crate) ticks: AtomicU64,
     pub(crate) syncs: AtomicU64,
     /// How long the last sync of the raft log took.

@@ -58,6 +58,12 @@ pub(crate) struct Flags {
     /// Time without a leader before an election; a plain number is milliseconds
     #[arg(long, default_value = format!("{:?}", defaults::HEARTBEAT_INTERVAL * defaults::ELECTION_TICKS), value_parser = milliseconds)]
     pub(crate) election_timeout: u32,
+    /// Let a member with an empty data directory take the place of the dead member that has its name and peer URLs
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) replace_lost_members: bool,
+    /// File with the wanted members, written like --initial-cluster. The leader admits those that are missing, and removes others after 120 election timeouts of silence [default: none]
+    #[arg(long)]
+    pub(crate) members_file: Option<String>,
     /// Maximum number of learners in the cluster
     #[arg(long, default_value_t = defaults::LEARNERS_MAX)]
     pub(crate) max_learners: u32,

@@ -110,6 +110,8 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_format_level", "Format level that all members can read; rises automatically after an upgrade"),
     ("tailwater_gateway_calls_total", "Calls to forward, by outcome"),
     ("tailwater_gateway_replicas", "Replicas known to this node, by state"),
+    ("tailwater_members_admitted_total", "Members with empty data directories that this member admitted as leader"),
+    ("tailwater_members_healing", "Learners that the leader will promote once they have caught up"),
     ("tailwater_mirror_copies_total", "Copies of the mirrored etcd that this member has begun"),
     (
         "tailwater_mirror_lag_revisions",
@@ -123,6 +125,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_raft_log_recent_bytes", "Bytes of raft entries in memory"),
     ("tailwater_raft_log_written_bytes_total", "Bytes written to the raft log"),
     ("tailwater_ready", "Whether /readyz would succeed, as far as is known without a read, 0 or 1"),
+    ("tailwater_spare_voters", "On the leader: how many more voters may fail before writes stop"),
     ("tailwater_tail_core_age_seconds", "Seconds since the last news from the leader; grows while nothing arrives"),
     ("tailwater_tail_member_copy_bytes_total", "Bytes of state copied from another member"),
     ("tailwater_tail_sent_bytes_total", "Bytes of rows sent to readers"),

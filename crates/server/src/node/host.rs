@@ -186,9 +186,11 @@ pub(crate) fn bind_all(listens: &[Listen], tls: &TlsConfig) -> anyhow::Result<Ve
 /// The reason why a process stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// This member was removed from the cluster.
+    /// The process has nothing more to do.
     Own,
-    /// The cluster was replaced by another one, so this fanout or gateway restarts.
+    /// This member was removed from the cluster.
+    Removed,
+    /// The process starts over, because its cluster was replaced by another one or its member has a successor.
     Again,
     /// The process received this signal.
     Signal(i32),

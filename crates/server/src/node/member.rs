@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::clients::front::Front;
 use crate::config::Config;
-use crate::data_dir::{DataDir, Identity, Locked};
+use crate::data_dir::{DataDir, Identity, Locked, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
 use crate::node::{aside, mirroring};
@@ -27,7 +27,7 @@ use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
-use crate::peers::{address, cells};
+use crate::peers::{address, cells, healing};
 use crate::startup::first_start;
 use crate::telemetry;
 
@@ -44,12 +44,6 @@ fn unstartable(error: &StartError) -> anyhow::Error {
     // Storage errors are only available as text.
     let remedy = if text.contains("No space left on device") { "; free some space or change --data-dir" } else { "" };
     anyhow!("{text}{remedy}")
-}
-
-/// Logs that this member was removed and is stopping permanently. Like etcd, the process exits with code 0, because a
-/// supervisor that restarts on failure would otherwise restart it forever.
-fn tell_removed() {
-    tracing::warn!("this member was removed from the cluster and ends; its data directory is of no more use");
 }
 
 /// Formats the other members as name=URL pairs.
@@ -133,10 +127,7 @@ impl MemberNode {
         let (consensus, source) = {
             let _inside = host.control.enter();
             match Consensus::start(config.consensus(&data_dir), peer.transport()) {
-                Err(StartError::Removed) => {
-                    tell_removed();
-                    return Ok(None);
-                }
+                Err(StartError::Removed) => return Ok(None),
                 started => started.map_err(|error| unstartable(&error))?,
             }
         };
@@ -149,10 +140,7 @@ impl MemberNode {
         let others = others(&data_dir);
         let telling = tell_waiting(&host, &consensus, &peer, &others);
         let source = match source.wait() {
-            Err(StartError::Removed) => {
-                tell_removed();
-                return Ok(None);
-            }
+            Err(StartError::Removed) => return Ok(None),
             source => source.map_err(|error| unstartable(&error))?,
         };
         drop(telling);
@@ -239,6 +227,7 @@ impl MemberNode {
                 let compaction = run_auto_compaction(mode, self.write_plane.clone(), own, newest);
                 tokio::join!(
                     compaction,
+                    self.keep_members(),
                     check.run(self.config.corrupt_check_interval, self.config.compact_check_interval)
                 );
                 Ok(Ending::Own)
@@ -246,10 +235,7 @@ impl MemberNode {
             tokio::select! {
                 outcome = serving => outcome,
                 reason = self.consensus.stopped() => match reason {
-                    Some(_) if self.consensus.has_left() => {
-                        tell_removed();
-                        Ok(Ending::Own)
-                    }
+                    Some(_) if self.consensus.has_left() => Ok(Ending::Removed),
                     Some(reason) => bail!("the write plane stopped: {reason}"),
                     None => Ok(Ending::Own),
                 },
@@ -257,6 +243,19 @@ impl MemberNode {
                 told = told_to_end() => told,
             }
         })
+    }
+
+    /// Deletes a predecessor's data once this member votes, and keeps the membership as `--members-file` wants it.
+    async fn keep_members(&self) {
+        while self.consensus.status().is_learner {
+            tokio::time::sleep(TELL_INTERVAL).await;
+        }
+        let path = self.config.data_dir.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || set_aside::delete(&path)).await {
+            tracing::warn!(%error, "the data that was set aside wasn't deleted; the next start tries again");
+        }
+        let (directory, timeout) = (self.peer.directory(), self.config.election_timeout());
+        healing::retire(&self.consensus, &self.config.healing, &directory, timeout).await;
     }
 
     /// Keeps this member in touch with the other cells, once there are any.

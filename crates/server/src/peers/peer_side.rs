@@ -16,11 +16,12 @@ use tailwater_transport::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::config::Config;
+use crate::config::{Config, Healing};
 use crate::data_dir::DataDir;
 use crate::node::describe::node_load;
 use crate::node::host::Bound;
 use crate::peers::address;
+use crate::peers::healing;
 use crate::peers::no_source::NoSource;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::snapshots;
@@ -36,6 +37,7 @@ pub(crate) struct PeerSide {
     runtime: Runtime,
     version: String,
     link: LinkConfig,
+    healing: Healing,
     /// The part of this member's description that is known at startup.
     announced: NodeDescription,
     /// The peer URLs of the members when the data directory was created.
@@ -79,6 +81,7 @@ impl PeerSide {
             runtime,
             version,
             link: config.link(),
+            healing: config.healing.clone(),
             announced,
             first_peer_urls: data_dir.members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             standing,
@@ -116,6 +119,7 @@ impl PeerSide {
         let port = PeerPort::new(info)
             .add_service(self.peers.service().into_server())
             .add_service(self.peers.comparison().into_server())
+            .add_service(healing::service(consensus, &self.healing, &self.link).into_server())
             .add_service(self.standing_service(consensus).into_server());
         *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle())?);
         let directory = self.peers.directory().clone();

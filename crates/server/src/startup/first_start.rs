@@ -1,5 +1,5 @@
 //! The first start of a member with an empty data directory. The member either founds a cell with its peers or joins an
-//! existing one. It never reuses the ID of a member that has started before.
+//! existing one. It never reuses the ID of a member that has started before, but asks the leader for a new one.
 //!
 //! The members query each other on their peer URLs. [`first_start`] makes the decisions, and this module does the IO.
 
@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use futures_util::future::{join_all, select_ok};
 use parking_lot::Mutex;
+use tailwater_api::peer::{ClaimRequest, claim_response::Next};
+use tailwater_consensus::FORMAT_LEVEL;
 use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running, Step, Told, Waits, Word};
 use tailwater_model::Member;
 use tailwater_transport::{
     Asker, Backoff, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State, ask_standing_as,
-    describe,
+    describe, send_claim,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -28,7 +30,7 @@ use crate::node::host::{Bound, serve_nodes};
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial and maximum delay between two queries to the same node.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
-/// Timeout for joining a cell. The member then exits, and the service manager restarts it.
+/// A joining member exits if its cell is silent for this long. The service manager then restarts it.
 const JOIN_PATIENCE: Duration = Duration::from_secs(10);
 /// Interval between log lines while the member waits. The first line comes sooner.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
@@ -88,110 +90,141 @@ pub(crate) fn begin(
     let joins = founding.joins;
     let asker = Asker { name: own.name.clone(), peer_urls: own.peer_urls.clone(), start: Start::Begun };
     let (core, asker) = (FirstStart::new(founding, own, empty.told.clone()), Arc::new(Mutex::new(asker)));
-    let mut start = Starting { core, empty, joins, asker };
-    let port = if joins { None } else { Some(start.serve(ports, handle)?) };
-    let (standing, port) = port.unzip();
-    let beginning = handle.block_on(start.decide(&config.link(), standing.as_ref()))?;
-    Ok((start.empty.begin(beginning)?, port))
+    let shown = Arc::new(Mutex::new(core.standing()));
+    let mut start = Starting { config, link: config.link(), core, empty, joins, shown, asker };
+    let port = start.serve(ports, handle)?;
+    let beginning = handle.block_on(start.decide())?;
+    Ok((start.empty.begin(beginning)?, Some(port)))
 }
 
-struct Starting {
+struct Starting<'a> {
+    config: &'a Config,
+    link: LinkConfig,
     core: FirstStart,
     empty: EmptyDir,
     joins: bool,
+    /// The state that the temporary peer server reports to other members.
+    shown: Arc<Mutex<Standing>>,
     /// How this member identifies itself in its queries to other nodes.
     asker: Arc<Mutex<Asker>>,
 }
 
-/// The state that the temporary peer server reports to other members.
-type Shown = Arc<Mutex<Standing>>;
-
-impl Starting {
+impl Starting<'_> {
     /// Starts answering queries from peers.
-    fn serve(&mut self, ports: &[Bound], handle: &Handle) -> anyhow::Result<(Shown, WaitingPort)> {
+    fn serve(&mut self, ports: &[Bound], handle: &Handle) -> anyhow::Result<WaitingPort> {
         if self.empty.told.disk == 0 {
-            let disk = rand::random_range(1..=u64::MAX);
-            self.tell(Told { disk, founders: Vec::new() })?;
+            self.draw()?;
         }
-        let shown = Arc::new(Mutex::new(self.core.standing()));
-        let service = {
-            let shown = shown.clone();
-            StandingService::new(move || shown.lock().clone())
-        };
+        let shown = self.shown.clone();
+        let service = StandingService::new(move || shown.lock().clone());
         let server = PeerPort::without_group(NO_GROUP).add_service(service.into_server()).into_server();
         serve_nodes(&server, ports, handle)?;
-        Ok((shown, WaitingPort { server, handle: handle.clone() }))
+        Ok(WaitingPort { server, handle: handle.clone() })
+    }
+
+    /// Gives the directory a new random number.
+    fn draw(&mut self) -> anyhow::Result<()> {
+        self.tell(Told { disk: rand::random_range(1..=u64::MAX), founders: Vec::new() })
     }
 
     /// Saves the disk ID and founders in `told` durably, before any peer can see them.
     fn tell(&mut self, told: Told) -> anyhow::Result<()> {
         self.empty.tell(told.clone())?;
         self.core.on_written(told);
+        *self.shown.lock() = self.core.standing();
         Ok(())
     }
 
     /// Queries the peers until it is clear how this member should start.
-    async fn decide(&mut self, link: &LinkConfig, shown: Option<&Shown>) -> anyhow::Result<Beginning> {
+    async fn decide(&mut self) -> anyhow::Result<Beginning> {
         let (words, mut heard) = mpsc::channel(16);
         let (mut asked, mut asking) = (BTreeSet::new(), JoinSet::new());
         let begun = Instant::now();
-        let mut next_tell = FIRST_TELL;
+        let (mut next_tell, mut next_claim, mut refusal) = (FIRST_TELL, Duration::ZERO, String::new());
         loop {
             for urls in self.core.nodes() {
                 if asked.insert(urls.clone()) {
-                    asking.spawn(ask(urls.clone(), self.asker.clone(), link.clone(), words.clone()));
+                    asking.spawn(ask(urls.clone(), self.asker.clone(), self.link.clone(), words.clone()));
                 }
             }
             let waits = match self.core.next(begun.elapsed()) {
                 Step::Begin(beginning) => return Ok(beginning),
-                Step::Refuse(reason) => {
-                    self.tell_refused(link).await;
-                    bail!(reason)
+                Step::Refuse(by_hand) if self.config.healing.is_on && self.core.may_claim() => {
+                    if begun.elapsed() >= next_claim {
+                        refusal = self.claim(&by_hand).await?;
+                        next_claim = begun.elapsed() + PAUSES.1;
+                    }
+                    Waits::Operator(format!("{refusal}. This member keeps asking. {by_hand}"))
                 }
+                Step::Refuse(reason) => return Err(self.refuse(reason).await),
                 Step::Hold(founders) => {
                     self.tell(Told { founders, ..self.empty.told.clone() })?;
-                    if let Some(shown) = shown {
-                        *shown.lock() = self.core.standing();
-                    }
                     continue;
                 }
                 Step::Wait(waits) => waits,
             };
-            if self.joins && begun.elapsed() >= JOIN_PATIENCE {
-                bail!(nobody_to_join(&waits));
+            if let Waits::Silent { reasons, .. } = &waits
+                && self.joins
+                && begun.elapsed() >= JOIN_PATIENCE
+            {
+                bail!(first_start::nobody_to_join(reasons));
             }
             if begun.elapsed() >= next_tell {
                 next_tell = begun.elapsed() + TELL_INTERVAL;
-                tell(&waits);
+                tell(&waits, self.joins || !refusal.is_empty());
                 self.asker.lock().start = Start::Waits;
             }
             // Wake up regularly, because elapsed time alone can change the decision.
-            if let Ok(Some((urls, word))) = tokio::time::timeout(PAUSES.1, heard.recv()).await {
+            let first = tokio::time::timeout(PAUSES.1, heard.recv()).await.ok().flatten();
+            for (urls, word) in first.into_iter().chain(std::iter::from_fn(|| heard.try_recv().ok())) {
                 self.core.hear(&urls, word, begun.elapsed());
             }
         }
     }
 
-    /// Notifies the peers that this member can't start, so that they can report the problem to operators. The reason is
-    /// in this member's log.
-    async fn tell_refused(&self, link: &LinkConfig) {
+    /// Asks the leader for a new ID, and returns why this member must go on waiting. `by_hand` says what an operator
+    /// can do instead.
+    async fn claim(&mut self, by_hand: &str) -> anyhow::Result<String> {
+        let Some(urls) = self.core.leader() else { return Ok("the cluster has no leader".into()) };
+        let Config { name, peer_urls, client_urls, healing, .. } = self.config;
+        let claim = ClaimRequest {
+            name: name.clone(),
+            peer_urls: peer_urls.clone(),
+            client_urls: client_urls.clone(),
+            disk: self.empty.told.disk,
+            token: healing.token.clone(),
+            format_level: FORMAT_LEVEL,
+        };
+        let timeout = self.config.request_timeout();
+        let sent = select_ok(urls.iter().map(|url| Box::pin(send_claim(claim.clone(), url, timeout, &self.link))));
+        let answer = match sent.await.map(|(answer, _)| answer) {
+            Ok(answer) => answer,
+            Err(error) => return Ok(format!("the leader can't be asked: {error}")),
+        };
+        match answer.next() {
+            Next::Wait => {}
+            Next::DrawAgain => self.draw()?,
+            Next::GiveUp => {
+                let reason = format!("{by_hand}. The cluster doesn't admit it by itself: {}", answer.reason);
+                return Err(self.refuse(reason).await);
+            }
+        }
+        Ok(answer.reason)
+    }
+
+    /// Notifies the peers that this member can't start, so that they can report the problem to operators. The reason
+    /// goes to this member's log.
+    async fn refuse(&self, reason: String) -> anyhow::Error {
         let asker = Asker { start: Start::Refused, ..self.asker.lock().clone() };
         let urls = self.core.nodes().flatten();
-        let told = urls.map(|url| ask_standing_as(&asker, url, REFUSED_TIMEOUT, link));
+        let told = urls.map(|url| ask_standing_as(&asker, url, REFUSED_TIMEOUT, &self.link));
         // Ignore failures: the next start notifies the peers again.
         join_all(told).await;
+        anyhow::Error::msg(reason)
     }
 }
 
-fn nobody_to_join(waits: &Waits) -> String {
-    first_start::nobody_to_join(match waits {
-        Waits::Silent { reasons, .. } => reasons,
-        Waits::Operator(reason) => reason,
-        Waits::Others => "too few of them answer to tell whether this member has started before",
-    })
-}
-
-fn tell(waits: &Waits) {
+fn tell(waits: &Waits, joins: bool) {
     match waits {
         Waits::Silent { members, reasons } => tracing::warn!(
             members,
@@ -199,6 +232,7 @@ fn tell(waits: &Waits) {
             "waiting for other members: a cluster is founded when all of them have answered; start them, or correct \
              --initial-cluster"
         ),
+        Waits::Operator(reason) if joins => tracing::warn!(reason, "this member can't join its cluster yet"),
         Waits::Operator(reason) => tracing::warn!(reason, "the cluster can't be founded"),
         Waits::Others => tracing::info!("waiting for other members to go on"),
     }

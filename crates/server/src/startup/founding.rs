@@ -22,7 +22,7 @@ pub(crate) fn from_flags(flags: &Flags, peer_urls: &[String]) -> Result<Founding
         other => return Err(format!("--initial-cluster-state: {other:?} must be new or existing")),
     };
     let named = match &flags.initial_cluster {
-        Some(text) => named_members(text)?,
+        Some(text) => named_members("initial-cluster", text)?,
         None if joins => {
             return Err("--initial-cluster-state=existing needs --initial-cluster to find the other members".into());
         }
@@ -73,13 +73,14 @@ fn own_urls<'a>(
     Ok(own)
 }
 
-/// Parses `--initial-cluster` into URLs by member name. A member with several URLs appears in the flag once per URL.
-fn named_members(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
+/// Parses a list of members into URLs by name. A member with several URLs appears once per URL.
+///
+/// # Errors
+/// Fails if an entry is malformed. The message names `flag`.
+pub(crate) fn named_members(flag: &str, text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut named = BTreeMap::<String, Vec<String>>::new();
     for entry in text.split(',') {
-        let form = || {
-            format!("--initial-cluster: {entry:?} must have the form name=http://host:port or name=https://host:port")
-        };
+        let form = || format!("--{flag}: {entry:?} must have the form name=http://host:port or name=https://host:port");
         let (name, url) = entry.trim().split_once('=').ok_or_else(form)?;
         let url = with_small_scheme(url);
         if name.is_empty() || authority(&url).is_none() && socket_path(&url).is_none() {

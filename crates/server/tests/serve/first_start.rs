@@ -41,7 +41,7 @@ fn a_cluster_is_founded_by_all_members_and_a_lost_disk_is_replaced_by_the_comman
     std::fs::remove_dir_all(cluster.data(2)).unwrap();
     for state in ["new", "existing"] {
         let flag = format!("--initial-cluster-state={state}");
-        let mut refused = cluster.start(2, &[&flag]);
+        let mut refused = cluster.start(2, &[&flag, "--replace-lost-members=false"]);
         assert_eq!(refused.wait().code(), Some(1));
         assert!(refused.log().contains("has already been bootstrapped"), "{}", refused.log());
         assert!(!cluster.data(2).join("IDENTITY").exists());
@@ -66,9 +66,9 @@ fn two_empty_members_do_not_found_a_cluster_while_the_third_may_have_data() {
     empty.iter_mut().for_each(|member| member.wait_for("waiting for other members"));
     let _old = cluster.start(0, &[]);
     for member in &mut empty {
-        assert_eq!(member.wait().code(), Some(1));
-        assert!(member.log().contains("start one that has it with --force-new-cluster"), "{}", member.log());
+        member.wait_for("start one that has it with --force-new-cluster");
     }
+    assert!((1..3).all(|at| !cluster.data(at).join("IDENTITY").exists()));
 }
 
 /// Returns the member's value of `k`, or its error.

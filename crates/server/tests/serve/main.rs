@@ -13,6 +13,7 @@ mod etcd_name;
 mod first_start;
 mod flags;
 mod grpc;
+mod healing;
 mod http;
 mod lifecycle;
 mod limits;

@@ -4,7 +4,6 @@ use tailwater_api::write::command::Command;
 use tailwater_api::{etcdserverpb as pb, tail, write};
 use tailwater_model::{Member as Listed, MemberId, Position};
 
-use super::sick::Sick;
 use super::{Event, World};
 use crate::member::{At, Member, listed};
 use crate::operation::{Ask, Reply};
@@ -79,9 +78,19 @@ impl Admin {
         self.cell.iter().any(|member| member.id == id)
     }
 
+    /// Whether a member is known to have run, or is no longer listed.
+    pub(super) fn has_started(&self, id: MemberId) -> bool {
+        self.cell.iter().all(|member| member.id != id || !member.client_urls.is_empty())
+    }
+
+    /// Whether a member list at this position is newer than all that were seen.
+    pub(super) fn is_news(&self, at: Position) -> bool {
+        at > self.at
+    }
+
     /// Records a member list seen in a member's tail.
     pub(super) fn cell_is(&mut self, at: Position, members: &[Listed]) {
-        if at > self.at {
+        if self.is_news(at) {
             let before = self.voters();
             let kinds = |cell: &[Listed]| cell.iter().map(|member| (member.id, member.is_learner)).collect::<Vec<_>>();
             self.changes += u64::from(kinds(&self.cell) != kinds(members));
@@ -100,7 +109,7 @@ impl World {
 
     pub(super) fn administer(&mut self) -> Checked {
         let Some((low, high)) = self.plan.admin_gap else { return Ok(()) };
-        if self.settle_by.is_some() || !matches!(self.sick, Sick::Ahead) || self.undo.has_begun() {
+        if self.settle_by.is_some() || !self.is_first_stage() {
             return Ok(());
         }
         let gap = self.between(low, high);
@@ -219,7 +228,7 @@ impl World {
         }
         self.trace.step(self.now, "left", &[member as u64]);
         self.crash(member, None);
-        if self.members[member].is_replaced {
+        if self.members[member].is_replaced || self.plan.heals {
             // The replacement starts with an empty disk.
             self.empty_disk(member);
             self.schedule(1000, Event::Start(member));

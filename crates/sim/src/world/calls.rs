@@ -22,6 +22,10 @@ async fn serve(consensus: Consensus, ask: Ask) -> Reply {
         Ask::Propose(command) => Reply::Proposed(consensus.propose(command).await),
         Ask::Barrier => Reply::Barrier(consensus.barrier().await),
         Ask::KeepAlive(lease) => Reply::KeepAlive(consensus.lease_keep_alive(lease).await),
+        Ask::Claim(asked) => {
+            let (claim, answer) = *asked;
+            Reply::Claim(claim.member.id, consensus.admit(&claim, &[], |_| std::future::ready(answer)).await)
+        }
         Ask::MoveLeader(to) => {
             // The result is not needed, because a leader change is visible anyway.
             let _moved = consensus.move_leader(to).await;

@@ -253,6 +253,10 @@ impl World {
 
     /// Handles the leader's response when it reaches the gateway.
     pub(super) fn response(&mut self, gateway: At, operation: u64, reply: Reply) -> Checked {
+        if let Reply::Claim(disk, answer) = &reply {
+            self.claimed(gateway.member, *disk, answer);
+            return Ok(());
+        }
         if !self.is_running(gateway) {
             return Ok(());
         }
@@ -295,7 +299,9 @@ impl World {
                 self.kept_alive(index, &operation, ttl, ticks)?;
                 self.finish(index, true);
             }
-            Reply::Barrier(Err(_)) | Reply::KeepAlive(Err(_)) | Reply::MoveLeader => self.finish(index, false),
+            Reply::Barrier(Err(_)) | Reply::KeepAlive(Err(_)) | Reply::MoveLeader | Reply::Claim(..) => {
+                self.finish(index, false)
+            }
         }
         Ok(())
     }

@@ -1,6 +1,5 @@
 //! Injects faults and ends them.
 
-use super::sick::Sick;
 use super::{Event, World};
 use crate::member::{At, Thread};
 use crate::node::Place;
@@ -17,7 +16,7 @@ impl World {
     /// Injects one fault and schedules the next.
     pub(super) fn fault(&mut self) {
         let Some((low, high)) = self.plan.fault_gap else { return };
-        if self.settle_by.is_some() || !matches!(self.sick, Sick::Ahead) || self.undo.has_begun() {
+        if self.settle_by.is_some() || !self.is_first_stage() {
             return;
         }
         let gap = self.between(low, high);
@@ -30,6 +29,9 @@ impl World {
             return self.node_fault();
         }
         let member = self.random.index(self.members.len());
+        if self.plan.loses_disks && self.random.chance(300) {
+            return self.disk_fault(member);
+        }
         if self.plan.setbacks && self.random.chance(350) {
             return self.begin_setback(member);
         }

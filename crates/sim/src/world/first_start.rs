@@ -8,6 +8,7 @@ use tailwater_consensus::first_start::{Beginning, FirstStart, GroupView, Running
 use tailwater_model::{Fact, MemberId, Source as _};
 
 use super::{Event, World};
+use crate::member::Member;
 use crate::plan::Bug;
 use crate::violation::{Checked, Guarantee, broken};
 
@@ -47,6 +48,7 @@ impl World {
 
     fn begin_as(&mut self, member: usize, beginning: Beginning) -> Checked {
         self.trace.step(self.now, "begin", &[member as u64, beginning.identity.member_id]);
+        self.check_beginning(member)?;
         let this = &mut self.members[member];
         this.asking = None;
         this.id = MemberId(beginning.identity.member_id);
@@ -60,14 +62,26 @@ impl World {
         let Some(mut asking) = self.members[member].asking.take_if(|asking| is_there(asking)) else { return Ok(()) };
         let passed = self.now - since;
         let pause = self.members[member].paused_until.saturating_sub(self.now);
+        let mut claims_at = None;
         if pause == 0 {
             let (urls, now): (Vec<_>, _) = (asking.core.nodes().cloned().collect(), Duration::from_micros(passed));
+            let mut empty = 1;
             for urls in urls {
                 let word = self.word(member, &urls);
+                empty += usize::from(matches!(word, Word::Waiting(_)));
                 asking.core.hear(&urls, word, now);
+            }
+            let is_majority = empty > self.members.len() / 2 && self.healing.has_had_outage;
+            if is_majority && self.config.bug == Some(Bug::FoundWhenSilent) {
+                return self.begin_as(member, self.members[member].founding(self.admin.cell().to_vec()).beginning());
             }
             match asking.core.next(now) {
                 Step::Begin(beginning) => return self.begin_as(member, beginning),
+                Step::Refuse(_) if self.plan.heals && asking.core.may_claim() => {
+                    let leads = |other: &Member| Some(&other.listed.peer_urls[..]) == asking.core.leader();
+                    claims_at = self.members.iter().position(leads).filter(|_| self.random.chance(200));
+                    self.begin_healing(member);
+                }
                 Step::Refuse(reason) => return self.refused_start(member, &reason),
                 Step::Hold(founders) => {
                     let this = &mut self.members[member];
@@ -82,13 +96,16 @@ impl World {
             }
         }
         self.members[member].asking = Some(asking);
+        if let Some(leader) = claims_at {
+            self.claim(member, leader, self.members[member].told.disk);
+        }
         let delay = pause + self.between(5_000, 60_000);
         self.schedule(delay, Event::Ask { member, since });
         Ok(())
     }
 
     /// Returns the answer of the process at these URLs.
-    fn word(&mut self, asker: usize, urls: &[String]) -> Word {
+    pub(super) fn word(&mut self, asker: usize, urls: &[String]) -> Word {
         let is_up = |index: usize| {
             let other = &self.members[index];
             let reached = !self.network.is_cut(asker, index) && !self.network.is_cut(index, asker);
@@ -100,8 +117,7 @@ impl World {
         };
         let this = &mut self.members[other];
         if let Some(Asking { core, .. }) = &this.asking {
-            // A joining member serves nothing until it has started.
-            return if this.joins { Word::Silent("it joins".into()) } else { Word::Waiting(core.standing()) };
+            return Word::Waiting(core.standing());
         }
         let (Some(running), Some(begun)) = (&mut this.running, &this.begun) else {
             return Word::Silent("it is down".into());

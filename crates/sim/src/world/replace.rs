@@ -13,6 +13,7 @@ impl World {
     /// Wipes a stopped member's disk.
     pub(super) fn empty_disk(&mut self, member: usize) {
         self.trace.step(self.now, "empty", &[member as u64]);
+        self.healing.lost.insert(self.members[member].id);
         self.members[member].empty();
         self.emptied += 1;
     }

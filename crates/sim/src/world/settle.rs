@@ -59,7 +59,7 @@ impl World {
         }
         self.compare()?;
         self.rested = false;
-        self.done = !self.sicken() && !self.undo()?;
+        self.done = !self.sicken() && !self.begin_outage()? && !self.undo()?;
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_consensus::Parts;
-use tailwater_model::{Fact, History, HistoryPoint, MemberId, Revision, TailError};
+use tailwater_model::{Fact, History, HistoryPoint, MemberId, Position, Revision, TailError};
 
 use super::{Event, World};
 use crate::member::{At, Thread};
@@ -194,6 +194,8 @@ impl World {
         }
         let applied = self.running(at).map_or(0, |running| running.consensus.status().applied.0);
         self.trace.step(self.now, "apply", &[at.member as u64, applied]);
+        let reached = self.healing.reached.entry(self.members[at.member].id).or_default();
+        *reached = Position(applied).max(*reached);
         self.poll_install(at)?;
         self.look_for_source(at)?;
         self.observe(at)?;
@@ -277,6 +279,9 @@ impl World {
                 _ => None,
             });
             if let Some(members) = cell {
+                if self.plan.heals && !self.undo.has_begun() && self.admin.is_news(frame.position) {
+                    self.check_change(frame.position, members)?;
+                }
                 self.admin.cell_is(frame.position, members);
                 self.hang_when_alone(at.member, members);
             }

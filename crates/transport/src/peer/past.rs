@@ -72,7 +72,7 @@ impl Comparison for ComparisonService {
 }
 
 fn answer(inner: &Inner, question: &peer::Past) -> Result<peer::Past, Status> {
-    let from = inner.greeter.check(question.hello.as_ref())?;
+    let from = inner.check_hello(question.hello.as_ref())?;
     let Some(sink) = inner.sink() else {
         return Err(Status::unavailable("this member has not started yet"));
     };

@@ -56,7 +56,7 @@ impl Peer for PeerService {
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
         let hello = first.as_ref().and_then(|batch| batch.hello.as_ref());
         let inner = self.peers.inner.clone();
-        let checked = inner.greeter.check(hello).and_then(|from| {
+        let checked = inner.check_hello(hello).and_then(|from| {
             inner.check_removed(from)?;
             hello.map_or(Ok(()), |hello| inner.check_level(hello))?;
             Ok(from)

@@ -27,6 +27,13 @@ pub(crate) enum Change {
     Remove(MemberId),
     /// A learner becomes a voter.
     Promote(MemberId),
+    /// A member leaves, and a learner takes its place. At most one voter changes, so this needs no joint consensus.
+    Replace {
+        /// The member that leaves, if any.
+        old: Option<MemberId>,
+        /// The learner's ID.
+        id: MemberId,
+    },
 }
 
 impl Change {
@@ -39,13 +46,17 @@ impl Change {
             }
             Command::MemberRemove(remove) => Some(Self::Remove(MemberId(remove.id))),
             Command::MemberPromote(promote) => Some(Self::Promote(MemberId(promote.id))),
+            Command::MemberReplace(replace) => {
+                let old = Some(MemberId(replace.old_id)).filter(|old| *old != MemberId(0));
+                Some(Self::Replace { old, id: MemberId(replace.member.as_ref()?.id) })
+            }
             _ => None,
         }
     }
 
     fn conf_change(self) -> ConfChange {
         let (change_type, id) = match self {
-            Self::Add { id, is_learner: true } => (ConfChangeType::AddLearnerNode, id),
+            Self::Add { id, is_learner: true } | Self::Replace { id, .. } => (ConfChangeType::AddLearnerNode, id),
             Self::Add { id, is_learner: false } | Self::Promote(id) => (ConfChangeType::AddNode, id),
             Self::Remove(id) => (ConfChangeType::RemoveNode, id),
         };
@@ -81,6 +92,7 @@ impl ReplicaCore {
     fn check(&self, change: Change) -> Result<(), ProposeError> {
         match change {
             Change::Promote(id) => self.check_promote(id),
+            Change::Replace { old, .. } => self.check_replace(old),
             Change::Add { .. } | Change::Remove(_) if self.config.strict_reconfig_check => {
                 let is_active = |id| self.is_active(id);
                 reach::check(change, &self.members, is_active, is_active)
@@ -115,9 +127,10 @@ impl ReplicaCore {
             || self.heard.get(&id.0).is_some_and(|at| self.ticks - at <= self.config.election_ticks as u64)
     }
 
-    /// Whether this member is the leader, and all other members, including learners, are active and satisfy `fit`.
-    pub(crate) fn is_whole(&self, fit: impl Fn(MemberId) -> bool) -> bool {
-        let is_there = |id| id == self.config.member_id || self.is_active(id) && fit(id);
+    /// Whether this member is the leader, and all other members, including learners, are active and satisfy `fit`, or
+    /// are `excused`.
+    pub(crate) fn is_whole(&self, fit: impl Fn(MemberId) -> bool, excused: impl Fn(MemberId) -> bool) -> bool {
+        let is_there = |id| id == self.config.member_id || excused(id) || self.is_active(id) && fit(id);
         self.serves() && !self.node.raft.has_pending_conf() && self.members.iter().all(|member| is_there(member.id))
     }
 
@@ -149,7 +162,7 @@ impl ReplicaCore {
         let is_member = |id: &u64| cell.members.iter().any(|member| member.id.0 == *id);
         self.heard.retain(|id, _| is_member(id));
         self.snapshots.retain(|id, _| is_member(id));
-        self.members = cell.members;
+        (self.members, self.successors) = (cell.members, cell.successors);
     }
 
     /// Steps down when the leader leaves the cell, handing over to the voter that is most likely to win immediately.

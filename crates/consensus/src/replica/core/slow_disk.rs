@@ -104,6 +104,11 @@ impl ReplicaCore {
         }
     }
 
+    /// Returns the position that a member is known to have applied.
+    pub(super) fn applied_at(&self, id: MemberId) -> u64 {
+        if id == self.config.member_id { self.applied.0 } else { self.pace.applied.get(&id.0).copied().unwrap_or(0) }
+    }
+
     /// Checks whether a follower should take over as leader. Called once per tick.
     pub(super) fn hand_over_if_slow(&mut self) {
         if self.node.raft.state != StateRole::Leader {
@@ -116,7 +121,7 @@ impl ReplicaCore {
     }
 
     /// The followers that could lead.
-    fn successors(&self) -> impl Iterator<Item = u64> {
+    fn candidates(&self) -> impl Iterator<Item = u64> {
         let (own, voters) = (self.config.member_id.0, &self.node.store().conf_state.voters);
         voters.iter().copied().filter(move |id| *id != own && self.is_active(MemberId(*id)))
     }
@@ -124,7 +129,7 @@ impl ReplicaCore {
     fn hand_over_if_stuck(&mut self) {
         let own = self.applied.0;
         let applied = |id| (self.pace.applied.get(&id).copied().unwrap_or_default(), id);
-        let Some((_, follower)) = self.successors().map(applied).max().filter(|(applied, _)| *applied > own) else {
+        let Some((_, follower)) = self.candidates().map(applied).max().filter(|(applied, _)| *applied > own) else {
             self.pace.stuck = None;
             return;
         };
@@ -147,7 +152,7 @@ impl ReplicaCore {
         let raft = &self.node.raft;
         let persisted = raft.raft_log.persisted;
         let matched = |id| (raft.prs().get(id).map_or(0, |peer| peer.matched), id);
-        let ahead = self.successors().map(matched).max();
+        let ahead = self.candidates().map(matched).max();
         let Some((matched, follower)) = ahead.filter(|(matched, _)| *matched > persisted) else {
             self.pace.overtaken = None;
             return;

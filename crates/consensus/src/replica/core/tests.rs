@@ -110,7 +110,12 @@ fn node_at(id: u64, dir: tempfile::TempDir, doubtful: bool) -> Node {
         initial_voters: Vec::new(),
     };
     let members: Vec<_> = (1..=3).map(|id| Member { id: MemberId(id), ..Default::default() }).collect();
-    let cell = crate::machine::Cell { conf_state: conf_state_of(&members), members, removed: Vec::new() };
+    let cell = crate::machine::Cell {
+        successors: Vec::new(),
+        conf_state: conf_state_of(&members),
+        members,
+        removed: Vec::new(),
+    };
     let core = ReplicaCore::new(config, log.view(), recovered.hard_state, cell).unwrap();
     let (committed, applied) = (VecDeque::new(), Vec::new());
     Node { core, log, dir, committed, applied, applies: true, connected: true, noted: 0, changes: 0, syncs: 0 }
@@ -213,7 +218,10 @@ fn the_only_voter_that_is_left_leads_and_commits_what_is_synced() {
     let members = vec![Member { id: MemberId(2), ..Default::default() }];
     let removed = vec![MemberId(1), MemberId(3)];
     let conf_state = conf_state_of(&members);
-    node.core.reconfigure(node.core.applied().0, crate::machine::Cell { conf_state, members, removed });
+    node.core.reconfigure(
+        node.core.applied().0,
+        crate::machine::Cell { successors: Vec::new(), conf_state, members, removed },
+    );
     let mut campaign = Message { from: 1, to: 2, term: 1, ..Default::default() };
     campaign.set_msg_type(raft::eraftpb::MessageType::MsgTimeoutNow);
     node.core.step(campaign);
@@ -240,7 +248,10 @@ fn a_leader_with_a_learner_must_confirm_reads() {
         let mut members = vec![Member { id: MemberId(1), ..Default::default() }];
         members.extend(learners.iter().map(learner));
         let conf_state = conf_state_of(&members);
-        core.reconfigure(core.applied().0, crate::machine::Cell { conf_state, members, removed: Vec::new() });
+        core.reconfigure(
+            core.applied().0,
+            crate::machine::Cell { successors: Vec::new(), conf_state, members, removed: Vec::new() },
+        );
         core.serves_alone()
     };
     assert!(!reconfigure(&[2]), "the learner may show what is committed first");

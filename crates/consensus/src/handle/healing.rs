@@ -1,0 +1,143 @@
+//! How a leader admits a member whose data directory is empty. See docs/design/0019-healing.md.
+
+use std::time::Duration;
+
+use tailwater_api::write::{MemberReplace, command::Command};
+use tailwater_model::{Member, MemberId};
+
+use super::Consensus;
+use crate::ProposeError;
+use crate::first_start::{Standing, State};
+use crate::machine::{HEALING_LEVEL, member_message};
+use crate::replica::core::SILENT_TIMEOUTS;
+
+/// The request of a member with an empty data directory for a place in the cell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The member's name and URLs. Its ID is the random number of its data directory, so that no other disk has it.
+    pub member: Member,
+    /// The highest format level that the member's program supports.
+    pub format_level: u32,
+}
+
+/// Why a leader doesn't grant a [`Claim`]. The member may ask again.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimError {
+    /// The member that was asked doesn't lead.
+    #[error("the cluster is electing a leader")]
+    NoLeader,
+    /// The claimed ID was removed from the cell. The member must draw another.
+    #[error("this ID was removed from the cluster")]
+    Removed,
+    /// No member has the claimed peer URLs, and none is wanted there.
+    #[error("no member has these peer URLs")]
+    Unknown,
+    /// The member with the claimed peer URLs has this name instead.
+    #[error("the member with these peer URLs is named {0:?}")]
+    OtherName(String),
+    /// The registered address doesn't lead to the claiming process. Holds what it leads to.
+    #[error("the leader asked at this member's peer URLs, and {0}")]
+    OtherAddress(String),
+    /// The leader has recently heard from the member that would be replaced.
+    #[error("a member with this name and its data was alive a moment ago")]
+    Alive,
+    /// The cell can't reach the format level of successors yet. Holds the members that are in the way.
+    #[error("{}", level_reason(.0))]
+    Level(Vec<String>),
+    /// Too few of the other voters answer, or the last change of the cell hasn't reached them.
+    #[error("too few of the other members answer")]
+    NoQuorum,
+    /// The change wasn't committed in time, or was overtaken by another.
+    #[error(transparent)]
+    Failed(ProposeError),
+}
+
+fn level_reason(members: &[String]) -> String {
+    match members {
+        [] => "the cluster is raising its format level".to_owned(),
+        _ => format!("these members must first be up, with a release that replaces members: {}", members.join(", ")),
+    }
+}
+
+impl Consensus {
+    /// Adds the claiming member as a learner, and removes the member that has its name and peer URLs in the same
+    /// entry. The leader later promotes the learner, unless it replaces a learner that an operator added. Returns once
+    /// the entry is applied here. Safe to repeat.
+    ///
+    /// `wanted` lists members that may join without a predecessor. `ask` returns what answers at some peer URLs. It is
+    /// only called with URLs from the cell or from `wanted`.
+    ///
+    /// # Errors
+    /// See [`ClaimError`].
+    pub async fn admit<Asked: Future<Output = Result<Standing, String>>>(
+        &self,
+        claim: &Claim,
+        wanted: &[Member],
+        ask: impl FnOnce(Vec<String>) -> Asked,
+    ) -> Result<(), ClaimError> {
+        let (cell, new) = (self.shared.cell.lock().clone(), &claim.member);
+        if self.shared.health.lock().is_none() {
+            return Err(ClaimError::NoLeader);
+        }
+        if cell.members.iter().any(|member| member.id == new.id) {
+            return Ok(());
+        }
+        if new.id == MemberId(0) || cell.removed.contains(&new.id) {
+            return Err(ClaimError::Removed);
+        }
+        let is_there = |member: &&Member| sorted(&member.peer_urls) == sorted(&new.peer_urls);
+        let old = cell.members.iter().find(is_there);
+        let place = old.or_else(|| wanted.iter().find(is_there)).ok_or(ClaimError::Unknown)?;
+        if place.name != new.name {
+            return Err(ClaimError::OtherName(place.name.clone()));
+        }
+        check_address(ask(place.peer_urls.clone()).await, new.id)?;
+        let old = old.map(|old| old.id);
+        let silence = self.election_timeout() * u32::try_from(SILENT_TIMEOUTS).expect("a small number");
+        if old.is_some_and(|old| !self.silent_members(silence).contains(&old)) {
+            return Err(ClaimError::Alive);
+        }
+        if claim.format_level < HEALING_LEVEL {
+            return Err(ClaimError::Level(vec![new.name.clone()]));
+        }
+        self.want_level(HEALING_LEVEL, old).map_err(ClaimError::Level)?;
+        let replace = MemberReplace { old_id: old.map_or(0, |old| old.0), member: Some(member_message(new)) };
+        self.propose(Command::MemberReplace(Box::new(replace))).await.map_err(|error| match error {
+            ProposeError::UnhealthyCluster => ClaimError::NoQuorum,
+            error => ClaimError::Failed(error),
+        })?;
+        metrics::counter!(crate::metrics::MEMBERS_ADMITTED).increment(1);
+        let (id, replaced) = (format!("{:x}", new.id.0), old.map(|old| format!("{:x}", old.0)));
+        tracing::warn!(name = new.name, id, replaced, "admitted a member with an empty data directory");
+        Ok(())
+    }
+
+    /// Returns the members that haven't answered for `time`. Empty unless this member has led for that long.
+    #[must_use]
+    pub fn silent_members(&self, time: Duration) -> Vec<MemberId> {
+        let ticks_min = time.as_nanos() / self.shared.config.heartbeat_interval.as_nanos();
+        let health = self.shared.health.lock();
+        let all = health.iter().flat_map(|health| &health.silent_ticks);
+        all.filter(|(_, ticks)| u128::from(*ticks) >= ticks_min).map(|(id, _)| *id).collect()
+    }
+
+    fn election_timeout(&self) -> Duration {
+        let config = &self.shared.config;
+        config.heartbeat_interval * u32::try_from(config.election_ticks).unwrap_or(u32::MAX)
+    }
+}
+
+/// Checks that the process at a member's address has the empty data directory `disk`.
+fn check_address(answer: Result<Standing, String>, disk: MemberId) -> Result<(), ClaimError> {
+    Err(ClaimError::OtherAddress(match answer {
+        Ok(standing) if standing.state == State::Empty && standing.disk == disk.0 => return Ok(()),
+        Ok(standing) => format!("another process answers there, as {:?}", standing.name),
+        Err(reason) => format!("got no answer: {reason}"),
+    }))
+}
+
+fn sorted(urls: &[String]) -> Vec<&String> {
+    let mut urls: Vec<_> = urls.iter().collect();
+    urls.sort();
+    urls
+}

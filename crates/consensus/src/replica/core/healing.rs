@@ -1,0 +1,113 @@
+//! The leader's part in replacing lost members: it decides when a successor may take a member's place, and promotes
+//! the successor once it has caught up.
+//!
+//! The *spare* is the number of voters that are heard and caught up, minus the quorum. Neither step lowers it: the
+//! first removes only a silent voter, and the second adds only a voter that counts.
+
+use std::collections::VecDeque;
+
+use prost::Message as _;
+use raft::{ProgressState, StateRole};
+use tailwater_api::write::{self, command::Command};
+use tailwater_model::MemberId;
+
+use super::{Change, Pending, ReplicaCore};
+use crate::ProposeError;
+use crate::reach::quorum;
+
+/// A member may be replaced after this many election timeouts of silence.
+pub(crate) const SILENT_TIMEOUTS: u64 = 2;
+
+/// What a leader has seen in its term.
+#[derive(Debug, Default)]
+pub(super) struct Reign {
+    term: u64,
+    /// The tick at which this member began to lead.
+    since: u64,
+    /// The commit index at each tick of the last election timeout, oldest first.
+    commits: VecDeque<u64>,
+}
+
+/// A leader's view of the other members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Health {
+    /// How many more voters may fail. Negative if the cell has no quorum.
+    pub(crate) spare: i64,
+    /// The ticks since each other member was last heard.
+    pub(crate) silent_ticks: Vec<(MemberId, u64)>,
+}
+
+impl ReplicaCore {
+    /// Promotes a successor that has caught up. Called once per tick.
+    pub(super) fn heal(&mut self) {
+        let raft = &self.node.raft;
+        if raft.state != StateRole::Leader {
+            return;
+        }
+        if self.reign.term != raft.term {
+            self.reign = Reign { term: raft.term, since: self.ticks, commits: VecDeque::new() };
+        }
+        self.reign.commits.push_back(raft.raft_log.committed);
+        if self.reign.commits.len() > self.config.election_ticks {
+            self.reign.commits.pop_front();
+        }
+        let is_free = self.serves() && !raft.has_pending_conf() && self.changes.is_empty();
+        let ready = self.successors.iter().copied().find(|id| self.is_caught_up(*id) && self.knows_cell(*id));
+        if let Some(id) = ready.filter(|_| is_free && self.is_carried_without(None)) {
+            let promote = Some(Command::MemberPromote(write::MemberPromote { id: id.0 }));
+            let command = write::Command { command: promote, ..Default::default() }.encode_to_vec().into();
+            self.propose(Pending { proposal_id: 0, command, change: Some(Change::Promote(id)) });
+        }
+    }
+
+    /// Checks that a successor may take the place of `old`, or a new place.
+    pub(super) fn check_replace(&self, old: Option<MemberId>) -> Result<(), ProposeError> {
+        let silence = SILENT_TIMEOUTS * self.config.election_ticks as u64;
+        match old.is_none_or(|old| self.silent_ticks(old) >= silence) && self.is_carried_without(old) {
+            true => Ok(()),
+            false => Err(ProposeError::UnhealthyCluster),
+        }
+    }
+
+    /// Returns the state of the cell, if this member leads it.
+    pub(crate) fn health(&self) -> Option<Health> {
+        self.serves().then(|| {
+            let fit = self.voters().filter(|id| self.is_caught_up(*id)).count();
+            let others = self.members.iter().filter(|member| member.id != self.config.member_id);
+            Health {
+                spare: fit as i64 - quorum(self.voters().count()) as i64,
+                silent_ticks: others.map(|member| (member.id, self.silent_ticks(member.id))).collect(),
+            }
+        })
+    }
+
+    /// Followers don't talk to each other, so silence counts only from this member's election.
+    fn silent_ticks(&self, id: MemberId) -> u64 {
+        if id == self.config.member_id || self.reign.term != self.node.raft.term {
+            return 0;
+        }
+        self.ticks - self.heard.get(&id.0).map_or(self.reign.since, |heard| self.reign.since.max(*heard))
+    }
+
+    /// Whether a member is heard, and has stored and applied what was committed an election timeout ago.
+    fn is_caught_up(&self, id: MemberId) -> bool {
+        let Some(peer) = self.node.raft.prs().get(id.0) else { return false };
+        let wanted = self.reign.commits.front().copied().unwrap_or(0);
+        self.is_active(id) && peer.state != ProgressState::Snapshot && peer.matched.min(self.applied_at(id)) >= wanted
+    }
+
+    /// Whether a member has applied the last change of the cell. Until then, it counts votes by the old membership.
+    fn knows_cell(&self, id: MemberId) -> bool {
+        self.applied_at(id) >= self.cell_index
+    }
+
+    /// Whether a quorum of the voters that stay is heard and knows the current membership.
+    fn is_carried_without(&self, leaving: Option<MemberId>) -> bool {
+        let staying = || self.voters().filter(|id| Some(*id) != leaving);
+        staying().filter(|id| self.is_active(*id) && self.knows_cell(*id)).count() >= quorum(staying().count())
+    }
+
+    fn voters(&self) -> impl Iterator<Item = MemberId> {
+        self.members.iter().filter(|member| !member.is_learner).map(|member| member.id)
+    }
+}

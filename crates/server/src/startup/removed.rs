@@ -1,0 +1,56 @@
+//! What a removed member does next. If it was removed on purpose, it ends. If its old disk has come back after it was
+//! replaced, or `--members-file` wants it again, it starts over as an empty member.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use tailwater_model::Member;
+use tailwater_transport::describe;
+
+use crate::config::Config;
+use crate::data_dir::{DataDir, Locked, set_aside};
+use crate::node::host::Ending;
+
+/// How long a former peer may take to answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Decides how the process of a removed member ends. The member must have stopped.
+///
+/// Like etcd, a member that stays removed exits with code 0. Otherwise a supervisor would restart it forever.
+///
+/// # Errors
+/// Fails if the data directory can't be changed.
+pub(crate) fn go_on(config: &Config) -> anyhow::Result<Ending> {
+    // A raft log on another disk can't be moved by renaming it.
+    let may_start_over = config.healing.is_on && !config.data_dir.join("raft").is_symlink();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if may_start_over
+        && let Locked::Begun(data_dir) = DataDir::lock(&config.data_dir)?
+        && runtime.block_on(is_wanted(config, &data_dir))
+    {
+        set_aside::begin(&config.data_dir).context("the data of the removed member can't be set aside")?;
+        tracing::warn!(
+            "this member was removed, but its place is still wanted: it sets its data aside and starts over"
+        );
+        return Ok(Ending::Again);
+    }
+    tracing::warn!("this member was removed from the cluster and ends; its data directory is of no more use");
+    Ok(Ending::Own)
+}
+
+/// Whether the file of members or the cell has another member with this one's name and peer URLs.
+async fn is_wanted(config: &Config, data_dir: &DataDir) -> bool {
+    let (identity, link) = (data_dir.identity, config.link());
+    let is_successor = |member: &Member| {
+        let has_urls = config.peer_urls.iter().all(|url| member.peer_urls.contains(url));
+        member.id.0 != identity.member_id && member.name == config.name && has_urls
+    };
+    if config.healing.wanted_members().await.is_ok_and(|wanted| wanted.iter().any(is_successor)) {
+        return true;
+    }
+    let others = data_dir.members.iter().filter(|member| member.id.0 != identity.member_id);
+    let urls = others.flat_map(|member| &member.peer_urls);
+    let answers = join_all(urls.map(|url| describe(url, identity.cluster_id, TIMEOUT, &link))).await;
+    answers.into_iter().flatten().any(|answer| answer.members.iter().any(is_successor))
+}
