@@ -98,6 +98,7 @@ launch_cells() {
         fi
     done < <(echo home && cat "$here/../cells/layout.txt")
     endpoint=${home#http://}
+    unproxied=$endpoint
     if [[ $1 == go || $1 == *etcdctl ]]; then
         next_url
         endpoint=${url#http://}
@@ -178,7 +179,9 @@ run_go() {
     # The suite of TLS starts servers of its own.
     local binary=${TAILWATER_BIN:+$(realpath "$TAILWATER_BIN")}
     cd "$here/go" && TAILWATER_BIN=$binary ETCDCTL=$etcdctl TAILWATER_WATCH_PROGRESS_INTERVAL=$interval \
-        go test -count=1 ${MIRROR:+-skip ^TestAuth} . ./tls ./http2 && \
+        go test -count=1 ${MIRROR:+-skip ^TestAuth} . ./tls &&
+        # The rules of HTTP/2 are for the server, not for a proxy in front of it.
+        TAILWATER_ENDPOINTS=${unproxied:-$TAILWATER_ENDPOINTS} go test -count=1 ./http2 &&
         # After the others, which turn auth on and off on the same server.
         go test -count=1 ./informer
 }
