@@ -57,11 +57,11 @@ pub(super) struct Healing {
 impl World {
     /// Injects one of the faults of healing.
     pub(super) fn disk_fault(&mut self, member: usize) {
-        if self.random.chance(250) {
+        if self.random.chance(250) || self.config.bug == Some(Bug::NoProof) {
             // A member that is merely silent must keep its place.
-            self.members[member].paused_until = self.now + 5_000_000;
+            self.members[member].paused_until = self.now + 7_000_000;
             // The first claims may only raise the format level.
-            return (5..10).for_each(|step| self.schedule(step * 500_000, Event::Heal(Heal::Twin(member))));
+            return (5..14).for_each(|step| self.schedule(step * 500_000, Event::Heal(Heal::Twin(member))));
         }
         if !self.may_lose(member) {
             return;
