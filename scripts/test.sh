@@ -19,6 +19,12 @@ else
   left_out+=("the comparison with a real etcd (Go is not installed)")
 fi
 
+# Without it, the tests that need it say so.
+if python3 -c 'import ensurepip, venv' 2>/dev/null; then
+  tests/s3/install.sh "$target/s3"
+  export MOTO_SERVER=${MOTO_SERVER:-$target/s3/bin/moto_server}
+fi
+
 # Of all targets, as the tests below want it: another selection would compile RocksDB a second time.
 cargo build --workspace --all-targets
 if [ "${ACCEPTANCE:-}" = 1 ]; then

@@ -19,6 +19,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("transport", &["api", "tls", "model", "eventlog", "consensus"]),
     ("gateway", &["api", "tls", "snapshot", "model", "eventlog", "consensus", "fanout"]),
     ("mirror", &["api", "tls", "snapshot", "model", "eventlog", "consensus"]),
+    ("archive", &["api", "tls", "model", "eventlog", "consensus"]),
     ("bench", &["api", "tls"]),
     // A library for others: it reaches servers by their public API only.
     ("client", &["api", "tls"]),
@@ -39,6 +40,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "transport",
             "gateway",
             "mirror",
+            "archive",
             "bench",
             "client",
             "ctl",
@@ -63,7 +65,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // The program beside the library is of the same name.
     ("micro", &["consensus", "model", "eventlog", "fanout"]),
-    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "gateway", "snapshot", "mirror", "sim"]),
+    ("sim", &["api", "model", "eventlog", "consensus", "fanout", "gateway", "snapshot", "mirror", "archive", "sim"]),
 ];
 
 /// A file with more lines than this should be split.

@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "tailwater/peer.proto",
         "tailwater/mirror.proto",
         "tailwater/cells.proto",
+        "tailwater/archive.proto",
         "tailwater/write.proto",
     ];
     for file in files {
@@ -38,6 +39,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".tailwater.write.v1.Command.command.member_replace")
         .boxed(".tailwater.write.v1.WriteRequest.request.cells")
         .boxed(".tailwater.write.v1.WriteResponse.response.cells")
+        .boxed(".tailwater.write.v1.WriteRequest.request.notes")
+        .boxed(".tailwater.write.v1.WriteResponse.response.notes")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_tests::{Node, SyncedDisk};
+use tailwater_tests::{Node, SyncedDisk, metric};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -121,21 +121,6 @@ async fn a_huge_delete_reaches_every_watcher_whole_and_within_the_bound() {
         bound >> 20,
         record >> 20
     );
-}
-
-async fn metric(endpoint: &str, name: &str) -> anyhow::Result<f64> {
-    let address = endpoint.trim_start_matches("http://");
-    let mut stream = tokio::net::TcpStream::connect(address).await?;
-    tokio::io::AsyncWriteExt::write_all(
-        &mut stream,
-        format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes(),
-    )
-    .await?;
-    let mut text = Vec::new();
-    tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut text).await?;
-    let text = String::from_utf8_lossy(&text);
-    let line = text.lines().find(|line| line.starts_with(name)).with_context(|| format!("no {name} in {text}"))?;
-    Ok(line.rsplit(' ').next().context("a value")?.trim().parse()?)
 }
 
 /// The writes that 1,000 clients send during a slow sync share the next sync. The full run uses 20 ms syncs, an

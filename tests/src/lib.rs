@@ -6,6 +6,7 @@
 //! * [`SyncedDisk`] tracks which data in that directory would survive a power cut.
 //! * [`cluster`] starts several members and injects network, process and disk faults.
 //! * [`cells`] puts three cells behind one endpoint, and shows their revisions as etcd would number them.
+//! * [`s3`] runs an S3-compatible server that fails, hangs and loses answers.
 //! * [`WallClock`] skews the time of day that a server sees.
 //! * [`RawClient`] calls any method with arbitrary bytes, so tests can send malformed requests.
 //! * [`proxy`] forwards every call and corrupts responses in one chosen way, to prove that a test can fail.
@@ -14,15 +15,18 @@ pub mod cells;
 pub mod cluster;
 mod disk;
 mod methods;
+mod metrics;
 mod node;
 mod preload;
 mod process;
 pub mod proxy;
 mod raw;
+pub mod s3;
 mod wall_clock;
 
 pub use disk::{Cut, SyncedDisk, written_end};
 pub use methods::{Method, methods};
+pub use metrics::metric;
 pub use node::{Node, copy_tree};
 pub use process::{Kind, Options, Server, free_port, left_out, program, tool};
 pub use raw::{BytesCodec, Failure, RawClient};

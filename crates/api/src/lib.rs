@@ -79,6 +79,14 @@ pub mod tailwater {
             "tailwater.tail.v1"
         );
     }
+    /// See [`crate::archive`].
+    pub mod archive {
+        generated!(
+            /// Version 1.
+            v1,
+            "tailwater.archive.v1"
+        );
+    }
     /// See [`crate::cells`].
     pub mod cells {
         generated!(
@@ -113,4 +121,7 @@ pub mod tailwater {
     }
 }
 
-pub use tailwater::{cells::v1 as cells, mirror::v1 as mirror, peer::v1 as peer, tail::v1 as tail, write::v1 as write};
+pub use tailwater::{
+    archive::v1 as archive, cells::v1 as cells, mirror::v1 as mirror, peer::v1 as peer, tail::v1 as tail,
+    write::v1 as write,
+};

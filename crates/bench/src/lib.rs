@@ -51,6 +51,8 @@ enum Command {
     Mirror(tier::mirror::Arguments),
     /// Measure how writes scale with cells, and what reads and watches pay for them.
     Cells(tier::cells::Arguments),
+    /// Measure what an archive costs the members and the fanout that writes it.
+    Archive(tier::archive::Arguments),
     /// Measure the memory that stalled watches and lists hold during heavy writes.
     Bound(tier::bound::Arguments),
     /// Measure memory per stream, per watch and per key, compared with etcd.
@@ -91,6 +93,7 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Isolation(arguments) => tier::isolation::run(arguments).await,
         Command::Mirror(arguments) => tier::mirror::run(arguments).await,
         Command::Cells(arguments) => tier::cells::run(arguments).await,
+        Command::Archive(arguments) => tier::archive::run(arguments).await,
         Command::Bound(arguments) => tier::bound::run(arguments).await,
         Command::Memory(arguments) => tier::memory::run(arguments).await,
         Command::Lists(arguments) => tier::lists::run(arguments).await,

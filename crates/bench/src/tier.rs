@@ -5,6 +5,7 @@
 //! generator. Puts go to the leader at a fixed rate and are measured from their scheduled time. A separate column shows
 //! how late they were actually sent. etcd has no fanouts, so its watchers are spread over the members.
 
+pub(crate) mod archive;
 pub(crate) mod bound;
 pub(crate) mod cells;
 pub(crate) mod clients;

@@ -5,9 +5,10 @@ use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use futures_util::{Stream, TryStreamExt as _};
 use sha2::{Digest as _, Sha256};
 use tailwater_api::etcdserverpb::SnapshotResponse;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 /// Size of the checksum that follows the database.
 const TRAILER_BYTES: usize = 32;
@@ -38,7 +39,10 @@ pub enum SnapshotError {
 /// # Errors
 /// Fails with a [`SnapshotError`] if the file can't be written, the stream breaks, or the checksum doesn't match. No
 /// partial file is left behind.
-pub async fn store_snapshot(pieces: Streaming<SnapshotResponse>, file: &Path) -> Result<String, SnapshotError> {
+pub async fn store_snapshot(
+    pieces: impl Stream<Item = Result<SnapshotResponse, Status>> + Unpin,
+    file: &Path,
+) -> Result<String, SnapshotError> {
     let part = file.with_added_extension("part");
     // A leftover file would pass its permissions on. If it can't be removed, the next step reports that.
     fs::remove_file(&part).ok();
@@ -64,7 +68,7 @@ fn cannot_write(path: &Path) -> impl Fn(io::Error) -> SnapshotError {
 }
 
 async fn write(
-    mut pieces: Streaming<SnapshotResponse>,
+    mut pieces: impl Stream<Item = Result<SnapshotResponse, Status>> + Unpin,
     file: File,
     unwritten: impl Fn(io::Error) -> SnapshotError,
 ) -> Result<String, SnapshotError> {
@@ -72,7 +76,7 @@ async fn write(
     let (mut digest, mut version) = (Sha256::new(), String::new());
     // Keep the trailing bytes out of the digest, because they are the checksum.
     let mut held = Vec::new();
-    while let Some(piece) = pieces.message().await.map_err(|status| SnapshotError::Stream(Box::new(status)))? {
+    while let Some(piece) = pieces.try_next().await.map_err(|status| SnapshotError::Stream(Box::new(status)))? {
         version = piece.version;
         out.write_all(&piece.blob).map_err(&unwritten)?;
         held.extend_from_slice(&piece.blob);

@@ -30,6 +30,7 @@ pub(crate) mod cells;
 mod healing;
 mod leases;
 mod mirror;
+mod notes;
 
 pub use healing::{Claim, ClaimError};
 pub use mirror::MirrorView;

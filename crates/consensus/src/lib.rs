@@ -59,6 +59,7 @@ pub use parts::Parts;
 pub use past::{Difference, Past, Rank, Stranger};
 pub use peers::{NoPeers, PeerTransport};
 pub use replica::CatchUp;
+pub use replica::core::CLOCK_STEP_MS;
 pub use start::{Chosen, SourceReady, assemble, assemble_at};
 pub use stored::{RestoredState, StoredLease, StoredRow, StoredState};
 pub use turned_away::{Misfit, TurnedAway};

@@ -21,6 +21,7 @@ mod level;
 pub mod measuring;
 mod members;
 mod mirror;
+mod notes;
 pub(crate) mod quota;
 mod range;
 pub(crate) mod rows_of;
@@ -46,10 +47,12 @@ use crate::term_table::TermTable;
 use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
 use encode::PREFIXES;
+pub(crate) use encode::{ARCHIVED, NOTE, note_key};
 pub(crate) use lease::{LeaseChange, LeaseRecord};
 pub use level::{CELLS_LEVEL, FORMAT_LEVEL};
-pub(crate) use level::{HEALING_LEVEL, USUAL_LEVEL};
+pub(crate) use level::{HEALING_LEVEL, NOTES_LEVEL, USUAL_LEVEL};
 pub(crate) use members::{Cell, conf_state_of, member_message};
+pub(crate) use notes::archived;
 
 /// The machine's read access to storage: one event at a time, located through the key index.
 pub(crate) trait Values {
@@ -137,6 +140,7 @@ pub(crate) struct Machine {
     /// Set in a cluster of several cells.
     cells: Option<cells::Membership>,
     news: cells::News,
+    notes: notes::Notes,
     /// Whether [`Machine::index_step`] has work left.
     index_behind: bool,
     /// Output that the driver hasn't taken yet. Events are in (revision, sub) order.
@@ -184,6 +188,7 @@ impl Machine {
             whole_copy: None,
             cells: None,
             news: state.applied.into(),
+            notes: notes::Notes::default(),
             output: Output::default(),
             output_bytes: 0,
         };
@@ -335,6 +340,7 @@ impl Machine {
             Command::SetClusterVersion(request) => Ok(self.set_cluster_version(request)),
             Command::SetDowngrade(request) => Ok(self.set_downgrade(request.target_version)),
             Command::RaiseLevel(request) => self.raise_level(&request),
+            Command::Clock(clock) => Ok(self.set_clock(clock)),
             Command::Mirror(step) => self.mirror_step(values, *step),
             Command::Cells(step) => self.cells_step(*step),
             Command::Bootstrap(request) => Ok(self.bootstrap(request)?),
@@ -390,6 +396,7 @@ impl Machine {
 
     /// Queues a write to one of the machine's state rows. `None` deletes the row.
     fn store(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.note_row(&key, value.as_deref());
         self.output.write.state.push((key, value));
     }
 

@@ -46,6 +46,7 @@ impl Parts {
     /// Sets this member's clock, in seconds since 1970. Term numbers are derived from it. The clock may stall or jump.
     pub fn set_now(&mut self, seconds: u64) {
         self.driver.core.set_now(seconds);
+        self.driver.set_clock(|| seconds.saturating_mul(1000));
     }
 
     /// Runs one step of the replica thread. `is_tick` means that a tick has elapsed.

@@ -199,6 +199,7 @@ pub fn assemble_at(
     let wake = Parker::new();
     let shared = Arc::new(shared(config, chosen.proposer_id, &machine, cell, left_behind, wake.unparker().clone()));
     shared.note_level(machine.level());
+    shared.note_mark(&machine);
     let (log_tx, log_jobs) = queue(JOBS_MAX);
     let (apply, apply_jobs) = queue(JOBS_MAX);
     let (tail_tx, tail) = bounded(1);
@@ -367,6 +368,8 @@ fn shared(
         level: AtomicU32::new(0),
         level_wishes: Mutex::default(),
         health: Mutex::default(),
+        mark: Mutex::default(),
+        keeps_notes: AtomicBool::new(false),
         ticks: AtomicU64::new(0),
         syncs: AtomicU64::new(0),
         sync_micros: AtomicU64::new(0),

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
@@ -82,6 +83,13 @@ pub trait WritePlane: Send + Sync {
         Box::pin(std::future::ready(Ok(MoveResponse::default())))
     }
 
+    /// Asks the leader for the changes that have no revision, which an archive needs besides the events. The first
+    /// request makes the cell keep such notes. Safe to repeat. The default is a refusal.
+    fn read_notes(&self, _request: NotesRequest) -> Reply<'_, NotesResponse> {
+        let refusal = "this write plane keeps no notes".to_owned();
+        Box::pin(std::future::ready(Ok(NotesResponse { refusal, ..NotesResponse::default() })))
+    }
+
     /// Returns this process's current view of the write plane. Cheap to call.
     fn status(&self) -> ConsensusStatus;
 }
@@ -129,6 +137,10 @@ impl WritePlane for Consensus {
 
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
         Box::pin(Self::move_leader(self, to))
+    }
+
+    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
+        Box::pin(Self::read_notes(self, request))
     }
 
     fn status(&self) -> ConsensusStatus {

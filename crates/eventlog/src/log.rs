@@ -252,14 +252,28 @@ impl EventLog {
     /// # Errors
     /// Fails if a storage error occurs or a value is corrupt.
     pub fn state_scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
-        let prefix = format::state_key(prefix);
-        let mut found = Vec::new();
+        self.state_page(prefix, prefix, usize::MAX)
+    }
+
+    /// Like [`EventLog::state_scan`], but begins at the key `from`, and stops once it has `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs or a value is corrupt.
+    pub fn state_page(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+        bytes_max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+        let (first, prefix) = (format::state_key(from.max(prefix)), format::state_key(prefix));
+        let (mut found, mut bytes) = (Vec::new(), 0);
         let current = self.current.load();
-        let mut rows = current.engine.rows(Family::State, &prefix, None);
+        let mut rows = current.engine.rows(Family::State, &first, None);
         while let Some((key, value)) = rows.next_row()? {
-            if !key.starts_with(&prefix) {
+            if !key.starts_with(&prefix) || bytes >= bytes_max {
                 break;
             }
+            bytes += key.len() + value.len();
             let value = format::unsealed(&key, value)?;
             found.push((key.slice(format::STATE_PREFIX.len()..), value));
         }

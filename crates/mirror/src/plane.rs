@@ -5,6 +5,7 @@ mod pass_on;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
 use tailwater_api::write::{Caller, command::Command};
@@ -100,6 +101,14 @@ impl WritePlane for Mirror {
 
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
         Box::pin(self.shared.consensus.move_leader(to))
+    }
+
+    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
+        if self.is_ordinary() {
+            return self.shared.consensus.read_notes(request);
+        }
+        let refusal = "a mirror is archived only after its move is finished".to_owned();
+        Box::pin(std::future::ready(Ok(NotesResponse { refusal, ..NotesResponse::default() })))
     }
 
     fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {

@@ -1,5 +1,6 @@
 //! All subcommands except `serve`, `status` and the etcdctl commands.
 
+pub(crate) mod archive;
 pub(crate) mod bench;
 pub(crate) mod cells;
 pub(crate) mod completion;

@@ -1,5 +1,6 @@
 //! Validates the flags once and converts them into each crate's configuration.
 
+mod archiving;
 pub(crate) mod auth_flags;
 pub(crate) mod duration;
 mod follow;
@@ -18,6 +19,8 @@ use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig
 use tailwater_model::{KeyRange, MemberId, defaults};
 use tailwater_transport::{LinkConfig, NodeDescription};
 
+use self::archiving::Archiving;
+pub(crate) use self::archiving::open_archive;
 use self::follow::Follow;
 pub(crate) use self::healing::Healing;
 use self::roles::Roles;
@@ -73,6 +76,7 @@ pub(crate) struct Config {
     pub(crate) tls: TlsSides,
     pub(crate) follow: Follow,
     pub(crate) healing: Healing,
+    pub(crate) archiving: Option<Archiving>,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
@@ -196,6 +200,7 @@ impl Config {
             tls,
             follow: Follow::from_flags(roles, &flags.follow)?,
             healing: Healing::from_flags(roles, flags)?,
+            archiving: Archiving::from_flags(roles, flags)?,
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,
@@ -294,6 +299,8 @@ impl Config {
 
     /// Returns the configuration of the read plane.
     pub(crate) fn fanout(&self, identity: Identity) -> FanoutConfig {
+        // A fanout's writer reads it as another fanout would. A member's writer reads the event log.
+        let writes_archive = self.archiving.is_some() && !self.roles.is_member();
         FanoutConfig {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
@@ -304,7 +311,7 @@ impl Config {
             fragment_bytes_max: self.request_bytes_max + 512 * 1024,
             progress_interval: self.progress_interval,
             ranges: self.ranges.clone(),
-            relay_bytes_max: if self.is_relay() { RELAY_BYTES_MAX } else { 0 },
+            relay_bytes_max: if self.is_relay() || writes_archive { RELAY_BYTES_MAX } else { 0 },
             ..FanoutConfig::default()
         }
     }

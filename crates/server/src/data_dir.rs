@@ -199,17 +199,26 @@ impl DataDir {
         fill: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let unusable = |reason| DataDirError::Unusable { path: path.display().to_string(), reason };
-        fs::create_dir_all(path).map_err(unusable)?;
-        if let Some(found) = [IDENTITY_FILE, LOCK_FILE].into_iter().find(|name| path.join(name).exists()) {
-            return Err(occupied(path, found));
-        }
-        refuse_data(path)?;
+        Self::check_vacant(path)?;
         access::close(path);
         // Until the identity is written, the temporary file marks the restore as in progress.
         File::create(path.join(IDENTITY_STAGED)).map_err(unusable)?;
         let filled = fill()?;
         write(path, &path.join(IDENTITY_FILE), &founding.beginning()).map_err(unusable)?;
         Ok(filled)
+    }
+
+    /// Creates the directory if necessary, and checks that a restore may use it.
+    ///
+    /// # Errors
+    /// As for [`DataDir::found`].
+    pub(crate) fn check_vacant(path: &Path) -> anyhow::Result<()> {
+        fs::create_dir_all(path)
+            .map_err(|reason| DataDirError::Unusable { path: path.display().to_string(), reason })?;
+        if let Some(found) = [IDENTITY_FILE, LOCK_FILE].into_iter().find(|name| path.join(name).exists()) {
+            return Err(occupied(path, found));
+        }
+        Ok(refuse_data(path)?)
     }
 }
 
@@ -236,6 +245,15 @@ impl EmptyDir {
         let Beginning { identity, founds, members } = beginning;
         Ok(DataDir { identity, founds, members, is_existing: false, told, _lock: lock })
     }
+}
+
+/// Moves everything in the folder `from` into the data directory. The move is durable on return.
+pub(crate) fn move_contents(from: &Path, path: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        fs::rename(from.join(&name), path.join(&name))?;
+    }
+    File::open(path)?.sync_all()
 }
 
 /// Returns the error for a restore into a directory that already belongs to a member.

@@ -1,6 +1,7 @@
 //! The command line. Flags use etcd's names where possible. A flag overrides `TAILWATER_*`, which overrides `ETCD_*`.
 //! When the program runs as `etcd`, etcd's rules apply first (see `etcd_name`).
 
+mod archive;
 mod cells;
 mod connect;
 mod discovery;
@@ -20,6 +21,9 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+pub(crate) use self::archive::{
+    ArchiveCommand, ArchiveFlags, ArchivingFlags, DiffFlags, HistoryFlags, PointFlags, StoreFlags,
+};
 pub(crate) use self::cells::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, SpanFlags};
 pub(crate) use self::connect::ConnectFlags;
 pub(crate) use self::discovery::DiscoveryFlags;
@@ -27,7 +31,7 @@ use self::environment::Environment;
 pub(crate) use self::follow::FollowFlags;
 pub(crate) use self::mistake::nearest;
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
-pub(crate) use self::snapshot::{RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags};
+pub(crate) use self::snapshot::{MemberFlags, RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags};
 pub(crate) use self::tls::TlsFlags;
 pub(crate) use self::traces::TraceFlags;
 use crate::commands::bench::BenchFlags;
@@ -67,6 +71,9 @@ enum Command {
     /// Save, inspect and restore snapshots in etcd's format.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Look into an archive, and restore any revision or moment from it.
+    #[command(args_override_self = true)]
+    Archive(Box<ArchiveFlags>),
     /// Move the writes of a mirrored etcd to this cluster without a stop, or back.
     #[command(args_override_self = true)]
     Move(MoveFlags),
@@ -113,6 +120,8 @@ pub(crate) enum Parsed {
     Move(MoveFlags),
     /// `tailwater snapshot`.
     Snapshot(SnapshotCommand),
+    /// `tailwater archive`.
+    Archive(Box<ArchiveFlags>),
     /// `tailwater bench`.
     Bench(Box<BenchFlags>),
     /// Help or version was printed, or the command line is wrong.
@@ -146,6 +155,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
         Ok(Command::Serve(flags)) => Parsed::Serve { flags, notes, as_etcd: false },
         Ok(Command::Status(flags)) => Parsed::Status(flags),
         Ok(Command::Cells(flags)) => Parsed::Cells(flags),
+        Ok(Command::Archive(flags)) => Parsed::Archive(flags),
         Ok(Command::Dev(flags)) => Parsed::Dev(flags),
         Ok(Command::Move(flags)) => Parsed::Move(flags),
         Ok(Command::Snapshot(command)) => Parsed::Snapshot(command),
@@ -247,13 +257,14 @@ fn read(
     let given = arguments.clone();
     let mut arguments = arguments.into_iter();
     if let Some(command) = arguments.next() {
-        let is_serve = command == "serve";
+        // Insert these before the explicit flags, because the last occurrence wins.
+        let implied = match command.as_str() {
+            "serve" => [renamed, &from_environment::<Flags>(environment)].concat(),
+            "archive" => from_environment::<StoreFlags>(environment),
+            _ => Vec::new(),
+        };
         line.push(command);
-        if is_serve {
-            // Insert these before the explicit flags, because the last occurrence wins.
-            line.extend_from_slice(renamed);
-            line.extend(from_environment(environment));
-        }
+        line.extend(implied);
     }
     line.extend(arguments);
     let mut root = Cli::command().mut_subcommand("serve", |serve| {
@@ -276,8 +287,8 @@ fn with_go_booleans(argument: clap::Arg) -> clap::Arg {
 }
 
 /// Returns the flags set by environment variables. An empty variable counts as unset.
-fn from_environment(environment: impl Fn(&str) -> Option<String>) -> Vec<String> {
-    let command = Flags::augment_args(clap::Command::new("serve"));
+fn from_environment<F: Args>(environment: impl Fn(&str) -> Option<String>) -> Vec<String> {
+    let command = F::augment_args(clap::Command::new("serve"));
     let names = command.get_arguments().filter_map(clap::Arg::get_long);
     let set = names.filter_map(|name| {
         let suffix = name.to_uppercase().replace('-', "_");

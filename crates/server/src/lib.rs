@@ -50,6 +50,7 @@ pub fn run() -> ExitCode {
         Parsed::Dev(flags) => return dev::run(&flags),
         Parsed::Move(flags) => return moving::run(&flags),
         Parsed::Snapshot(command) => return snapshot::run(&command),
+        Parsed::Archive(flags) => return commands::archive::run(&flags),
         Parsed::Bench(flags) => return bench::run(*flags),
         Parsed::Exit(code) => return code,
     };

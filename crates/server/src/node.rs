@@ -1,5 +1,6 @@
 //! The three kinds of process (member, fanout and gateway): how each one starts, runs and drains.
 
+pub(crate) mod archiving;
 pub(crate) mod aside;
 pub(crate) mod describe;
 pub(crate) mod fanout_node;

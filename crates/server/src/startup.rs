@@ -3,6 +3,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod first_start;
 pub(crate) mod founding;
+mod from_archive;
 pub(crate) mod ids;
 pub(crate) mod open_files;
 pub(crate) mod removed;

@@ -7,11 +7,11 @@
 //!
 //! # What is real and what is not
 //!
-//! Real: raft-rs and the replica's core, the first-start logic, healing, the comparison of members' log histories, the raft log
-//! (its format and recovery), the apply machine, the event log with RocksDB, the tail, the fanout (store, registry and
-//! delivery), and the gateways' handle to the write plane. Their threads are not started. Instead, the world runs one
-//! *turn* of a thread at a time through [`tailwater_consensus::Parts`] and [`tailwater_fanout::FanoutParts`]. Tokio
-//! timers use a clock that the world advances.
+//! Real: raft-rs and the replica's core, the first-start logic, healing, the comparison of members' log histories, the
+//! raft log (its format and recovery), the apply machine, the event log with RocksDB, the tail, the fanout (store,
+//! registry and delivery), and the gateways' handle to the write plane. Their threads are not started. Instead, the
+//! world runs one *turn* of a thread at a time through [`tailwater_consensus::Parts`] and
+//! [`tailwater_fanout::FanoutParts`]. Tokio timers use a clock that the world advances.
 //!
 //! Simulated: the network ([`tailwater_consensus::PeerTransport`]), the raft log's disk (an in-memory directory that
 //! loses or tears unsynced writes), OS scheduling, clocks, and the gateway's routing. A crash drops a member without
@@ -22,8 +22,9 @@
 //! `make sim SEED=7` replays a seed with a readable trace, and `make sim SEEDS=1..1000` runs a range. The library's
 //! entry point is [`run`]. [`Report::violation`] names the violated guarantee, if any. [`run_mirror`] runs another kind
 //! of world, in which the cell mirrors an etcd (`MIRROR=1`). [`run_cells`] runs several cells behind one endpoint
-//! (`CELLS=1`).
+//! (`CELLS=1`). [`run_archive`] archives a cell and restores it (`ARCHIVE=1`).
 
+mod archive;
 mod cells;
 mod executor;
 mod link;
@@ -40,6 +41,7 @@ mod trace;
 mod violation;
 mod world;
 
+pub use archive::{ArchiveReport, run_archive};
 pub use cells::{CellsBug, CellsReport, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};

@@ -4,11 +4,10 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use tailwater_sim::{ArchiveReport, run, run_archive, run_cells, run_mirror};
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
-use tailwater_sim::{run, run_cells, run_mirror};
 
-const USAGE: &str =
-    "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --archive] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -16,6 +15,7 @@ enum Kind {
     Plain,
     Mirror,
     Cells,
+    Archive,
 }
 
 struct Arguments {
@@ -54,6 +54,7 @@ fn arguments() -> Option<Arguments> {
             "--bug" => arguments.bug = Some(all.next()?),
             "--mirror" => arguments.kind = Kind::Mirror,
             "--cells" => arguments.kind = Kind::Cells,
+            "--archive" => arguments.kind = Kind::Archive,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
@@ -62,6 +63,7 @@ fn arguments() -> Option<Arguments> {
         Kind::Plain => arguments.bug(Bug::ALL).is_some(),
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
         Kind::Cells => arguments.bug(CellsBug::ALL).is_some(),
+        Kind::Archive => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
 }
@@ -77,6 +79,19 @@ struct Outcome {
 
 fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
     let sink = arguments.trace.then(|| Box::new(say) as Sink);
+    if arguments.kind == Kind::Archive {
+        let report = run_archive(seed, sink)?;
+        let ArchiveReport { revisions, restored, with_leases_and_users, bases, gaps, faults, .. } = report;
+        let counts = vec![
+            (revisions, "revisions"),
+            (restored, "restored"),
+            (with_leases_and_users, "with leases and users"),
+            (bases, "bases"),
+            (gaps, "gaps"),
+            (faults, "faults"),
+        ];
+        return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
+    }
     if arguments.kind == Kind::Cells {
         let report = run_cells(seed, arguments.bug(CellsBug::ALL), sink)?;
         let CellsReport { writes, lists, events, leased, faults, .. } = report;
@@ -153,6 +168,7 @@ fn main() -> ExitCode {
                 Kind::Plain => format!("OPERATIONS={}", arguments.operations),
                 Kind::Mirror => "MIRROR=1".to_owned(),
                 Kind::Cells => "CELLS=1".to_owned(),
+                Kind::Archive => "ARCHIVE=1".to_owned(),
             };
             say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {

@@ -33,6 +33,8 @@ pub enum Guarantee {
     Live,
     /// Healing removes no member that has its disk, lets none vote that lacks the data, and founds no second cluster.
     Healing,
+    /// An archive restores exactly the state of a revision, or names what is in the way.
+    Archived,
     /// A member never stops unexpectedly, and can always restart from its disk.
     Sound,
 }

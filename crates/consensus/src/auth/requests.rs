@@ -66,6 +66,7 @@ impl Auth {
             | Command::Mirror(_)
             | Command::Cells(_)
             | Command::MemberReplace(_)
+            | Command::Clock(_)
             | Command::Bootstrap(_)
             | Command::PublishMember(_)
             | Command::ForceNewCluster(_)

@@ -52,10 +52,10 @@ pub enum ClaimError {
     Failed(ProposeError),
 }
 
-fn level_reason(members: &[String]) -> String {
+pub(super) fn level_reason(members: &[String]) -> String {
     match members {
         [] => "the cluster is raising its format level".to_owned(),
-        _ => format!("these members must first be up, with a release that replaces members: {}", members.join(", ")),
+        _ => format!("these members must first be up, with a release that has format level 5: {}", members.join(", ")),
     }
 }
 

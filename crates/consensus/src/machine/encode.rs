@@ -22,6 +22,7 @@
 //! | `mirror` | encoded `tailwater.mirror.v1.State`; from format level 3 on |
 //! | `piece/` + number (8 bytes) | encoded `tailwater.mirror.v1.Piece`, while a mirror copies its source; never loaded |
 //! | `cells` | encoded `tailwater.cells.v1.State`; from format level 4 on |
+//! | `note/` + number (8 bytes) | encoded `tailwater.archive.v1.Note`; from format level 5 on |
 //! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and that many ids (8 bytes) |
 //!
 //! Releases that predate format levels must not open a state that has a level. They read every row whose key starts
@@ -31,7 +32,7 @@
 use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
-use tailwater_api::{authpb, cells, mirror, tail};
+use tailwater_api::{archive, authpb, cells, mirror, tail};
 use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
 
 use super::cells::Membership;
@@ -50,6 +51,7 @@ pub(super) const RESTORED: &[u8] = b"restored";
 pub(super) const LEVEL: &[u8] = b"cluster_version/a newer release wrote this: start that one";
 pub(super) const MIRROR: &[u8] = b"mirror";
 pub(super) const CELLS: &[u8] = b"cells";
+pub(crate) const NOTE: &[u8] = b"note/";
 const PIECE: &[u8] = b"piece/";
 const TERM: &[u8] = b"term/";
 const LEASE: &[u8] = b"lease/";
@@ -63,7 +65,7 @@ const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
 /// The prefixes that cover all rows that the machine loads.
-pub(crate) const PREFIXES: [&[u8]; 15] = [
+pub(crate) const PREFIXES: [&[u8]; 16] = [
     LEASE,
     MEMBER,
     REMOVED,
@@ -79,10 +81,20 @@ pub(crate) const PREFIXES: [&[u8]; 15] = [
     TERM,
     MIRROR,
     CELLS,
+    NOTE,
 ];
+
+/// The prefixes of the rows that an archive keeps, in key order.
+pub(crate) const ARCHIVED: [&[u8]; 2] = [AUTH, LEASE];
+/// The length of the auth row without the token secret.
+pub(super) const AUTH_BYTES_BEFORE_SECRET: usize = 10;
 
 /// The prefixes of the rows that a copy of a mirror's source replaces.
 pub(super) const DATA_PREFIXES: [&[u8]; 3] = [LEASE, AUTH, COMPACTED_AT_ZERO];
+
+pub(crate) fn note_key(number: u64) -> Vec<u8> {
+    [NOTE, &number.to_be_bytes()].concat()
+}
 
 pub(super) fn piece_key(number: u64) -> Vec<u8> {
     [PIECE, &number.to_be_bytes()].concat()
@@ -220,6 +232,12 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         machine.mirror = mirror::State::decode(value).ok()?;
     } else if key == CELLS {
         machine.cells = Some(Membership::load(cells::State::decode(value).ok()?)?);
+    } else if let Some(number) = key.strip_prefix(NOTE) {
+        machine.notes.count(
+            u64::from_be_bytes(number.try_into().ok()?),
+            &archive::Note::decode(value).ok()?,
+            value.len(),
+        );
     } else if !key.starts_with(PIECE) {
         return None;
     }

@@ -7,7 +7,7 @@
 //! | 2 | the command that raises the level, the table of terms, the revision at which a password was set, the refusal of reads below revision -1 in txns that write, and more than one learner |
 //! | 3 | the state and the steps of a mirror |
 //! | 4 | the table of cells, floors, and revisions that jump |
-//! | 5 | the command that replaces a member, and the successors that wait for their promotion |
+//! | 5 | the command that replaces a member, the successors that wait for their promotion, the leader's clock, and notes |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
 //! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
@@ -28,6 +28,8 @@ use crate::term_table::TermTable;
 pub const FORMAT_LEVEL: u32 = 5;
 /// The level that introduced members that replace themselves.
 pub(crate) const HEALING_LEVEL: u32 = 5;
+/// The level that introduced the notes that an archive needs.
+pub(crate) const NOTES_LEVEL: u32 = 5;
 /// The level that introduced clusters of several cells.
 pub const CELLS_LEVEL: u32 = 4;
 

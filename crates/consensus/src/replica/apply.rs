@@ -314,6 +314,7 @@ impl Applier {
             metrics::gauge!(crate::metrics::PROPOSALS_APPLIED).set(state.applied.0 as f64);
             self.shared.bootstrapped.store(self.machine.bootstrapped(), Ordering::Release);
             self.shared.note_level(self.machine.level());
+            self.shared.note_mark(&self.machine);
             let has_cells = !self.cells.is_empty();
             if has_cells {
                 // Queue the changes before raising the position, because raft must know every change up to that
@@ -353,6 +354,7 @@ impl Applier {
         self.machine = Machine::open(&self.events, index)?;
         self.log.learn_terms(self.machine.terms());
         self.shared.note_level(self.machine.level());
+        self.shared.note_mark(&self.machine);
         self.installed = copied.applied;
         let cell = self.machine.cell();
         self.peers.set_members(&cell.members);

@@ -39,6 +39,8 @@ pub(crate) use install::Install;
 pub(crate) use membership::Change;
 use past::Stray;
 pub use peers::CatchUp;
+pub use proposals::CLOCK_STEP_MS;
+use proposals::Stamps;
 pub(crate) use proposals::{ENTRY_FORMAT, Pending, one_command};
 pub(crate) use rivals::Known;
 use slow_disk::{Pace, promises_nothing};
@@ -192,6 +194,7 @@ pub(crate) struct ReplicaCore {
     ticks: u64,
     /// The time last passed to `set_now`, in seconds since 1970.
     now: u64,
+    stamps: Stamps,
     barriers: Vec<BarrierWaiter>,
     in_flight: Option<(u64, u64, Vec<BarrierWaiter>)>,
     barrier_seq: u64,
@@ -265,6 +268,7 @@ impl ReplicaCore {
             applied: config.applied,
             bootstrapped: config.bootstrapped,
             now: config.now,
+            stamps: Stamps::default(),
             config,
             held_back: false,
             gathering: false,

@@ -121,10 +121,18 @@ impl Driver {
                 gather_until = now + sync / GATHERING_PART;
             }
             self.core.gather(now < gather_until);
+            self.set_clock(wall_clock::milliseconds);
             self.step(is_tick)?;
             self.await_progress();
         }
         Ok(())
+    }
+
+    /// Passes the time of day to the core, if the cell keeps notes.
+    pub(crate) fn set_clock(&mut self, unix_ms: impl FnOnce() -> u64) {
+        if self.shared.keeps_notes.load(Ordering::Relaxed) {
+            self.core.set_clock(unix_ms());
+        }
     }
 
     /// Tells the log and apply threads whether to wake this thread when they make progress.

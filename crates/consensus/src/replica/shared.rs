@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use crossbeam::sync::Unparker;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
+use tailwater_api::archive::Mark;
 use tailwater_api::mirror::Phase;
 use tailwater_model::{Fact, MemberId};
 use tokio::sync::{oneshot, watch};
@@ -99,6 +100,9 @@ pub(crate) struct Shared {
     pub(crate) level_wishes: Mutex<LevelWishes>,
     /// The state of the cell as of the last tick; `None` unless this member led it then.
     pub(crate) health: Mutex<Option<Health>>,
+    /// The applied point in history, once the cell keeps notes.
+    pub(crate) mark: Mutex<Option<Mark>>,
+    pub(crate) keeps_notes: AtomicBool,
     pub(crate) ticks: AtomicU64,
     pub(crate) syncs: AtomicU64,
     /// How long the last sync of the raft log took.
@@ -148,6 +152,14 @@ impl Shared {
         metrics::gauge!(crate::metrics::FORMAT_LEVEL).set(level);
         if before > 0 {
             tracing::info!(level, "the format level was raised");
+        }
+    }
+
+    /// Publishes the applied point in history, if the cell keeps notes. Its rows must be written.
+    pub(crate) fn note_mark(&self, machine: &Machine) {
+        if let Some(mark) = machine.mark() {
+            self.keeps_notes.store(true, Ordering::Relaxed);
+            *self.mark.lock() = Some(mark);
         }
     }
 

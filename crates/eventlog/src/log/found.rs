@@ -7,6 +7,7 @@
 //! The store is marked as installed at [`POSITION`], and the first startup resets the empty raft log to that position.
 //! A member that joins later then copies the state, instead of replaying the raft log from its first entry.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rocksdb::WriteBatch;
@@ -56,6 +57,8 @@ pub struct Founder {
     last: (Revision, u32),
     index: KeyIndex,
     batch: WriteBatch,
+    /// The overlaid events of the newest revision, by sub-revision.
+    newest: BTreeMap<u32, Event>,
 }
 
 impl Founder {
@@ -81,7 +84,8 @@ impl Founder {
         files::check_format(&config.path)?;
         let engine = Engine::open(&config)?;
         let last = (Revision(0), 0);
-        Ok(Self { engine, config, fold_point, last, index: KeyIndex::default(), batch: WriteBatch::default() })
+        let (index, batch, newest) = (KeyIndex::default(), WriteBatch::default(), BTreeMap::new());
+        Ok(Self { engine, config, fold_point, last, index, batch, newest })
     }
 
     /// Adds a put.
@@ -121,6 +125,48 @@ impl Founder {
             return self.delete(revision, sub, &kv.key);
         }
         self.put(revision, sub, &RestoredPut::from(kv))
+    }
+
+    /// Sets or deletes a key, whatever the order of revisions. Such a store has no history: begin it with fold point 0,
+    /// add nothing else, and end it with [`Founder::finish_overlaid`].
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs.
+    pub fn overlay(&mut self, event: &Event) -> Result<(), StorageError> {
+        let newest = self.newest.values().next().map_or(Revision(0), Event::revision);
+        if event.revision() > newest {
+            self.newest.clear();
+        }
+        if event.revision() >= newest {
+            self.newest.insert(event.sub(), event.clone());
+        }
+        self.fold(event);
+        self.write_if_full()
+    }
+
+    /// Like [`Founder::finish`], for a store that is compacted at `revision`.
+    ///
+    /// # Errors
+    /// Fails if a storage error occurs, or a key is newer than `revision`.
+    pub fn finish_overlaid(
+        mut self,
+        revision: Revision,
+        state: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<LogState, StorageError> {
+        // A watch may begin at the compacted revision, so the events of that revision belong in the log.
+        let last: Vec<Event> =
+            std::mem::take(&mut self.newest).into_values().filter(|it| it.revision() == revision).collect();
+        self.fold_point = Revision(revision.0 - i64::from(!last.is_empty()));
+        for (sub, event) in (0..).zip(last) {
+            base::delete(&self.engine, &mut self.batch, event.key());
+            self.add(&match event.kind() {
+                EventKind::Put => {
+                    Event::put(Envelope { sub, prev: None, ..event.envelope() }, event.key(), event.value())
+                }
+                EventKind::Delete => Event::delete(revision, sub, event.key(), None),
+            })?;
+        }
+        self.finish(revision, revision, state)
     }
 
     /// Adds the apply machine's own key-value pairs and finishes the store. On return, the store is durable and has
@@ -203,13 +249,22 @@ impl Founder {
                 return wrong("leaves a hole before it");
             }
             self.batch.put_cf(self.engine.family(Family::Log), format::log_key(place.0, place.1), row);
-        } else if event.kind() == EventKind::Put {
-            base::put(&self.engine, &mut self.batch, event, &event.to_row());
         } else {
-            base::delete(&self.engine, &mut self.batch, event.key());
+            self.fold(event);
         }
         self.index.insert(event);
         self.last = place;
+        self.write_if_full()
+    }
+
+    fn fold(&mut self, event: &Event) {
+        match event.kind() {
+            EventKind::Put => base::put(&self.engine, &mut self.batch, event, &event.to_row()),
+            EventKind::Delete => base::delete(&self.engine, &mut self.batch, event.key()),
+        }
+    }
+
+    fn write_if_full(&mut self) -> Result<(), StorageError> {
         if self.batch.size_in_bytes() >= BATCH_BYTES { self.write() } else { Ok(()) }
     }
 

@@ -30,7 +30,7 @@ pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {
 
 /// Formats a size as etcd's tools do: in powers of 1000, with one decimal place for values below ten.
 #[expect(clippy::cast_precision_loss, reason = "two digits are shown")]
-fn human_bytes(bytes: u64) -> String {
+pub(super) fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anyhow::bail;
 use clap::Args;
 use tailwater_api::etcdserverpb::AuthenticateRequest;
+use tailwater_client::{Client, TlsFiles};
 use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
 
 /// TLS files and a login.
@@ -45,6 +46,27 @@ impl ConnectFlags {
             is_self_signed: self.insecure_skip_tls_verify,
             ..TlsConfig::default()
         })
+    }
+
+    /// Returns a client of these endpoints.
+    ///
+    /// # Errors
+    /// Fails if an endpoint, a file or the login can't be used.
+    pub(crate) fn client(&self, endpoints: &str) -> anyhow::Result<Client> {
+        let urls = self.urls(endpoints);
+        let is_secure = urls.iter().any(|url| url.starts_with("https://") || url.starts_with("unixs:"));
+        let mut builder = Client::builder(urls);
+        if is_secure {
+            let (ca_file, cert_file, key_file) = (self.cacert.clone(), self.cert.clone(), self.key.clone());
+            builder = builder.tls(TlsFiles { ca_file, cert_file, key_file });
+        }
+        if self.insecure_skip_tls_verify {
+            builder = builder.accept_any_certificate();
+        }
+        if let Some(login) = self.login()? {
+            builder = builder.user(login.name, login.password);
+        }
+        Ok(builder.build()?)
     }
 
     /// Returns the login, or `None` without `--user`.

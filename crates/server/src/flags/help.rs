@@ -15,6 +15,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("HTTP and JSON", "listen-client-http-urls"),
     ("Logs and metrics", "listen-metrics-urls"),
     ("Users", "auth-token"),
+    ("Archive", "archive"),
     ("In front of an etcd", "follow-etcd"),
     ("Distributed tracing", "enable-distributed-tracing"),
     ("First start without --initial-cluster", "discovery-srv"),
@@ -65,6 +66,7 @@ fn placeholder(name: &str, argument: &clap::Arg) -> String {
     match name.rsplit('-').next() {
         _ if argument.is_require_equals_set() => if is_on { "=false" } else { "" }.to_owned(),
         Some("bytes") => "=SIZE".to_owned(),
+        Some("archive" | "endpoint") => "=URL".to_owned(),
         Some("etcd") => "=URLS".to_owned(),
         word => format!("={}", word.unwrap_or_default().to_uppercase()),
     }

@@ -4,7 +4,7 @@ use clap::{ArgAction, Args};
 use tailwater_model::defaults;
 
 use super::units::{milliseconds, seconds, size, size_text};
-use super::{DiscoveryFlags, FollowFlags, TlsFlags, TraceFlags};
+use super::{ArchivingFlags, DiscoveryFlags, FollowFlags, TlsFlags, TraceFlags};
 
 /// The etcd version that is reported to clients by default.
 pub(crate) const REPORTED_VERSION: &str = "3.7.3";
@@ -213,6 +213,9 @@ pub(crate) struct Flags {
     /// Work factor of password hashes, 4 to 31
     #[arg(long, default_value_t = 10)]
     pub(crate) bcrypt_cost: u32,
+
+    #[command(flatten)]
+    pub(crate) archiving: ArchivingFlags,
 
     #[command(flatten)]
     pub(crate) follow: FollowFlags,

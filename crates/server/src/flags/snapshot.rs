@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{ConnectFlags, SpanFlags};
-use crate::config::duration;
+use super::{ConnectFlags, SpanFlags, serve_flags};
+use crate::config::{Config, duration};
 
 /// `tailwater snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -56,21 +56,8 @@ pub(crate) struct RestoreFlags {
     /// With --from: keep copying until etcd has had no write for this long, such as 10s
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) until_quiet: Option<Duration>,
-    /// Data directory to create [default: NAME.tailwater]
-    #[arg(long)]
-    pub(crate) data_dir: Option<PathBuf>,
-    /// Name of this member
-    #[arg(long, default_value = "default")]
-    pub(crate) name: String,
-    /// Members of the restored cluster, as name=URL separated by commas
-    #[arg(long, default_value = "default=http://localhost:2380")]
-    pub(crate) initial_cluster: String,
-    /// Token that goes into the IDs of the new cluster, to keep different clusters apart
-    #[arg(long, default_value = "etcd-cluster")]
-    pub(crate) initial_cluster_token: String,
-    /// Peer URLs at which other nodes reach this member
-    #[arg(long, default_value = "http://localhost:2380")]
-    pub(crate) initial_advertise_peer_urls: String,
+    #[command(flatten)]
+    pub(crate) member: MemberFlags,
     /// Don't verify the checksum at the end of the file; a database copied from a data directory has none
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
@@ -87,4 +74,41 @@ pub(crate) struct RestoreFlags {
     pub(crate) except: bool,
     #[command(flatten, next_help_heading = "With --from")]
     pub(crate) connect: ConnectFlags,
+}
+
+/// The member whose data directory a restore creates.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct MemberFlags {
+    /// Data directory to create [default: NAME.tailwater]
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// Name of this member
+    #[arg(long, default_value = "default")]
+    name: String,
+    /// Members of the restored cluster, as name=URL separated by commas
+    #[arg(long, default_value = "default=http://localhost:2380")]
+    initial_cluster: String,
+    /// Token that goes into the IDs of the new cluster, to keep different clusters apart
+    #[arg(long, default_value = "etcd-cluster")]
+    initial_cluster_token: String,
+    /// Peer URLs at which other nodes reach this member
+    #[arg(long, default_value = "http://localhost:2380")]
+    initial_advertise_peer_urls: String,
+}
+
+impl MemberFlags {
+    /// Validates the flags in the same way as `tailwater serve`.
+    ///
+    /// # Errors
+    /// Fails if they are invalid or conflict.
+    pub(crate) fn config(&self) -> anyhow::Result<Config> {
+        let mut arguments = vec![
+            format!("--name={}", self.name),
+            format!("--initial-cluster={}", self.initial_cluster),
+            format!("--initial-cluster-token={}", self.initial_cluster_token),
+            format!("--initial-advertise-peer-urls={}", self.initial_advertise_peer_urls),
+        ];
+        arguments.extend(self.data_dir.as_ref().map(|path| format!("--data-dir={}", path.display())));
+        serve_flags(&arguments).and_then(|flags| Config::from_flags(&flags)).map_err(anyhow::Error::msg)
+    }
 }

@@ -17,6 +17,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
 use crate::data_dir::Identity;
+use crate::node::archiving;
 use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
 use crate::peers::discovery;
 use crate::peers::peer_server::PeerServer;
@@ -123,6 +124,7 @@ impl FanoutNode {
         let found = upstream.find().await?;
         let (started, routes) = self.start(&found)?;
         self.front.open(started.gateway.clone());
+        let _archiving = archiving::start(&self.config, Arc::new(routes.router.clone()), started.fanout.source())?;
         let is_followed = || started.is_ready.load(Ordering::Relaxed);
         tokio::select! {
             () = routes.run() => bail!("write routing stopped unexpectedly"),

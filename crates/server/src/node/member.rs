@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
-use crate::node::{aside, mirroring};
+use crate::node::{archiving, aside, mirroring};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::peer_side::PeerSide;
@@ -77,6 +77,7 @@ pub(crate) struct MemberNode {
     /// Tasks that track which nodes are excluded because of their data, and whether this member must stop serving.
     _watching: [AbortOnDropHandle<()>; 2],
     _watching_memory: Option<AbortOnDropHandle<()>>,
+    archiving: Option<archiving::Running>,
     /// Whether this member rejects clients because its data has diverged from the cluster's ("stands aside").
     stands_aside: watch::Receiver<bool>,
     /// Keeps the data directory locked.
@@ -175,6 +176,7 @@ impl MemberNode {
         let watching = host.control.spawn(aside::watch(consensus.clone(), tail, read.clone(), told));
         let memory = read.as_ref().map(|(fanout, _)| super::memory::watch(fanout.clone(), config.soft_memory_bytes));
         Ok(Some(Self {
+            archiving: archiving::start(config, write_plane.clone(), Arc::new(source.clone()))?,
             _watching_memory: memory.map(|watch| AbortOnDropHandle::new(host.control.spawn(watch))),
             _watching: [watching_others, AbortOnDropHandle::new(watching)],
             stands_aside,
@@ -367,7 +369,8 @@ impl MemberNode {
             gateway.drain();
         }
         self.host.control.block_on(self.hand_over());
-        let Self { consensus, read, cells, peer, host, mirroring, .. } = self;
+        let Self { consensus, read, cells, peer, host, mirroring, archiving, .. } = self;
+        drop(archiving);
         host.drain(|| {
             if let Some((fanout, _)) = &read {
                 fanout.stop();

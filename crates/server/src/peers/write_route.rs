@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
@@ -64,6 +65,10 @@ impl WritePlane for TierPlane {
 
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
         self.router.move_leader(to)
+    }
+
+    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
+        self.router.read_notes(request)
     }
 
     fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {

@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::from_archive;
 use crate::config::{Config, lead_to_same};
 use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
 use crate::node::host::{Bound, serve_nodes};
@@ -67,16 +68,33 @@ pub(crate) fn begin(
     ports: &[Bound],
     handle: &Handle,
 ) -> anyhow::Result<(DataDir, Option<WaitingPort>)> {
-    let empty = match locked {
-        Locked::Begun(data_dir) => return Ok((data_dir, None)),
-        Locked::Empty(empty) => empty,
+    let (data_dir, port) = match locked {
+        Locked::Begun(data_dir) => (data_dir, None),
+        Locked::Empty(empty) => begin_empty(empty, config, ports, handle)?,
     };
+    from_archive::adopt(&config.data_dir, &data_dir)?;
+    Ok((data_dir, port))
+}
+
+fn begin_empty(
+    mut empty: EmptyDir,
+    config: &Config,
+    ports: &[Bound],
+    handle: &Handle,
+) -> anyhow::Result<(DataDir, Option<WaitingPort>)> {
     if config.force_new_cluster {
         bail!("--force-new-cluster needs the data directory of a member, and {} is empty", empty.path.display());
     }
-    let founding = config.founding.clone().context("the data directory was emptied while this member started")?;
+    let mut founding = config.founding.clone().context("the data directory was emptied while this member started")?;
+    let restores = config.archiving.as_ref().is_some_and(|archiving| archiving.restores);
+    // The archive tells whether the cluster has run before.
+    founding.joins &= !restores;
     if !founding.joins && founding.members.len() == 1 {
         // There are no other members to consult.
+        if restores && empty.told.disk == 0 {
+            empty.tell(drawn())?;
+        }
+        handle.block_on(from_archive::prepare(config, [empty.told.disk].into_iter()))?;
         return Ok((empty.begin(founding.beginning())?, None));
     }
     // Use the name that the peers know. With DNS discovery, it differs from --name.
@@ -95,6 +113,10 @@ pub(crate) fn begin(
     let port = start.serve(ports, handle)?;
     let beginning = handle.block_on(start.decide())?;
     Ok((start.empty.begin(beginning)?, Some(port)))
+}
+
+fn drawn() -> Told {
+    Told { disk: rand::random_range(1..=u64::MAX), founders: Vec::new() }
 }
 
 struct Starting<'a> {
@@ -124,7 +146,7 @@ impl Starting<'_> {
 
     /// Gives the directory a new random number.
     fn draw(&mut self) -> anyhow::Result<()> {
-        self.tell(Told { disk: rand::random_range(1..=u64::MAX), founders: Vec::new() })
+        self.tell(drawn())
     }
 
     /// Saves the disk ID and founders in `told` durably, before any peer can see them.
@@ -158,6 +180,7 @@ impl Starting<'_> {
                 }
                 Step::Refuse(reason) => return Err(self.refuse(reason).await),
                 Step::Hold(founders) => {
+                    from_archive::prepare(self.config, founders.iter().map(|founder| founder.disk)).await?;
                     self.tell(Told { founders, ..self.empty.told.clone() })?;
                     continue;
                 }

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;
+mod archive;
 mod checks;
 mod cluster;
 mod data_dir;

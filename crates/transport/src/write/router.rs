@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::write_request::Request;
@@ -273,6 +274,21 @@ impl WritePlane for Router {
                 repeat: Repeat::Never,
                 local: &|replica| replica.move_leader(to),
                 decode: |response| matches!(response, Response::Moved(_)).then_some(()),
+            };
+            self.inner.ask(question).await
+        })
+    }
+
+    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
+        Box::pin(async move {
+            let question = Question {
+                remote: &|| Request::Notes(Box::new(request.clone())),
+                repeat: Repeat::Harmless,
+                local: &|replica| replica.read_notes(request.clone()),
+                decode: |response| match response {
+                    Response::Notes(notes) => Some(*notes),
+                    _ => None,
+                },
             };
             self.inner.ask(question).await
         })

@@ -238,6 +238,7 @@ async fn ask(replica: &dyn WritePlane, request: Option<write_request::Request>) 
         }
         Some(Request::Move(request)) => replica.steer_move(request).await.map(|told| Response::Move(Box::new(told))),
         Some(Request::Cells(request)) => replica.ask_cells(*request).await.map(|told| Response::Cells(Box::new(told))),
+        Some(Request::Notes(request)) => replica.read_notes(*request).await.map(|told| Response::Notes(Box::new(told))),
         None | Some(Request::Propose(pb::Command { command: None, .. })) => return codec::unknown_request(),
     };
     answered.unwrap_or_else(|error| codec::failure(&error))

@@ -12,6 +12,18 @@ pub(crate) const ENTRY_FORMAT: u8 = 1;
 /// A batch with fewer commands than this is never delayed to wait for more.
 const GATHERED_MIN: usize = 64;
 
+/// A cell that keeps notes records the leader's clock in steps of this many milliseconds.
+pub const CLOCK_STEP_MS: u64 = 100;
+
+/// The leader's clock, which it writes into the log for an archive.
+#[derive(Debug, Default)]
+pub(super) struct Stamps {
+    /// The current step of the clock; 0 unless the cell keeps notes.
+    now_ms: u64,
+    /// The term and the step that were last proposed.
+    last: (u64, u64),
+}
+
 /// An encoded command that waits to be proposed.
 #[derive(Clone, Debug)]
 pub(crate) struct Pending {
@@ -53,6 +65,11 @@ impl ReplicaCore {
         let wanted = |pending: &Pending| pending.proposal_id == 0 || pending.proposal_id > proposal_id;
         self.queue.retain(wanted);
         self.changes.retain(wanted);
+    }
+
+    /// Sets the time of the next batches, in Unix milliseconds. Call it only if the cell keeps notes.
+    pub(crate) fn set_clock(&mut self, unix_ms: u64) {
+        self.stamps.now_ms = unix_ms - unix_ms % CLOCK_STEP_MS;
     }
 
     /// While `gathering` is set, a large enough batch is delayed to collect more commands.
@@ -97,8 +114,15 @@ impl ReplicaCore {
             return;
         }
         metrics::histogram!(crate::metrics::COMMANDS_PER_ENTRY).record(batch.len() as f64);
+        let stamp = (self.node.raft.term, self.stamps.now_ms);
+        if stamp.1 != 0 && std::mem::replace(&mut self.stamps.last, stamp) != stamp {
+            let command = Some(write::command::Command::Clock(write::Clock { unix_ms: stamp.1 }));
+            let command = write::Command { command, ..Default::default() }.encode_to_vec().into();
+            batch.insert(0, Pending { proposal_id: 0, command, change: None });
+        }
         if let Err(error) = self.node.propose(Vec::new(), entry_data(&batch)) {
             tracing::debug!(%error, "proposals were not taken");
+            self.stamps.last = (0, 0);
             self.refused.extend(batch.iter().map(|pending| (pending.proposal_id, ProposeError::TooManyRequests)));
         }
     }

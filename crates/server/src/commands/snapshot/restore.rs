@@ -11,9 +11,8 @@ use tailwater_model::KeyRange;
 use tailwater_snapshot::{Limits, SnapshotReader};
 
 use self::online::Download;
-use crate::config::Config;
 use crate::data_dir::{self, DataDir, ETCD_DATABASE};
-use crate::flags::{RestoreFlags, serve_flags};
+use crate::flags::RestoreFlags;
 
 /// Creates the data directory. Each founding member is restored from the same file.
 ///
@@ -26,7 +25,7 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
     if flags.bump_revision == 0 && flags.mark_compacted {
         bail!("--mark-compacted disallowed without --bump-revision");
     }
-    let config = config(flags)?;
+    let config = flags.member.config()?;
     let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(&config.data_dir))?;
     let restoring = Restoring { state_dir: &config.data_dir.join("state"), bump_revision: flags.bump_revision };
     let Restored { numbers, rows, leases, cut } = match (&flags.file, &flags.from) {
@@ -85,18 +84,6 @@ fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<F
     }
     reader.bolt().check().with_context(named)?;
     Ok((reader, named()))
-}
-
-/// Validates the flags in the same way as `tailwater serve`.
-fn config(flags: &RestoreFlags) -> anyhow::Result<Config> {
-    let mut arguments = vec![
-        format!("--name={}", flags.name),
-        format!("--initial-cluster={}", flags.initial_cluster),
-        format!("--initial-cluster-token={}", flags.initial_cluster_token),
-        format!("--initial-advertise-peer-urls={}", flags.initial_advertise_peer_urls),
-    ];
-    arguments.extend(flags.data_dir.as_ref().map(|path| format!("--data-dir={}", path.display())));
-    serve_flags(&arguments).and_then(|flags| Config::from_flags(&flags)).map_err(anyhow::Error::msg)
 }
 
 /// Returns the file to read, and whether it is a snapshot (true) or the database in an etcd data directory (false).

@@ -1,0 +1,241 @@
+//! The objects of an archive by name and number: how they are found, read and created.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use prost::Message;
+use tailwater_api::archive::{Base, Kept, Life, Part, Segment};
+use tokio::time::sleep;
+
+use crate::seal::digest_of;
+use crate::{ArchiveError, Damage, Keys, Objects, StoreError};
+
+/// How often a failed request is tried, and the pause after the first failure. Each further pause is twice as long.
+const TRIES_MAX: u32 = 8;
+const PAUSE: Duration = Duration::from_millis(25);
+/// Number of objects that are read at once.
+pub(crate) const READS_MAX: usize = 8;
+pub(crate) const LIVES: &str = "lives";
+
+/// An archive in a store. Clones share the store.
+#[derive(Clone)]
+pub struct Archive {
+    pub(crate) objects: Arc<dyn Objects>,
+    pub(crate) keys: Keys,
+}
+
+/// A message, and the object that it came from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stored<M> {
+    pub(crate) message: M,
+    pub(crate) digest: Bytes,
+    pub(crate) bytes: u64,
+}
+
+impl<M> Stored<M> {
+    pub(crate) fn new(message: M, object: &[u8]) -> Self {
+        Self { message, digest: digest_of(object), bytes: object.len() as u64 }
+    }
+}
+
+pub(crate) fn folder(life: u64, kind: &str) -> String {
+    format!("life-{life}/{kind}")
+}
+
+/// Numbers have 20 digits, so that names sort like them.
+pub(crate) fn numbered(folder: &str, number: u64) -> String {
+    format!("{folder}/{number:020}")
+}
+
+pub(crate) fn segment_name(life: u64, number: u64) -> String {
+    numbered(&folder(life, "segments"), number)
+}
+
+pub(crate) fn part_name(base: &Base, index: usize) -> String {
+    format!("{}-{:016x}/{index}", numbered(&folder(base.life, "parts"), base.segment), base.attempt)
+}
+
+pub(crate) fn damaged(name: &str, damage: Damage) -> ArchiveError {
+    ArchiveError::Object { name: name.to_owned(), damage }
+}
+
+/// Makes a request, and repeats it for a few seconds while it fails.
+pub(crate) async fn persist<T, Request: Future<Output = Result<T, StoreError>>>(
+    request: impl Fn() -> Request,
+) -> Result<T, StoreError> {
+    let mut failures = 0;
+    loop {
+        let result = request().await;
+        failures += 1;
+        metrics::counter!(crate::metrics::FAILURES).increment(u64::from(result.is_err()));
+        if result.is_ok() || failures == TRIES_MAX {
+            return result;
+        }
+        sleep(PAUSE * (1 << (failures - 1))).await;
+    }
+}
+
+impl Archive {
+    /// Opens an archive without sending a request.
+    #[must_use]
+    pub fn new(objects: Arc<dyn Objects>, keys: Keys) -> Self {
+        Self { objects, keys }
+    }
+
+    /// Whether new objects are encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.keys.encrypts()
+    }
+
+    /// Whether no cluster has written to the archive.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn is_empty(&self) -> Result<bool, StoreError> {
+        Ok(self.last(LIVES, 0).await? == 0)
+    }
+
+    pub(crate) async fn exists(&self, name: &str) -> Result<bool, StoreError> {
+        persist(|| self.objects.exists(name)).await
+    }
+
+    /// Returns the last number of the unbroken run after `known`, by doubling and halving the distance.
+    pub(crate) async fn probe(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
+        let (mut found, mut step) = (known, 1_u64);
+        while step < 1 << 40 && self.exists(&numbered(folder, found.saturating_add(step))).await? {
+            (found, step) = (found.saturating_add(step), step * 2);
+        }
+        while step > 1 {
+            step /= 2;
+            if self.exists(&numbered(folder, found.saturating_add(step))).await? {
+                found = found.saturating_add(step);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the highest number in a folder, or `known`. A listing and one more probe look past missing objects.
+    pub(crate) async fn last(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
+        let mut last = self.probe(folder, known).await?;
+        if self.exists(&numbered(folder, last.saturating_add(2))).await? {
+            last = self.probe(folder, last.saturating_add(2)).await?;
+        }
+        let after = numbered(folder, last);
+        let names = persist(|| self.objects.list(folder, &after)).await?;
+        let listed = names.iter().filter_map(|name| name.rsplit('/').next()?.parse().ok()).max();
+        match listed {
+            Some(listed) if listed > last => self.probe(folder, listed).await,
+            _ => Ok(last),
+        }
+    }
+
+    async fn read<M: Message + Default>(&self, name: &str) -> Result<Stored<M>, ArchiveError> {
+        let object = persist(|| self.objects.get(name)).await?.ok_or_else(|| damaged(name, Damage::Missing))?;
+        let message = self.keys.open(name, &object).map_err(|damage| damaged(name, damage))?;
+        let message = M::decode(message).map_err(|_| damaged(name, Damage::Changed("its message can't be decoded")))?;
+        Ok(Stored::new(message, &object))
+    }
+
+    /// Reads an object, and checks that it belongs at its name.
+    async fn read_if<M: Message + Default>(
+        &self,
+        name: String,
+        fits: impl FnOnce(&Stored<M>) -> bool,
+    ) -> Result<Stored<M>, ArchiveError> {
+        Some(self.read(&name).await?).filter(fits).ok_or_else(|| damaged(&name, Damage::Foreign))
+    }
+
+    pub(crate) async fn life(&self, number: u64) -> Result<Life, ArchiveError> {
+        Ok(self.read_if::<Life>(numbered(LIVES, number), |life| life.message.number == number).await?.message)
+    }
+
+    pub(crate) async fn segment(&self, life: u64, number: u64) -> Result<Stored<Segment>, ArchiveError> {
+        let fits = |it: &Stored<Segment>| (it.message.life, it.message.number) == (life, number);
+        self.read_if(segment_name(life, number), fits).await
+    }
+
+    pub(crate) async fn base(&self, life: u64, number: u64) -> Result<Base, ArchiveError> {
+        let fits = |it: &Stored<Base>| (it.message.life, it.message.number) == (life, number) && it.message.segment > 1;
+        Ok(self.read_if(numbered(&folder(life, "bases"), number), fits).await?.message)
+    }
+
+    pub(crate) async fn part(&self, base: &Base, index: usize) -> Result<Part, ArchiveError> {
+        let fits = |part: &Stored<Part>| part.digest == base.parts[index].digest;
+        Ok(self.read_if(part_name(base, index), fits).await?.message)
+    }
+
+    /// Returns the number of the oldest base that retention has left.
+    pub(crate) async fn first_kept(&self, life: u64) -> Result<u64, ArchiveError> {
+        match self.read::<Kept>(&folder(life, "kept")).await {
+            Ok(kept) => Ok(kept.message.base.max(1)),
+            // Then expired bases count as damaged, which is no worse.
+            Err(ArchiveError::Object { .. }) => Ok(1),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the kept bases of a life, newest first.
+    pub(crate) async fn bases(
+        &self,
+        life: u64,
+    ) -> Result<impl Stream<Item = Result<Base, ArchiveError>>, ArchiveError> {
+        let numbers = self.first_kept(life).await?..=self.last(&folder(life, "bases"), 0).await?;
+        Ok(stream::iter(numbers.rev()).map(move |number| self.base(life, number)).buffered(READS_MAX))
+    }
+
+    /// Returns the newest base of a life that can be read, and the highest number of any base.
+    pub(crate) async fn newest_base(&self, life: u64) -> Result<(Option<Base>, u64), ArchiveError> {
+        let last = self.last(&folder(life, "bases"), 0).await?;
+        for number in (1..=last).rev() {
+            match self.base(life, number).await {
+                Err(ArchiveError::Object { damage, .. }) if damage.is_loss() => {}
+                base => return Ok((Some(base?), last)),
+            }
+        }
+        Ok((None, last))
+    }
+
+    /// Returns the number of a life's last segment; 0 if it has none.
+    pub(crate) async fn last_segment(&self, life: u64) -> Result<u64, ArchiveError> {
+        // Retention leaves the segment before a kept base.
+        let known = self.newest_base(life).await?.0.map_or(0, |base| base.segment - 1);
+        Ok(self.last(&folder(life, "segments"), known).await?)
+    }
+
+    /// Creates a sealed object. Returns `false` if another writer has taken the name. Safe to repeat with the same
+    /// bytes, which settles an attempt whose answer was lost.
+    pub(crate) async fn create(&self, name: &str, object: &Bytes) -> Result<bool, StoreError> {
+        let attempt = async || {
+            if self.objects.create(name, object.clone()).await? {
+                return Ok(true);
+            }
+            let found = self.objects.get(name).await?;
+            Ok(found.ok_or_else(|| StoreError(format!("{name} is being written by another request")))? == *object)
+        };
+        let is_own = persist(attempt).await?;
+        metrics::counter!(crate::metrics::WRITTEN_BYTES).increment(if is_own { object.len() as u64 } else { 0 });
+        Ok(is_own)
+    }
+
+    /// Creates the record of a life. Returns `false` if another cluster was first.
+    pub(crate) async fn begin_life(&self, life: &Life) -> Result<bool, StoreError> {
+        let name = numbered(LIVES, life.number);
+        self.create(&name, &self.keys.seal(&name, &life.encode_to_vec())).await
+    }
+
+    /// Returns the number of the last life, and of its last segment.
+    pub(crate) async fn end(&self) -> Result<(u64, u64), ArchiveError> {
+        let life = self.last(LIVES, 0).await?;
+        Ok((life, self.last_segment(life).await?))
+    }
+}
+
+impl Damage {
+    /// Whether the object's contents are gone. Otherwise another key or release can read them.
+    pub(crate) fn is_loss(&self) -> bool {
+        !matches!(self, Self::Locked | Self::Newer(_))
+    }
+}

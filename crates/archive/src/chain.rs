@@ -1,0 +1,77 @@
+//! Reads the segments after a base in order, and checks that each continues the one before.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use tailwater_api::archive::{Base, Mark, Note, Segment};
+use tailwater_model::Event;
+
+use crate::archive::{READS_MAX, Stored, damaged, folder, segment_name};
+use crate::{Archive, ArchiveError, Damage};
+
+type Reads<'a> = Pin<Box<dyn Stream<Item = Result<Stored<Segment>, ArchiveError>> + 'a>>;
+
+/// The segments of one life, from a base on.
+pub(crate) struct Chain<'a> {
+    reads: Reads<'a>,
+    /// The end of the last segment that was read.
+    pub(crate) mark: Mark,
+    /// That segment's time; 0 before the first.
+    pub(crate) as_of_ms: u64,
+    previous: Option<Bytes>,
+    /// The name that follows the last segment.
+    beyond: String,
+}
+
+/// What comes next in a chain.
+pub(crate) enum Link {
+    /// The events and notes of a segment, each in order.
+    Changes(Vec<Event>, Vec<Note>),
+    /// Changes are missing here.
+    Gap,
+    End,
+}
+
+impl<'a> Chain<'a> {
+    pub(crate) async fn after(archive: &'a Archive, base: &Base) -> Result<Self, ArchiveError> {
+        let life = base.life;
+        let last = archive.last(&folder(life, "segments"), base.segment - 1).await?;
+        let reads = stream::iter(base.segment..=last).map(move |number| archive.segment(life, number));
+        let (mark, beyond) = (base.from.unwrap_or_default(), segment_name(life, last.saturating_add(1)));
+        Ok(Self { reads: Box::pin(reads.buffered(READS_MAX)), mark, as_of_ms: 0, previous: None, beyond })
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Link, ArchiveError> {
+        let Some(read) = self.reads.next().await else { return Ok(Link::End) };
+        let Stored { message: segment, digest, .. } = read?;
+        let name = segment_name(segment.life, segment.number);
+        let is_gap = segment.since == segment.number;
+        let is_linked = self.previous.as_ref().is_none_or(|previous| *previous == segment.previous);
+        if !(is_gap || is_linked && segment.from == Some(self.mark)) {
+            return Err(damaged(&name, Damage::Foreign));
+        }
+        let events = events(&name, segment.events)?;
+        (self.mark, self.as_of_ms, self.previous) = (segment.to.unwrap_or_default(), segment.as_of_ms, Some(digest));
+        Ok(if is_gap { Link::Gap } else { Link::Changes(events, segment.notes) })
+    }
+
+    /// Returns the error for a chain that ends earlier than a base says.
+    pub(crate) fn missing(&self) -> ArchiveError {
+        damaged(&self.beyond, Damage::Missing)
+    }
+
+    /// Lets the chain go on after a segment that can't be used.
+    pub(crate) async fn skip(&mut self) -> Result<bool, ArchiveError> {
+        let Some(read) = self.reads.next().await else { return Ok(false) };
+        let Stored { message, digest, .. } = read?;
+        (self.mark, self.previous) = (message.to.unwrap_or_default(), Some(digest));
+        Ok(true)
+    }
+}
+
+/// Decodes the events of the object `name`.
+pub(crate) fn events(name: &str, rows: Vec<Bytes>) -> Result<Vec<Event>, ArchiveError> {
+    let events: Result<_, _> = rows.into_iter().map(Event::from_row).collect();
+    events.map_err(|_| damaged(name, Damage::Changed("an event can't be decoded")))
+}

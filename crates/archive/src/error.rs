@@ -1,0 +1,126 @@
+//! Why an archive can't be read or written, and how its times are shown.
+
+use std::fmt;
+
+use chrono::{DateTime, SecondsFormat};
+use tailwater_api::archive::Mark;
+use tailwater_model::{Revision, StorageError};
+
+use crate::StoreError;
+
+/// A revision, and the leader's clock at that revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Point {
+    /// The revision.
+    pub revision: Revision,
+    /// Unix milliseconds; 0 if unknown.
+    pub clock_ms: u64,
+}
+
+impl From<Mark> for Point {
+    fn from(mark: Mark) -> Self {
+        Self { revision: Revision(mark.revision), clock_ms: mark.clock_ms }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.clock_ms {
+            0 => write!(f, "revision {}", self.revision),
+            clock_ms => write!(f, "revision {} ({})", self.revision, format_time(clock_ms)),
+        }
+    }
+}
+
+/// What is wrong with one object.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Damage {
+    /// The object doesn't exist, although others prove that it did.
+    #[error("is missing")]
+    Missing,
+    /// The object has lost its end.
+    #[error("is cut: it has {found} of at least {wanted} bytes")]
+    Cut {
+        /// Its size.
+        found: u64,
+        /// The size that it must have.
+        wanted: u64,
+    },
+    /// The object's bytes have changed.
+    #[error("is damaged: {0}")]
+    Changed(&'static str),
+    /// A newer release wrote the object.
+    #[error("has format {0}, and this program reads format 1: use the release that wrote it")]
+    Newer(u8),
+    /// The object is encrypted with a key that wasn't given.
+    #[error("is encrypted with a key that isn't in --archive-key-file")]
+    Locked,
+    /// The object is whole, but doesn't belong at its name.
+    #[error("is out of place: it doesn't continue the objects before it")]
+    Foreign,
+}
+
+/// Why an operation on an archive failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// The store doesn't answer, or refuses.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// An object can't be used.
+    #[error("{name} {damage}")]
+    Object {
+        /// The object's name below the archive's prefix.
+        name: String,
+        /// What is wrong with it.
+        damage: Damage,
+    },
+    /// An object can't be used, but the history before it can.
+    #[error(
+        "{cause}. Everything up to {reached} can still be restored, with --life={life} --revision={}",
+        reached.revision
+    )]
+    Stopped {
+        /// The first object that is in the way.
+        cause: Box<ArchiveError>,
+        /// The life that was read.
+        life: u64,
+        /// The last point that can be restored.
+        reached: Point,
+    },
+    /// No base is old enough. Holds the oldest point that can be restored, if there is any.
+    #[error("{}", .0.map_or("the archive has nothing to restore".into(), |oldest| format!("the archive begins later, at {oldest}")))]
+    TooOld(Option<Point>),
+    /// The archive ends before the wanted point.
+    #[error("the archive ends earlier, at {0}")]
+    TooNew(Point),
+    /// The wanted point lies in a gap.
+    #[error("the archive has a gap there, after {before}{}", after.map_or(String::new(), |after| format!(" and before {after}")))]
+    Gap {
+        /// The last point before the gap.
+        before: Point,
+        /// The first point after it that can be restored.
+        after: Option<Point>,
+    },
+    /// The restored state can't be written.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The cell or another cluster is in the way. Holds a sentence that says how.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Formats Unix milliseconds as RFC 3339 in UTC.
+#[must_use]
+pub fn format_time(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.map_or_else(|| unix_ms.to_string(), |time| time.to_rfc3339_opts(SecondsFormat::Millis, true))
+}
+
+/// Parses an RFC 3339 time into Unix milliseconds.
+///
+/// # Errors
+/// Fails if the text is no such time, or is before 1970. The message shows an example.
+pub fn parse_time(text: &str) -> Result<u64, String> {
+    let time = DateTime::parse_from_rfc3339(text).ok().and_then(|time| u64::try_from(time.timestamp_millis()).ok());
+    time.ok_or_else(|| "give a time with its zone, such as 2026-01-02T03:04:05Z or 2026-01-02T04:04:05+01:00".into())
+}

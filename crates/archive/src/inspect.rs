@@ -1,0 +1,250 @@
+//! Questions about an archive that need no restore: what it covers, whether it is whole, and what has changed.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tailwater_api::archive::Base;
+use tailwater_model::{Event, EventKind, KeyRange, Revision};
+
+use crate::archive::LIVES;
+use crate::chain::{Chain, Link};
+use crate::{Archive, ArchiveError, Point};
+
+/// What one life of the archive covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LifeSummary {
+    /// The life's number.
+    pub number: u64,
+    /// The ID of the cluster that wrote it.
+    pub cluster_id: u64,
+    /// The life and point that the cluster was restored from, if it began from this archive.
+    pub origin: Option<(u64, Point)>,
+    /// The kept history, oldest first. There is a gap between two stretches.
+    pub stretches: Vec<Stretch>,
+}
+
+/// A part of the history in which every point can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stretch {
+    /// The first revision, and the earliest time that can be asked for.
+    pub first: Point,
+    /// The last revision, and the latest time that can be asked for.
+    pub last: Point,
+    /// The number of bases.
+    pub bases: u64,
+    /// The number of segments.
+    pub segments: u64,
+    /// The stored size of both.
+    pub bytes: u64,
+}
+
+/// One change of a key.
+#[derive(Clone, Debug)]
+pub struct Change {
+    /// The put or delete.
+    pub event: Event,
+    /// When the leader took the write, in Unix milliseconds; 0 if that was before the archive began.
+    pub clock_ms: u64,
+}
+
+/// How a key differs between two revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// The key exists only at the later revision.
+    Added,
+    /// The key exists at both, and was written in between.
+    Changed,
+    /// The key exists only at the earlier revision.
+    Deleted,
+}
+
+impl Archive {
+    /// Returns what each life covers, oldest first. Reads only a few segments.
+    ///
+    /// # Errors
+    /// Fails if the store does, or one of those objects is damaged.
+    pub async fn summary(&self) -> Result<Vec<LifeSummary>, ArchiveError> {
+        let mut lives = Vec::new();
+        for number in 1..=self.last(LIVES, 0).await? {
+            let life = self.life(number).await?;
+            let origin = life.origin.map(|origin| (origin.life, origin.mark.unwrap_or_default().into()));
+            lives.push(LifeSummary {
+                number,
+                cluster_id: life.cluster_id,
+                origin,
+                stretches: self.stretches(number).await?,
+            });
+        }
+        Ok(lives)
+    }
+
+    async fn stretches(&self, life: u64) -> Result<Vec<Stretch>, ArchiveError> {
+        let mut bases: Vec<Base> = self.bases(life).await?.try_collect().await?;
+        let (mut stretches, mut number) = (Vec::new(), self.last_segment(life).await?);
+        while !bases.is_empty() {
+            let last = self.segment(life, number).await?;
+            let end = &last.message;
+            let own: Vec<Base> = bases.drain(..bases.partition_point(|base| base.segment > end.since)).collect();
+            if let Some(oldest) = own.last() {
+                let segment_bytes = (end.bytes_before + last.bytes).saturating_sub(oldest.segment_bytes_before);
+                stretches.push(Stretch {
+                    first: Point { clock_ms: oldest.made_ms, ..oldest.to.unwrap_or_default().into() },
+                    last: Point { clock_ms: end.as_of_ms.max(own[0].made_ms), ..end.to.unwrap_or_default().into() },
+                    bases: own.len() as u64,
+                    segments: (number + 1).saturating_sub(oldest.segment),
+                    bytes: segment_bytes + own.iter().map(|base| base.bytes).sum::<u64>(),
+                });
+            }
+            number = end.since.min(number).saturating_sub(1);
+        }
+        stretches.reverse();
+        Ok(stretches)
+    }
+
+    /// Reads every kept object, and returns an error for each one that can't be used.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn check(&self) -> Result<Vec<ArchiveError>, ArchiveError> {
+        let mut found = Vec::new();
+        for life in 1..=self.last(LIVES, 0).await? {
+            passed(self.life(life).await, &mut found)?;
+            let (mut bases, mut oldest) = (pin!(self.bases(life).await?), None);
+            while let Some(base) = bases.next().await {
+                let Some(base) = passed(base, &mut found)? else { continue };
+                for index in 0..base.parts.len() {
+                    passed(self.part(&base, index).await, &mut found)?;
+                }
+                oldest = Some(base);
+            }
+            let Some(oldest) = oldest else { continue };
+            let mut chain = Chain::after(self, &oldest).await?;
+            loop {
+                match passed(chain.next().await, &mut found)? {
+                    Some(Link::End) => break,
+                    Some(_) => {}
+                    None => while passed(chain.skip().await, &mut found)?.is_none() {},
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Passes each version of `key` from revision `from` to `to` to `each`, starting with the one that was current at
+    /// `from` if it is known. Returns the revisions after which there is a gap.
+    ///
+    /// # Errors
+    /// Fails if the store does, an object is damaged, or the life has no base.
+    pub async fn history(
+        &self,
+        life: Option<u64>,
+        key: Bytes,
+        (from, to): (Revision, Revision),
+        mut each: impl FnMut(Change),
+    ) -> Result<Vec<Point>, ArchiveError> {
+        let (base, range) = (self.base_before(life, from).await?, KeyRange::Key(key));
+        let begun = base.from.unwrap_or_default().revision;
+        let stored = self.load(&base, &range, BTreeMap::new()).await?.sink.into_values().next();
+        // A newer version comes again with its segment.
+        let mut current = stored.filter(|it| it.revision().0 <= begun).map(|event| Change { event, clock_ms: 0 });
+        let mut pass_on = |change: Change| {
+            if change.event.revision() <= from {
+                current = Some(change);
+            } else {
+                current.take().into_iter().chain([change]).for_each(&mut each);
+            }
+        };
+        let (gaps, _) = self.changes(&base, &range, to, &mut pass_on).await?;
+        current.into_iter().filter(|change| change.event.revision() <= to).for_each(each);
+        Ok(gaps)
+    }
+
+    /// Returns the keys of `range` that were written after revision `from` and up to `to`, unless they came and went.
+    ///
+    /// # Errors
+    /// Fails if the store does, an object is damaged, or the archive lacks some of these revisions.
+    pub async fn difference(
+        &self,
+        life: Option<u64>,
+        range: &KeyRange,
+        (from, to): (Revision, Revision),
+    ) -> Result<BTreeMap<Bytes, Difference>, ArchiveError> {
+        let base = self.base_before(life, from).await?;
+        if base.from.unwrap_or_default().revision > from.0 {
+            return Err(ArchiveError::TooOld(base.from.map(Point::from)));
+        }
+        let mut existed = BTreeMap::<Bytes, (bool, bool)>::new();
+        let mut note = |Change { event, .. }: Change| {
+            let is_put = event.kind() == EventKind::Put;
+            if event.revision() > from {
+                let before = !is_put || event.envelope().version > 1;
+                existed.entry(Bytes::copy_from_slice(event.key())).or_insert((before, is_put)).1 = is_put;
+            }
+        };
+        let (gaps, end) = self.changes(&base, range, to, &mut note).await?;
+        if let Some(before) = gaps.first() {
+            return Err(ArchiveError::Gap { before: *before, after: None });
+        }
+        if end.revision < to {
+            return Err(ArchiveError::TooNew(end));
+        }
+        let difference = |(key, existed)| match existed {
+            (false, true) => Some((key, Difference::Added)),
+            (true, true) => Some((key, Difference::Changed)),
+            (true, false) => Some((key, Difference::Deleted)),
+            (false, false) => None,
+        };
+        Ok(existed.into_iter().filter_map(difference).collect())
+    }
+
+    /// Returns the newest base that begins at or before `revision`, or else the oldest. The default life is the last.
+    async fn base_before(&self, life: Option<u64>, revision: Revision) -> Result<Base, ArchiveError> {
+        let life = life.unwrap_or(self.last(LIVES, 0).await?);
+        let (mut bases, mut oldest) = (pin!(self.bases(life).await?), None);
+        while let Some(base) = bases.try_next().await? {
+            if base.from.unwrap_or_default().revision <= revision.0 {
+                return Ok(base);
+            }
+            oldest = Some(base);
+        }
+        oldest.ok_or(ArchiveError::TooOld(None))
+    }
+
+    /// Passes the changes of `range` after `base` and up to `to` to `each`. Returns the gaps, and the point reached.
+    async fn changes(
+        &self,
+        base: &Base,
+        range: &KeyRange,
+        to: Revision,
+        each: &mut dyn FnMut(Change),
+    ) -> Result<(Vec<Point>, Point), ArchiveError> {
+        let (mut chain, mut gaps) = (Chain::after(self, base).await?, Vec::new());
+        while chain.mark.revision < to.0 {
+            let before = chain.mark;
+            match chain.next().await? {
+                Link::Changes(events, notes) => {
+                    for event in events.into_iter().filter(|it| it.revision() <= to && range.contains(it.key())) {
+                        let earlier = &notes[..notes.partition_point(|note| note.revision < event.revision().0)];
+                        each(Change { event, clock_ms: earlier.last().map_or(before.clock_ms, |note| note.clock_ms) });
+                    }
+                }
+                Link::Gap => gaps.push(before.into()),
+                Link::End => break,
+            }
+        }
+        Ok((gaps, chain.mark.into()))
+    }
+}
+
+/// Moves the error about a damaged object to `found`. Other errors stay.
+fn passed<T>(read: Result<T, ArchiveError>, found: &mut Vec<ArchiveError>) -> Result<Option<T>, ArchiveError> {
+    match read {
+        Err(error @ ArchiveError::Object { .. }) => {
+            found.push(error);
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}

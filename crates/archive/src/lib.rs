@@ -1,0 +1,41 @@
+//! The archive: a cell's history in an object store, from which any revision or moment can be restored.
+//!
+//! Start at [`Writer`], which fills an [`Archive`], and at [`Archive::replay`], which reads it back. The archive
+//! reaches its store through [`Objects`], and the writer reaches its cell through [`Feed`]. So a simulation can run
+//! both. This crate doesn't serve clients, and members never wait for it.
+//!
+//! ```text
+//! lives/K                   one beginning of a cluster: the first start, a restore, or a forced new cluster
+//! life-K/segments/N         the events and notes between two marks
+//! life-K/bases/M            the list of a base's parts; never deleted, so that the numbers stay dense
+//! life-K/parts/N-ATTEMPT/I  a piece of the base that segment N continues
+//! life-K/kept               the oldest base that retention has left
+//! ```
+//!
+//! Invariants:
+//!
+//! * Lives, segments and bases are numbered from 1, and each is created by a conditional put. So there is one segment
+//!   n + 1, whoever writes it, and writers need no lock.
+//! * Segment n + 1 begins at the mark where n ends and holds its digest, or it says that there is a gap.
+//! * A base is listed only after the segments have passed everything that it may hold.
+//! * A listing of the store can only add to what is known. Nothing is lost if a listing is late or empty.
+
+mod archive;
+mod chain;
+mod error;
+mod inspect;
+pub mod metrics;
+mod restore;
+mod seal;
+mod store;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use archive::Archive;
+pub use error::{ArchiveError, Damage, Point, format_time, parse_time};
+pub use inspect::{Change, Difference, LifeSummary, Stretch};
+pub use restore::{Directory, Founded, Replayed, Sink, Target};
+pub use seal::Keys;
+pub use store::{Objects, StoreConfig, StoreError, open_store};
+pub use writer::{Feed, Retention, Writer, WriterConfig};

@@ -1,0 +1,22 @@
+//! Names of the writer's metrics. None has labels.
+
+/// Gauge, seconds: the archive can restore every write that was acknowledged at least this long ago.
+pub const LAG_SECONDS: &str = "tailwater_archive_lag_seconds";
+/// Gauge: the newest revision that the archive can restore, as far as this node knows.
+pub const REVISION: &str = "tailwater_archive_revision";
+/// Gauge, 0 or 1: whether this node writes the segments, rather than stand by.
+pub const IS_WRITING: &str = "tailwater_archive_is_writing";
+/// Gauge, bytes: changes that wait in memory for the store.
+pub const QUEUE_BYTES: &str = "tailwater_archive_queue_bytes";
+/// Counter, bytes: stored objects that this node has created.
+pub const WRITTEN_BYTES: &str = "tailwater_archive_written_bytes_total";
+/// Counter: failed requests to the store.
+pub const FAILURES: &str = "tailwater_archive_failures_total";
+/// Counter: gaps that this node has had to leave in the history.
+pub const GAPS: &str = "tailwater_archive_gaps_total";
+
+/// Gives each metric its first sample.
+pub(crate) fn register() {
+    [WRITTEN_BYTES, FAILURES, GAPS].into_iter().for_each(|name| metrics::counter!(name).increment(0));
+    [REVISION, IS_WRITING, QUEUE_BYTES].into_iter().for_each(|name| metrics::gauge!(name).set(0.0));
+}

@@ -1,0 +1,301 @@
+//! Rebuilds the state at a point of the archive: a base, overwritten by the changes up to that point.
+
+mod directory;
+mod disaster;
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use tailwater_api::archive::{Base, Mark, Note, PartSummary, Row};
+use tailwater_consensus::{CLOCK_STEP_MS, StoredState};
+use tailwater_eventlog::LogState;
+use tailwater_model::{Event, EventKind, KeyRange, Revision, StorageError};
+
+pub use self::directory::Directory;
+pub use self::disaster::Founded;
+pub(crate) use self::disaster::digest_of as life_digest;
+use crate::archive::{LIVES, READS_MAX, part_name};
+use crate::chain::{Chain, Link, events};
+use crate::{Archive, ArchiveError, Point};
+
+/// The point to restore.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Target {
+    /// The newest point that the archive can restore.
+    Latest,
+    /// The last moment at which this was the current revision.
+    Revision(Revision),
+    /// The state after the writes that the leader took before this time, in Unix milliseconds. The time is rounded
+    /// down to a tenth of a second.
+    Time(u64),
+    /// The point at which an earlier replay ended.
+    Mark(Mark),
+}
+
+/// Receives the keys of a replay.
+pub trait Sink {
+    /// Sets or deletes a key. Events come in no particular order of revisions; the last one for a key counts.
+    ///
+    /// # Errors
+    /// Fails if the key can't be stored.
+    fn overlay(&mut self, event: Event) -> Result<(), StorageError>;
+}
+
+impl Sink for BTreeMap<Bytes, Event> {
+    fn overlay(&mut self, event: Event) -> Result<(), StorageError> {
+        let key = Bytes::copy_from_slice(event.key());
+        match event.kind() {
+            EventKind::Put => self.insert(key, event.detached()),
+            EventKind::Delete => self.remove(&key),
+        };
+        Ok(())
+    }
+}
+
+/// A finished replay.
+pub struct Replayed<S> {
+    /// Holds the keys.
+    pub sink: S,
+    /// The life that was read.
+    pub life: u64,
+    /// The point that was reached. Its position and term mean nothing.
+    pub mark: Mark,
+    /// Trouble that didn't prevent the replay, for the operator.
+    pub warnings: Vec<String>,
+    /// The rows of leases, users and roles.
+    rows: BTreeMap<Bytes, Bytes>,
+}
+
+/// Why a replay ended before its target.
+enum Short {
+    End,
+    Gap,
+    Broken(ArchiveError),
+}
+
+impl Target {
+    /// Whether `base` is exact at this point or before it.
+    fn is_after(self, base: &Base) -> bool {
+        let exact = base.to.unwrap_or_default();
+        match self {
+            Self::Latest => true,
+            Self::Revision(revision) => exact.revision <= revision.0,
+            Self::Time(time) => base.made_ms <= time && exact.clock_ms < time - time % CLOCK_STEP_MS,
+            Self::Mark(mark) => exact.revision <= mark.revision && exact.notes <= mark.notes,
+        }
+    }
+
+    /// Whether the note with this number comes after the point.
+    fn ends_before(self, note: &Note, number: u64) -> bool {
+        match self {
+            Self::Latest => false,
+            Self::Revision(revision) => note.revision > revision.0,
+            Self::Time(time) => note.clock_ms >= time - time % CLOCK_STEP_MS,
+            Self::Mark(mark) => number >= mark.notes,
+        }
+    }
+
+    fn revision_max(self) -> i64 {
+        match self {
+            Self::Latest | Self::Time(_) => i64::MAX,
+            Self::Revision(revision) => revision.0,
+            Self::Mark(mark) => mark.revision,
+        }
+    }
+
+    /// Whether a chain that stops at `mark` has reached the point.
+    fn is_at(self, mark: Mark, as_of_ms: u64) -> bool {
+        match self {
+            Self::Latest => false,
+            Self::Revision(revision) => mark.revision == revision.0,
+            Self::Time(time) => as_of_ms >= time,
+            Self::Mark(wanted) => (mark.revision, mark.notes) == (wanted.revision, wanted.notes),
+        }
+    }
+}
+
+impl Archive {
+    /// Passes the keys of `range` at `target` to a new sink. Reads `life`, or else the newest life that began early
+    /// enough. If a base is damaged, starts again with an older base and another sink.
+    ///
+    /// # Errors
+    /// See [`ArchiveError`]. A replay never silently ends before its target.
+    pub async fn replay<S: Sink>(
+        &self,
+        (life, target): (Option<u64>, Target),
+        range: &KeyRange,
+        mut new_sink: impl FnMut() -> Result<S, StorageError>,
+    ) -> Result<Replayed<S>, ArchiveError> {
+        let lives = match life {
+            Some(life) => life..=life,
+            None => 1..=self.last(LIVES, 0).await?,
+        };
+        let mut oldest = None;
+        for life in lives.rev() {
+            let (mut bases, mut later, mut passed) = (pin!(self.bases(life).await?), None, None);
+            while let Some(base) = bases.next().await {
+                let replayed = match base {
+                    Ok(base) if !target.is_after(&base) => {
+                        later = base.to.map(|exact| Point { clock_ms: base.made_ms, ..exact.into() });
+                        continue;
+                    }
+                    Ok(base) => self.replay_from(&base, target, range, new_sink()?).await,
+                    Err(error) => Err(error),
+                };
+                match replayed {
+                    Ok((replayed, short)) => return judge(replayed, short, target, later, passed),
+                    Err(error @ ArchiveError::Object { .. }) => passed = passed.or(Some(error)),
+                    Err(error) => return Err(error),
+                }
+            }
+            // An older life must not stand in for a damaged one.
+            passed.map_or(Ok(()), Err)?;
+            oldest = later.or(oldest);
+        }
+        Err(ArchiveError::TooOld(oldest))
+    }
+
+    /// Replays from one base. Fails with [`ArchiveError::Object`] unless the state is exact where the replay ends.
+    async fn replay_from<S: Sink>(
+        &self,
+        base: &Base,
+        target: Target,
+        range: &KeyRange,
+        sink: S,
+    ) -> Result<(Replayed<S>, Option<Short>), ArchiveError> {
+        let mut state = self.load(base, range, sink).await?;
+        let mut chain = Chain::after(self, base).await?;
+        let (short, as_of_ms) = loop {
+            let as_of_ms = chain.as_of_ms;
+            match chain.next().await {
+                Ok(Link::Changes(events, notes)) => {
+                    if state.advance(events, notes, target, range)? {
+                        return Ok((state, None));
+                    }
+                }
+                Ok(Link::Gap) => break (Short::Gap, as_of_ms),
+                Ok(Link::End) => break (Short::End, as_of_ms),
+                Err(error @ ArchiveError::Object { .. }) => break (Short::Broken(error), as_of_ms),
+                Err(error) => return Err(error),
+            }
+        };
+        let exact = base.to.unwrap_or_default();
+        if state.mark.revision < exact.revision || state.mark.notes < exact.notes {
+            return Err(if let Short::Broken(error) = short { error } else { chain.missing() });
+        }
+        if target.is_at(state.mark, as_of_ms.max(base.made_ms)) {
+            if let Short::Broken(error) = short {
+                state.warnings.push(format!("{error}, so the last changes of leases and users may be missing"));
+            }
+            return Ok((state, None));
+        }
+        Ok((state, Some(short)))
+    }
+
+    /// Reads the parts of a base that hold rows, or keys of `range`.
+    pub(crate) async fn load<S: Sink>(
+        &self,
+        base: &Base,
+        range: &KeyRange,
+        sink: S,
+    ) -> Result<Replayed<S>, ArchiveError> {
+        let (life, mark) = (base.life, base.from.unwrap_or_default());
+        let mut state = Replayed { sink, life, mark, warnings: Vec::new(), rows: BTreeMap::new() };
+        let is_wanted = |PartSummary { first_key, last_key, .. }: &PartSummary| {
+            first_key.is_empty() || last_key >= range.start() && !range.ends_before(first_key)
+        };
+        let wanted = (0..base.parts.len()).filter(|index| is_wanted(&base.parts[*index]));
+        let mut parts =
+            stream::iter(wanted).map(async |index| (index, self.part(base, index).await)).buffered(READS_MAX);
+        while let Some((index, part)) = parts.next().await {
+            let part = part?;
+            part.rows.into_iter().for_each(|row| state.set_row(row));
+            let events = events(&part_name(base, index), part.events)?;
+            events.into_iter().filter(|event| range.contains(event.key())).try_for_each(|it| state.sink.overlay(it))?;
+        }
+        Ok(state)
+    }
+}
+
+/// Decides whether a replay has succeeded. `later` is where the next base is exact. `passed` is the damage for which a
+/// newer base was passed over.
+fn judge<S>(
+    mut replayed: Replayed<S>,
+    short: Option<Short>,
+    target: Target,
+    later: Option<Point>,
+    passed: Option<ArchiveError>,
+) -> Result<Replayed<S>, ArchiveError> {
+    let (life, reached) = (replayed.life, Point::from(replayed.mark));
+    match (short, passed) {
+        (Some(Short::Broken(cause)), _) | (Some(Short::Gap), Some(cause)) => {
+            return Err(ArchiveError::Stopped { cause: Box::new(cause), life, reached });
+        }
+        (Some(Short::Gap), None) if target == Target::Latest => {
+            replayed.warnings.push("later writes can't be restored, because no base follows the last gap".into());
+        }
+        (Some(Short::Gap), None) => return Err(ArchiveError::Gap { before: reached, after: later }),
+        (Some(Short::End), _) if target != Target::Latest => return Err(ArchiveError::TooNew(reached)),
+        (None | Some(Short::End), passed) => {
+            replayed.warnings.extend(passed.map(|error| format!("{error}; an older base was used")));
+        }
+    }
+    Ok(replayed)
+}
+
+impl<S: Sink> Replayed<S> {
+    /// Applies the changes of a segment that come before `target`. Returns `true` if one comes after it.
+    fn advance(
+        &mut self,
+        events: Vec<Event>,
+        notes: Vec<Note>,
+        target: Target,
+        range: &KeyRange,
+    ) -> Result<bool, StorageError> {
+        let (mut revision_max, mut is_past) = (target.revision_max(), false);
+        for note in notes {
+            is_past = target.ends_before(&note, self.mark.notes);
+            if is_past {
+                revision_max = revision_max.min(note.revision);
+                break;
+            }
+            self.mark.notes += 1;
+            // A note at the last revision has the time of the next write.
+            if note.revision < revision_max {
+                self.mark.clock_ms = note.clock_ms;
+            }
+            note.row.into_iter().for_each(|row| self.set_row(row));
+        }
+        for event in events {
+            if event.revision().0 > revision_max {
+                return Ok(true);
+            }
+            self.mark.revision = event.revision().0;
+            if range.contains(event.key()) {
+                self.sink.overlay(event)?;
+            }
+        }
+        Ok(is_past)
+    }
+}
+
+impl<S> Replayed<S> {
+    /// Returns the leases, users and roles.
+    ///
+    /// # Errors
+    /// Fails if a row can't be decoded.
+    pub fn state(&self) -> Result<StoredState, StorageError> {
+        let rows: Vec<_> = self.rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+        StoredState::from_rows(LogState::default(), &rows)
+    }
+
+    fn set_row(&mut self, Row { key, value }: Row) {
+        // Copy the bytes, or the row would keep its whole segment in memory.
+        match value.is_empty() {
+            true => self.rows.remove(&key),
+            false => self.rows.insert(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)),
+        };
+    }
+}

@@ -1,0 +1,65 @@
+//! Restores into the store of a new member.
+
+use std::path::Path;
+
+use prost::Message as _;
+use tailwater_api::archive::Mark;
+use tailwater_consensus::RestoredState;
+use tailwater_eventlog::Founder;
+use tailwater_model::{Event, Revision, StorageError};
+
+use super::{Replayed, Sink};
+use crate::seal::sha256;
+
+/// A sink that builds a store. The store gets no history: it is compacted at its revision.
+pub struct Directory(Founder);
+
+impl Directory {
+    /// Begins a store at `path`. An earlier attempt there is deleted, so the path must be the caller's own.
+    ///
+    /// # Errors
+    /// Fails if the directory can't be written.
+    pub fn new(path: &Path) -> Result<Self, StorageError> {
+        if path.exists() {
+            std::fs::remove_dir_all(path)
+                .map_err(|error| StorageError::Engine(format!("{}: {error}", path.display())))?;
+        }
+        Founder::new(path, Revision(0)).map(Self)
+    }
+}
+
+impl Sink for Directory {
+    fn overlay(&mut self, event: Event) -> Result<(), StorageError> {
+        self.0.overlay(&event)
+    }
+}
+
+impl Replayed<Directory> {
+    /// Makes the store durable, with its revision raised by `bump`. Returns that revision. Members can found a cell
+    /// together only if they have reached the same point and raised it equally.
+    ///
+    /// # Errors
+    /// Fails if the store can't be written, or the revision can't be raised that far.
+    pub fn finish(self, bump: u64) -> Result<Revision, StorageError> {
+        let revision = raised(self.mark.revision, bump)?;
+        let Mark { history_id, notes, .. } = self.mark;
+        let point = Mark { history_id, notes, revision: self.mark.revision, position: bump, ..Mark::default() };
+        self.finish_at(revision, &sha256(&point.encode_to_vec())).map(|()| revision)
+    }
+
+    pub(super) fn finish_at(self, revision: Revision, digest: &[u8]) -> Result<(), StorageError> {
+        let stored = self.state()?;
+        let state =
+            RestoredState { leases: stored.leases, alarms: Vec::new(), auth: stored.auth, digest: digest.into() };
+        let rows = state.to_rows().map_err(|error| StorageError::Inconsistent(error.to_string()))?;
+        self.sink.0.finish_overlaid(revision, &rows).map(drop)
+    }
+}
+
+pub(super) fn raised(revision: i64, bump: u64) -> Result<Revision, StorageError> {
+    // Leave room for the revisions of future writes.
+    let raised = revision.checked_add_unsigned(bump).filter(|raised| *raised < i64::MAX >> 1);
+    raised
+        .map(Revision)
+        .ok_or_else(|| StorageError::Inconsistent(format!("revision {revision} can't be raised by {bump}")))
+}

@@ -1,0 +1,101 @@
+//! Starts a cluster again when nothing but its archive is left.
+//!
+//! Each founder restores the same point. The first to finish creates the record of the next life, which names that
+//! point and the founders. The others follow the record, and founders of another cluster are refused.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::archive::{Life, Origin};
+use tailwater_model::{KeyRange, Revision};
+
+use super::directory::raised;
+use super::{Directory, Replayed, Target};
+use crate::seal::sha256;
+use crate::writer::QUIET;
+use crate::{Archive, ArchiveError, Point};
+
+/// Clients may have seen revisions that the archive lacks. The new life begins this far above its last one.
+const BUMP: u64 = 1_000_000_000;
+const ALIVE: &str = "the archive still grows, so its cluster is alive: stop that cluster, or name its members in \
+                     --initial-cluster. To make a copy of it, use `tailwater archive restore`";
+
+/// A store that was restored for a new life.
+#[derive(Clone, Debug)]
+pub struct Founded {
+    /// The number of the new life.
+    pub life: u64,
+    /// The last point of the old life that the store holds.
+    pub restored: Point,
+    /// The revision at which the store begins.
+    pub revision: Revision,
+    /// See [`Replayed::warnings`].
+    pub warnings: Vec<String>,
+}
+
+/// Returns the digest that a cell holds if it began with this life.
+pub(crate) fn digest_of(life: &Life) -> Bytes {
+    sha256(&life.encode_to_vec())
+}
+
+impl Archive {
+    /// Restores the latest point into a store at `path`, for one founder of the next life. `founders` identifies the
+    /// data directories of all founders. First waits to see that no cluster writes to the archive. Safe to repeat.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Refused`] if a cluster is alive, or other founders were faster. Otherwise as for a replay.
+    pub async fn found_again(
+        &self,
+        path: &Path,
+        (cluster_id, founders): (u64, &[u8]),
+        now_ms: impl Fn() -> u64,
+    ) -> Result<Founded, ArchiveError> {
+        let (founders, end) = (sha256(founders), self.end().await?);
+        let replay = async |point| self.replay(point, &KeyRange::all(), || Directory::new(path)).await;
+        let mut early = None;
+        if self.life_of(&founders).await?.is_none() {
+            tokio::time::sleep(QUIET).await;
+            self.check_quiet(end, &founders).await?;
+        }
+        if self.life_of(&founders).await?.is_none() {
+            let replayed = replay((None, Target::Latest)).await?;
+            self.check_quiet(end, &founders).await?;
+            let number = end.0 + 1;
+            // A life that has archived nothing may still have served clients.
+            let revision = raised(replayed.mark.revision, BUMP * (number - replayed.life))?.0;
+            let origin =
+                Origin { life: replayed.life, mark: Some(replayed.mark), revision, founders: founders.clone() };
+            self.begin_life(&Life { number, cluster_id, history_id: 0, began_ms: now_ms(), origin: Some(origin) })
+                .await?;
+            early = Some(replayed);
+        }
+        let overtaken = || ArchiveError::Refused("other members have just restored this archive".into());
+        let life = self.life_of(&founders).await?.ok_or_else(overtaken)?;
+        let origin = life.origin.clone().unwrap_or_default();
+        let mark = origin.mark.unwrap_or_default();
+        let is_same =
+            |it: &Replayed<_>| (it.life, it.mark.revision, it.mark.notes) == (origin.life, mark.revision, mark.notes);
+        let mut replayed = match early.filter(is_same) {
+            Some(replayed) => replayed,
+            None => replay((Some(origin.life), Target::Mark(mark))).await?,
+        };
+        let (revision, warnings) = (Revision(origin.revision), std::mem::take(&mut replayed.warnings));
+        replayed.finish_at(revision, &digest_of(&life))?;
+        Ok(Founded { life: life.number, restored: mark.into(), revision, warnings })
+    }
+
+    /// Returns the last life, if it was begun for these founders.
+    async fn life_of(&self, founders: &Bytes) -> Result<Option<Life>, ArchiveError> {
+        let life = self.life(self.last(crate::archive::LIVES, 0).await?).await?;
+        Ok(Some(life).filter(|life| life.origin.as_ref().is_some_and(|origin| origin.founders == *founders)))
+    }
+
+    /// Checks that the archive still ends at `end`, unless these founders have begun their life.
+    async fn check_quiet(&self, end: (u64, u64), founders: &Bytes) -> Result<(), ArchiveError> {
+        match self.end().await? == end || self.life_of(founders).await?.is_some() {
+            true => Ok(()),
+            false => Err(ArchiveError::Refused(ALIVE.into())),
+        }
+    }
+}

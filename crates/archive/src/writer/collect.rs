@@ -1,0 +1,178 @@
+//! Gathers changes for the archive. The leader names a mark and supplies the notes up to it. This node's source
+//! supplies the events, so the members send nothing twice.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, notes_response::Sequel};
+use tailwater_model::{Cursor, HistoryId, Position, Revision, TailError, Term};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{OBJECT_BYTES, PERIOD, Writer};
+use crate::ArchiveError;
+
+/// How long the source may take to reach the leader's mark, and the pause between two looks.
+const BEHIND_MAX: Duration = Duration::from_secs(5);
+const BEHIND_PAUSE: Duration = Duration::from_millis(5);
+/// Bytes of frames in one read.
+const READ_BYTES: usize = 1 << 20;
+/// What an event or a note takes in memory besides its bytes.
+const OVERHEAD_BYTES: usize = 64;
+
+/// The changes between two marks.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) to: Mark,
+    pub(super) events: Vec<Bytes>,
+    pub(super) notes: Vec<Note>,
+    /// Approximate memory use.
+    pub(super) bytes: usize,
+    /// Whether the changes before `to` are lost. Such a batch is empty.
+    pub(super) is_gap: bool,
+    /// The number and time of the request to the leader, if the batch reaches the mark that the leader named.
+    pub(super) round: Option<(u64, u64)>,
+}
+
+impl Batch {
+    pub(super) fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.notes.is_empty() && !self.is_gap
+    }
+
+    /// Adds the batch that follows this one, which must not be a gap.
+    pub(super) fn extend(&mut self, next: Self) {
+        self.events.extend(next.events);
+        self.notes.extend(next.notes);
+        (self.to, self.bytes, self.round) = (next.to, self.bytes + next.bytes, next.round.or(self.round));
+    }
+}
+
+pub(super) fn other_past() -> ArchiveError {
+    ArchiveError::Refused("the cluster's history no longer continues the archive".into())
+}
+
+pub(super) fn cursor(mark: Mark) -> Cursor {
+    let Mark { history_id, revision, position, term, .. } = mark;
+    Cursor {
+        history: HistoryId(history_id),
+        revision: Revision(revision),
+        position: Position(position),
+        term: Term(term),
+    }
+}
+
+impl Writer {
+    /// Fills the queue, from the head on. Returns once the cell's past has changed.
+    pub(super) async fn collect(&self) -> ArchiveError {
+        let mut after = self.head.borrow().message.to;
+        loop {
+            let next = Instant::now() + PERIOD;
+            if self.queue_bytes() >= self.config.queue_bytes_max {
+                sleep_until(next).await;
+                continue;
+            }
+            let round = (self.rounds.replace(self.rounds.get() + 1) + 1, self.feed.now_ms());
+            let batch = match self.ask(NotesRequest { after, rows_from: None }).await {
+                Ok(answer) if answer.sequel() == Sequel::OtherPast => return other_past(),
+                Ok(answer) => self.batch(after, answer, round).await,
+                Err(error) => Err(error),
+            };
+            match batch {
+                Ok(batch) => {
+                    let is_complete = batch.round.is_some();
+                    after = Some(batch.to);
+                    self.enqueue(batch);
+                    sleep_until(if is_complete { next } else { Instant::now() }).await;
+                }
+                Err(error) => self.pause_after(&error).await,
+            }
+        }
+    }
+
+    fn enqueue(&self, batch: Batch) {
+        let mut queue = self.queue.borrow_mut();
+        match queue.back_mut().filter(|last| !last.is_gap && !batch.is_gap && last.bytes + batch.bytes <= OBJECT_BYTES)
+        {
+            Some(last) => last.extend(batch),
+            None => queue.push_back(batch),
+        }
+        self.queued.notify_one();
+    }
+
+    /// Returns the changes after a mark, as far as the leader's answer and the size limit allow.
+    async fn batch(
+        &self,
+        after: Option<Mark>,
+        answer: NotesResponse,
+        round: (u64, u64),
+    ) -> Result<Batch, ArchiveError> {
+        let end = answer.end.unwrap_or_default();
+        let gap = Batch { to: end, bytes: OVERHEAD_BYTES, is_gap: true, round: Some(round), ..Batch::default() };
+        let Some(after) = after.filter(|_| answer.sequel() == Sequel::Follows) else { return Ok(gap) };
+        let mut notes = answer.notes;
+        // If notes are left for the next answer, the events must stop where these notes do.
+        let last_noted =
+            notes.last().map(|note| note.revision).filter(|_| after.notes + (notes.len() as u64) < end.notes);
+        let wanted = last_noted.unwrap_or(end.revision);
+        let Some(mut batch) = self.events(cursor(after), cursor(end), Revision(wanted)).await? else { return Ok(gap) };
+        let revision = batch.to.revision;
+        notes.truncate(notes.partition_point(|note| note.revision <= revision));
+        if last_noted.is_none() && revision == end.revision {
+            (batch.to, batch.round) = (end, Some(round));
+        } else {
+            // As in the tail, such a mark keeps its position.
+            let clock_ms = notes.last().map_or(after.clock_ms, |note| note.clock_ms);
+            batch.to = Mark { revision, notes: after.notes + notes.len() as u64, clock_ms, ..after };
+        }
+        batch.bytes += notes.iter().map(|note| note.encoded_len() + OVERHEAD_BYTES).sum::<usize>();
+        Ok(Batch { notes, ..batch })
+    }
+
+    /// Reads whole records after `from` and up to `wanted`, or fewer if they fill an object. Only the revision of the
+    /// batch's mark is set. Returns `None` if the records were compacted.
+    async fn events(&self, mut from: Cursor, end: Cursor, wanted: Revision) -> Result<Option<Batch>, ArchiveError> {
+        let unreadable = |error: TailError| ArchiveError::Refused(format!("this node can't read the changes: {error}"));
+        self.await_source(end).await?;
+        let (mut batch, deadline) = (Batch::default(), Instant::now() + BEHIND_MAX);
+        while from.revision < wanted && batch.bytes < OBJECT_BYTES {
+            let frames = match self.read(move |source| source.follow(from, READ_BYTES, Duration::ZERO)).await? {
+                Err(TailError::Behind(_)) => return Ok(None),
+                frames => frames.map_err(unreadable)?,
+            };
+            for event in frames.iter().flat_map(|frame| &frame.events).filter(|event| event.revision() <= wanted) {
+                batch.bytes += event.bytes().len() + OVERHEAD_BYTES;
+                batch.events.push(event.to_row().into());
+            }
+            from = frames.iter().fold(from, |from, frame| from.after(frame));
+            if frames.is_empty() {
+                wait_within(deadline).await?;
+            }
+        }
+        // The source may have begun again meanwhile.
+        self.await_source(end).await?;
+        batch.to.revision = from.revision.min(wanted).0;
+        Ok(Some(batch))
+    }
+
+    /// Waits until the source has reached `end`, and checks that it has the leader's past.
+    pub(super) async fn await_source(&self, end: Cursor) -> Result<(), ArchiveError> {
+        let deadline = Instant::now() + BEHIND_MAX;
+        loop {
+            let reached = self.read(move |source| source.transfer_begin().map(|(reached, _)| reached)).await?;
+            if reached
+                .is_ok_and(|at| !at.contradicts(end) && at.position >= end.position && at.revision >= end.revision)
+            {
+                return Ok(());
+            }
+            wait_within(deadline).await?;
+        }
+    }
+}
+
+async fn wait_within(deadline: Instant) -> Result<(), ArchiveError> {
+    if Instant::now() >= deadline {
+        return Err(ArchiveError::Refused("this node hasn't caught up with the leader".into()));
+    }
+    sleep(BEHIND_PAUSE).await;
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! `tailwater archive restore --prefix`: makes the keys of one prefix in a running cluster what they once were.
+//!
+//! The changes are ordinary writes, so watchers see them and the rest of the cluster goes on. They aren't atomic, but
+//! the command is safe to repeat. A key that a client writes meanwhile is left alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tailwater_archive::{Archive, Difference, Target};
+use tailwater_client::{Client, Error, api};
+use tailwater_consensus::StoredLease;
+use tailwater_model::{Event, KeyRange};
+
+use super::restore::describe;
+use super::{escaped, say, say_difference, with_prefix};
+use crate::flags::PointFlags;
+
+/// Number of keys in one read of the cluster.
+const PAGE_KEYS: i64 = 500;
+/// Number of writes in flight.
+const WRITES_MAX: usize = 64;
+
+/// What must happen to one key.
+struct Repair {
+    /// The key's current revision; 0 if it doesn't exist.
+    mod_revision: i64,
+    /// `None` deletes the key.
+    put: Option<Event>,
+}
+
+pub(super) async fn run(
+    archive: &Archive,
+    point: (Option<u64>, Target),
+    prefix: &str,
+    flags: &PointFlags,
+) -> anyhow::Result<()> {
+    let (client, range) = (flags.connect.client(&flags.running.endpoints)?, with_prefix(prefix));
+    let replayed = archive.replay(point, &range, || Ok(BTreeMap::new())).await?;
+    let (restored, leases) = (describe(&replayed), replayed.state()?.leases);
+    let repairs = compare(&client, &range, replayed.sink).await.context("cannot read the cluster")?;
+    for (key, Repair { mod_revision, put }) in &repairs {
+        let difference = match (mod_revision, put) {
+            (_, None) => Difference::Deleted,
+            (0, Some(_)) => Difference::Added,
+            (_, Some(_)) => Difference::Changed,
+        };
+        say_difference(key, difference)?;
+    }
+    if flags.running.dry_run {
+        return say(&format!("Keys that differ from {restored}: {}. Nothing was written.", repairs.len()));
+    }
+    let failed = "the prefix may be partly restored; run the command again";
+    grant(&client, &leases, &repairs).await.context(failed)?;
+    let writes = stream::iter(&repairs).map(|(key, repair)| write(&client, key, repair)).buffer_unordered(WRITES_MAX);
+    let overtaken: Vec<&Bytes> = writes.try_filter_map(async |key| Ok(key)).try_collect().await.context(failed)?;
+    say(&format!("Keys restored to {restored}: {}.", repairs.len() - overtaken.len()))?;
+    let first = overtaken.first().map(|key| escaped(key)).unwrap_or_default();
+    ensure!(
+        overtaken.is_empty(),
+        "clients wrote {} keys meanwhile, such as {first}; they were left alone",
+        overtaken.len()
+    );
+    Ok(())
+}
+
+/// Returns the writes that turn the cluster's keys into `wanted`.
+async fn compare(
+    client: &Client,
+    range: &KeyRange,
+    mut wanted: BTreeMap<Bytes, Event>,
+) -> Result<BTreeMap<Bytes, Repair>, Error> {
+    let ((key, range_end), mut repairs) = (range.to_etcd(), BTreeMap::new());
+    let mut request = api::RangeRequest { key, range_end, limit: PAGE_KEYS, ..Default::default() };
+    loop {
+        let page = client.range(request.clone()).await?;
+        for now in &page.kvs {
+            let put = wanted.remove(&now.key);
+            if put.as_ref().is_none_or(|then| (then.value(), then.lease().0) != (&now.value[..], now.lease)) {
+                repairs.insert(Bytes::copy_from_slice(&now.key), Repair { mod_revision: now.mod_revision, put });
+            }
+        }
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+        request.key = [&last.key[..], &[0]].concat().into();
+    }
+    repairs.extend(wanted.into_iter().map(|(key, event)| (key, Repair { mod_revision: 0, put: Some(event) })));
+    Ok(repairs)
+}
+
+/// Grants the leases of the restored keys again if they have ended, with their IDs and their full TTLs.
+async fn grant(client: &Client, leases: &[StoredLease], repairs: &BTreeMap<Bytes, Repair>) -> Result<(), Error> {
+    let needed: BTreeSet<_> = repairs.values().filter_map(|repair| Some(repair.put.as_ref()?.lease())).collect();
+    for lease in leases.iter().filter(|lease| needed.contains(&lease.id)) {
+        let id = lease.id.0;
+        if client.lease_time_to_live(api::LeaseTimeToLiveRequest { id, keys: false }).await?.ttl < 0 {
+            client.lease_grant(api::LeaseGrantRequest { id, ttl: lease.ttl }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the key if a client has written it since it was read.
+async fn write<'a>(client: &Client, key: &'a Bytes, repair: &Repair) -> Result<Option<&'a Bytes>, Error> {
+    let written = match &repair.put {
+        Some(event) => {
+            let (value, lease) = (Bytes::copy_from_slice(event.value()), event.lease().0);
+            let put = api::PutRequest { key: key.clone(), value, lease, ..Default::default() };
+            client.compare_and_put(put, repair.mod_revision).await?
+        }
+        None => client.compare_and_delete(key.clone(), repair.mod_revision).await?,
+    };
+    Ok(written.is_none().then_some(key))
+}

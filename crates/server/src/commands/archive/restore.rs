@@ -1,0 +1,64 @@
+//! `tailwater archive restore`.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use futures_util::{StreamExt as _, stream};
+use tailwater_archive::{Archive, Directory, Point, Replayed, Target};
+use tailwater_eventlog::{EventLog, EventLogConfig};
+use tailwater_gateway::Snapshots;
+use tailwater_model::{KeyRange, Revision};
+
+use super::{prefix, say};
+use crate::data_dir::{self, DataDir};
+use crate::flags::PointFlags;
+
+/// The memtable and the cache of a store that is only read once.
+const STORE_MEMORY_BYTES: usize = 16 << 20;
+
+pub(super) async fn run(archive: &Archive, flags: &PointFlags) -> anyhow::Result<()> {
+    let target = flags.revision.map(Revision).map(Target::Revision).or(flags.time.map(Target::Time));
+    let point = (flags.life, target.unwrap_or(Target::Latest));
+    if let Some(prefix) = &flags.running.prefix {
+        return prefix::run(archive, point, prefix, flags).await;
+    }
+    // The store is built beside its destination, so that a failed restore leaves nothing there.
+    let build = async |beside: &Path| {
+        let parent = beside.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let scratch = tempfile::Builder::new().prefix(".restoring-").tempdir_in(parent);
+        let scratch = scratch.with_context(|| parent.display().to_string())?;
+        let state = scratch.path().join("state");
+        let replayed = archive.replay(point, &KeyRange::all(), || Directory::new(&state)).await?;
+        let restored = describe(&replayed);
+        let revision = replayed.finish(flags.bump_revision)?;
+        let raised = if flags.bump_revision > 0 { format!(", raised to revision {revision},") } else { String::new() };
+        anyhow::Ok((scratch, format!("Restored {restored}{raised}")))
+    };
+    if let Some(file) = &flags.snapshot {
+        let (scratch, restored) = build(file).await?;
+        save(&scratch.path().join("state"), file).await?;
+        return say(&format!("{restored} to the snapshot {}", file.display()));
+    }
+    let config = flags.member.config()?;
+    let path = &config.data_dir;
+    let founding = config.founding.as_ref().ok_or_else(|| data_dir::has_member(path))?;
+    DataDir::check_vacant(path)?;
+    let (scratch, restored) = build(&path.join("state")).await?;
+    DataDir::found(path, founding, || Ok(data_dir::move_contents(scratch.path(), path)?))?;
+    say(&format!("{restored} to {}", path.display()))
+}
+
+/// Logs the warnings of a replay, and returns the point that it has reached.
+pub(super) fn describe<S>(replayed: &Replayed<S>) -> String {
+    replayed.warnings.iter().for_each(|reason| tracing::warn!(reason, "the archive isn't whole"));
+    format!("{} of life {}", Point::from(replayed.mark), replayed.life)
+}
+
+async fn save(state: &Path, file: &Path) -> anyhow::Result<()> {
+    let (memtable_bytes, block_cache_bytes) = (STORE_MEMORY_BYTES, STORE_MEMORY_BYTES);
+    let (log, _) = EventLog::open(&EventLogConfig { path: state.to_owned(), memtable_bytes, block_cache_bytes })?;
+    let mut pieces = Snapshots::new(log).open().map_err(|fault| anyhow::anyhow!("{}", fault.status().1))?;
+    let pieces = stream::poll_fn(|context| pieces.poll_recv(context));
+    let pieces = pieces.map(|piece| piece.map_err(|fault| tonic::Status::internal(fault.status().1)));
+    Ok(tailwater_client::store_snapshot(pieces, file).await.map(drop)?)
+}

@@ -1,0 +1,86 @@
+//! Validates the flags of an archive.
+
+use std::fmt;
+
+use tailwater_archive::{Archive, Keys, Retention, StoreConfig, WriterConfig, open_store};
+
+use super::roles::Roles;
+use super::text_file;
+use crate::flags::{Flags, StoreFlags};
+
+/// A small cell gets a new base after this many bytes of segments. A restore reads them in a few seconds.
+const BASE_AFTER_BYTES: u64 = 256 << 20;
+
+/// The archive of a node.
+#[derive(Clone)]
+pub(crate) struct Archiving {
+    pub(crate) url: String,
+    pub(crate) archive: Archive,
+    pub(crate) writer: WriterConfig,
+    /// Whether empty members found their cluster from the archive.
+    pub(crate) restores: bool,
+}
+
+impl fmt::Debug for Archiving {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Archiving").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+impl Archiving {
+    /// Returns `None` without `--archive`.
+    ///
+    /// # Errors
+    /// Fails if the flags conflict, or the store can't be opened. The message names the flag.
+    pub(super) fn from_flags(roles: Roles, all: &Flags) -> Result<Option<Self>, String> {
+        let flags = &all.archiving;
+        if flags.restore_from_archive && (flags.store.archive.is_empty() || !roles.is_member()) {
+            return Err("--restore-from-archive is for members, and needs --archive".into());
+        }
+        if flags.store.archive.is_empty() {
+            return Ok(None);
+        }
+        if roles == Roles::Gateway || !all.prefixes.is_empty() {
+            return Err("--archive needs a node with all keys: a member, or a fanout without --prefixes".into());
+        }
+        if flags.archive_queue_bytes == 0 {
+            return Err("--archive-queue-bytes must be above 0".into());
+        }
+        let writer = WriterConfig {
+            id: rand::random_range(1..=u64::MAX),
+            is_member: roles.is_member(),
+            queue_bytes_max: flags.archive_queue_bytes,
+            // Only history before a base can be deleted, so a low limit needs frequent bases.
+            base_after_bytes: match flags.archive_retention_bytes {
+                0 => BASE_AFTER_BYTES,
+                bytes => BASE_AFTER_BYTES.min(bytes.div_ceil(4)),
+            },
+            retention: Retention {
+                age: Some(flags.archive_retention).filter(|age| !age.is_zero()),
+                bytes: Some(flags.archive_retention_bytes).filter(|bytes| *bytes > 0),
+            },
+        };
+        let (url, archive) = (flags.store.archive.clone(), open_archive(&flags.store, true)?);
+        Ok(Some(Self { url, archive, writer, restores: flags.restore_from_archive }))
+    }
+}
+
+/// Opens an archive without sending a request.
+///
+/// # Errors
+/// Fails if a flag or the file of keys can't be used. The message names the flag.
+pub(crate) fn open_archive(flags: &StoreFlags, creates_directory: bool) -> Result<Archive, String> {
+    let keys = match &flags.archive_key_file {
+        Some(path) => Keys::parse(&text_file::read("archive-key-file", path)?)
+            .map_err(|reason| format!("--archive-key-file: {}: {reason}", path.display()))?,
+        None => Keys::default(),
+    };
+    let store = StoreConfig {
+        url: flags.archive.clone(),
+        endpoint: flags.archive_endpoint.clone(),
+        ca_file: flags.archive_ca_file.clone(),
+        asks_instance: flags.archive_credentials == "instance",
+        creates_directory,
+    };
+    Ok(Archive::new(open_store(&store)?, keys))
+}

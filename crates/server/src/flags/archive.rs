@@ -1,0 +1,161 @@
+//! The flags of an archive: for `tailwater serve`, and for `tailwater archive`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgAction, ArgGroup, Args, Subcommand};
+
+use super::units::size;
+use super::{ConnectFlags, MemberFlags};
+use crate::config::duration;
+
+/// Where an archive is, and how to open it.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct StoreFlags {
+    /// Where the cluster's history is kept, as s3://BUCKET/PREFIX or file:///DIRECTORY. Credentials and region come from the variables AWS_*
+    #[arg(long, global = true, value_name = "URL", default_value = "", hide_default_value = true)]
+    pub(crate) archive: String,
+    /// URL of an S3-compatible server [default: AWS_ENDPOINT_URL, or else Amazon S3]
+    #[arg(long, global = true, value_name = "URL")]
+    pub(crate) archive_endpoint: Option<String>,
+    /// CA certificates for verifying that server [default: the system's]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) archive_ca_file: Option<PathBuf>,
+    /// "environment", or "instance" to also use the role of this machine
+    #[arg(long, global = true, value_name = "SOURCE", default_value = "environment", value_parser = ["environment", "instance"])]
+    pub(crate) archive_credentials: String,
+    /// File with keys from `openssl rand -hex 32`, one per line. The first encrypts the archive, and all decrypt it [default: no encryption]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) archive_key_file: Option<PathBuf>,
+}
+
+/// The archive of a node.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ArchivingFlags {
+    #[command(flatten)]
+    pub(crate) store: StoreFlags,
+    /// How far back the archive can restore; 0 keeps everything
+    #[arg(long, default_value = "168h", value_parser = duration::parse)]
+    pub(crate) archive_retention: Duration,
+    /// Delete the oldest history while the archive is larger than this; 0 sets no limit
+    #[arg(long, default_value = "0", value_parser = size::<u64>)]
+    pub(crate) archive_retention_bytes: u64,
+    /// Memory for changes that wait for the archive's store
+    #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
+    pub(crate) archive_queue_bytes: usize,
+    /// If all members are empty and the archive has stopped growing, found the cluster with the archive's latest state
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) restore_from_archive: bool,
+}
+
+/// Flags of `tailwater archive`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "The flags --archive* may also be set in the environment, such as TAILWATER_ARCHIVE.")]
+pub(crate) struct ArchiveFlags {
+    #[command(subcommand)]
+    pub(crate) command: ArchiveCommand,
+    #[command(flatten, next_help_heading = "The archive")]
+    pub(crate) store: StoreFlags,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ArchiveCommand {
+    /// Show the revisions and times that can be restored.
+    List {
+        /// "table" or "json"
+        #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json"])]
+        write_out: String,
+    },
+    /// Read every object, and name those that are damaged or missing.
+    Check,
+    /// Show the versions of one key.
+    History(HistoryFlags),
+    /// Show the keys that were added (+), changed (~) or deleted (-) between two revisions.
+    Diff(DiffFlags),
+    /// Restore a revision or a moment: to a data directory, to a snapshot file, or one prefix into a running cluster.
+    Restore(Box<PointFlags>),
+}
+
+/// Flags of `tailwater archive history`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct HistoryFlags {
+    /// The key
+    pub(crate) key: String,
+    /// Begin with the version that was current at this revision [default: the oldest]
+    #[arg(long, value_name = "REVISION", value_parser = revision())]
+    pub(crate) from: Option<i64>,
+    /// End at this revision [default: the latest]
+    #[arg(long, value_name = "REVISION", value_parser = revision())]
+    pub(crate) to: Option<i64>,
+    /// Also print the values
+    #[arg(long)]
+    pub(crate) values: bool,
+    /// The life to read, as `archive list` numbers them [default: the last]
+    #[arg(long)]
+    pub(crate) life: Option<u64>,
+}
+
+/// Flags of `tailwater archive diff`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DiffFlags {
+    /// The earlier revision
+    #[arg(value_parser = revision())]
+    pub(crate) from: i64,
+    /// The later revision
+    #[arg(value_parser = revision())]
+    pub(crate) to: i64,
+    /// Show only the keys that begin with this text
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    /// The life to read, as `archive list` numbers them [default: the last]
+    #[arg(long)]
+    pub(crate) life: Option<u64>,
+}
+
+/// Flags of `tailwater archive restore`.
+#[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("point").required(true).args(["revision", "time", "latest"]))]
+pub(crate) struct PointFlags {
+    /// Restore this revision
+    #[arg(long, value_parser = revision())]
+    pub(crate) revision: Option<i64>,
+    /// Restore the state just before this time, such as 2026-01-02T03:04:05Z
+    #[arg(long, value_parser = tailwater_archive::parse_time)]
+    pub(crate) time: Option<u64>,
+    /// Restore the newest revision
+    #[arg(long)]
+    pub(crate) latest: bool,
+    /// The life to read, as `archive list` numbers them [default: the last that began early enough]
+    #[arg(long)]
+    pub(crate) life: Option<u64>,
+    /// Increase the revision by this amount, so that clients don't mistake old data for new; Kubernetes needs 1000000000
+    #[arg(long, default_value_t = 0)]
+    pub(crate) bump_revision: u64,
+    #[command(flatten, next_help_heading = "To a member's data directory, which is the default")]
+    pub(crate) member: MemberFlags,
+    /// Write a snapshot in etcd's format to this file
+    #[arg(long, value_name = "FILE", conflicts_with = "MemberFlags", help_heading = "To a snapshot")]
+    pub(crate) snapshot: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "Into a running cluster")]
+    pub(crate) running: RunningFlags,
+    #[command(flatten)]
+    pub(crate) connect: ConnectFlags,
+}
+
+/// The keys to restore into a running cluster.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RunningFlags {
+    /// Put back the keys that begin with this text, and delete those that didn't exist then
+    #[arg(long, conflicts_with_all = ["MemberFlags", "snapshot", "bump_revision"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) prefix: Option<String>,
+    /// Only show what would change
+    #[arg(long, requires = "prefix")]
+    pub(crate) dry_run: bool,
+    /// Client URLs of the cluster, separated by commas
+    #[arg(long, requires = "prefix", default_value = "127.0.0.1:2379")]
+    pub(crate) endpoints: String,
+}
+
+fn revision() -> clap::builder::RangedI64ValueParser {
+    clap::value_parser!(i64).range(1..)
+}

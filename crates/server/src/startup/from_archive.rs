@@ -1,0 +1,84 @@
+//! What a member with an archive does before it founds a cluster: it restores the archive, or checks that it is empty.
+//!
+//! This happens before the member agrees to the list of founders. No founder starts until all have agreed, so the new
+//! cluster can't have written to the archive yet. The restored store waits in a folder of its own until the member has
+//! its identity. So a start can be killed at any point, and the next one goes on.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use tailwater_archive::format_time;
+
+use crate::config::Config;
+use crate::data_dir::{DataDir, move_contents};
+use crate::node::archiving::now_ms;
+
+/// The folder in the data directory that holds a restored store, under the name that it will keep.
+const FOLDER: &str = "state.from-archive";
+const STATE: &str = "state";
+
+/// Prepares the founding of a cluster on the data directories `disks`.
+///
+/// # Errors
+/// Fails if the cluster must not be founded, or the archive can't be read. The message names the way out.
+pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -> anyhow::Result<()> {
+    discard(&config.data_dir)?;
+    let (Some(archiving), Some(founding)) = (&config.archiving, &config.founding) else { return Ok(()) };
+    let (archive, url) = (&archiving.archive, &archiving.url);
+    let is_empty =
+        archive.is_empty().await.with_context(|| format!("cannot see whether {url} holds an earlier cluster"))?;
+    match (is_empty, archiving.restores) {
+        (true, _) if founding.joins => bail!(
+            "all members are empty, and so is the archive {url}; correct --archive, or found an empty cluster with \
+             --initial-cluster-state=new"
+        ),
+        (true, _) => return Ok(()),
+        (false, false) => bail!(
+            "the archive {url} holds an earlier cluster, and this one would begin empty; start all members with \
+             --restore-from-archive, or give them another --archive"
+        ),
+        (false, true) => {}
+    }
+    tracing::warn!(archive = url, "all members are empty; restoring the archive unless it grows within 30 s");
+    let (folder, disks): (_, Vec<u8>) = (config.data_dir.join(FOLDER), disks.flat_map(u64::to_be_bytes).collect());
+    fs::create_dir(&folder).with_context(|| folder.display().to_string())?;
+    let state = folder.join(STATE);
+    let founded = Box::pin(archive.found_again(&state, (founding.identity.cluster_id, &disks), now_ms)).await;
+    let founded = founded.with_context(|| format!("cannot restore {url}"))?;
+    sync(&folder).and_then(|()| sync(&config.data_dir))?;
+    founded.warnings.iter().for_each(|reason| tracing::warn!(reason, "the archive isn't whole"));
+    tracing::warn!(
+        last_revision = founded.restored.revision.0,
+        last_write = Some(founded.restored.clock_ms).filter(|clock_ms| *clock_ms > 0).map(format_time),
+        new_revision = founded.revision.0,
+        life = founded.life,
+        "restored the cluster from its archive; later writes are lost"
+    );
+    Ok(())
+}
+
+/// Moves a restored store to its place. A member that has joined a running cluster deletes it instead.
+///
+/// # Errors
+/// Fails if the directory can't be written.
+pub(super) fn adopt(path: &Path, data_dir: &DataDir) -> anyhow::Result<()> {
+    let folder = path.join(FOLDER);
+    if data_dir.founds && folder.exists() {
+        move_contents(&folder, path).with_context(|| folder.display().to_string())?;
+    }
+    discard(path)
+}
+
+fn discard(path: &Path) -> anyhow::Result<()> {
+    let folder = path.join(FOLDER);
+    if folder.exists() {
+        fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
+        sync(path)?;
+    }
+    Ok(())
+}
+
+fn sync(folder: &Path) -> anyhow::Result<()> {
+    File::open(folder).and_then(|folder| folder.sync_all()).with_context(|| folder.display().to_string())
+}

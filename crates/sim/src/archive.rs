@@ -1,0 +1,141 @@
+//! Worlds in which a cell of three members is archived.
+//!
+//! Real: the members, their fanouts, the writers of the archive, and the restore down to a store on disk. Simulated:
+//! the network and the object store. Writers run on members and on fanouts, and die with them.
+//!
+//! In the *storm*, members crash and are cut off, and the store fails, hangs, loses answers and leaves names out of its
+//! lists. A model that knows nothing of notes follows the client's commands. Afterwards the oracle restores random
+//! revisions and compares them with the model. At last it damages an object.
+
+mod cell;
+mod model;
+mod oracle;
+mod store;
+
+use std::cell::{Cell, RefCell};
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use tailwater_archive::{Archive, Keys, Retention, WriterConfig};
+use tokio::time::sleep;
+
+use self::cell::{MEMBERS, Processes};
+use self::model::State;
+use self::store::Store;
+use crate::stage::Stage;
+use crate::violation::Checked;
+use crate::{Sink, Violation};
+
+const STORM_FOR: Duration = Duration::from_secs(40);
+/// How long the writers get to catch up.
+const CALM_FOR: Duration = Duration::from_secs(25);
+
+/// The result of a world with an archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveReport {
+    /// The first guarantee that was broken.
+    pub violation: Option<Violation>,
+    /// The last revision.
+    pub revisions: u64,
+    /// Revisions that were restored to a store and compared with the model.
+    pub restored: u64,
+    /// How many of them had both leases and users.
+    pub with_leases_and_users: u64,
+    /// Bases in the archive at the end.
+    pub bases: u64,
+    /// Gaps in the archive at the end.
+    pub gaps: u64,
+    /// Crashes, cuts and outages of the store.
+    pub faults: u64,
+}
+
+struct World {
+    stage: Stage,
+    processes: Processes,
+    store: Arc<Store>,
+    archive: Archive,
+    /// The settings of all writers, apart from their IDs and roles.
+    writer: WriterConfig,
+    /// Whether the client compacts, which may leave gaps.
+    compacts: bool,
+    is_stormy: Cell<bool>,
+    /// The model's state after each command that has taken effect.
+    history: RefCell<Vec<State>>,
+    report: RefCell<ArchiveReport>,
+}
+
+/// Runs a world to completion. `sink` receives the lines of a readable trace.
+///
+/// # Errors
+/// Fails if the temporary directory or the runtime can't be created.
+pub fn run_archive(seed: u64, sink: Option<Sink>) -> std::io::Result<ArchiveReport> {
+    Stage::run(seed, sink, async |stage| {
+        let store = Arc::new(Store::new(stage.random.lock().any()));
+        let keys = if stage.chance(500) { Keys::parse(&"5a".repeat(32)).expect("a key") } else { Keys::default() };
+        let retention = match stage.index(6) {
+            0 => Retention { age: Some(Duration::from_secs(20)), bytes: None },
+            1 => Retention { age: None, bytes: Some(40 << 10) },
+            _ => Retention::default(),
+        };
+        let queue_bytes_max = [1, 4 << 10, 1 << 20][stage.index(3)];
+        let base_after_bytes = [1 << 10, 8 << 10, 1 << 20][stage.index(3)];
+        let world = Rc::new(World {
+            processes: Processes::new(&stage),
+            archive: Archive::new(store.clone(), keys),
+            store,
+            writer: WriterConfig { id: 0, is_member: true, queue_bytes_max, base_after_bytes, retention },
+            compacts: stage.chance(400),
+            is_stormy: Cell::new(true),
+            history: RefCell::new(vec![State::new()]),
+            report: RefCell::default(),
+            stage,
+        });
+        let checked = tokio::task::unconstrained(Box::pin(play(&world))).await;
+        (0..MEMBERS).for_each(|member| world.crash(member));
+        ArchiveReport { violation: checked.err(), ..world.report.take() }
+    })
+}
+
+async fn play(world: &Rc<World>) -> Checked {
+    let acts = async {
+        join(storm(world), model::run_client(world)).await.1?;
+        sleep(CALM_FOR).await;
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        violation = cell::run(world) => return Err(violation),
+        checked = acts => checked?,
+    }
+    (0..MEMBERS).for_each(|member| world.crash(member));
+    oracle::judge(world).await
+}
+
+async fn storm(world: &World) {
+    while world.begun.elapsed() < STORM_FOR {
+        sleep(world.millis(200, 5000)).await;
+        let (member, away) = (world.index(MEMBERS), world.millis(10, 4000));
+        let fault = ["crash", "crash of all", "cut", "outage of the store"][world.index(4)];
+        world.trace(|| format!("{fault} for {away:?}; member {member}"));
+        world.report.borrow_mut().faults += 1;
+        match fault {
+            "crash" => world.processes.keep_down(world, member, away),
+            "crash of all" => (0..MEMBERS).for_each(|member| world.processes.keep_down(world, member, away / 8)),
+            "cut" => world.processes.cut(member, away),
+            _ => world.store.fail_for(away),
+        }
+    }
+    world.is_stormy.set(false);
+    world.store.calm();
+}
+
+impl Deref for World {
+    type Target = Stage;
+
+    fn deref(&self) -> &Stage {
+        &self.stage
+    }
+}
