@@ -84,6 +84,8 @@ func TestValuesThatCannotWorkAreRefused(t *testing.T) {
 		{"{tls: {enabled: true, certManager: {enabled: true}}, scopedFanouts: [{name: a, prefixes: [/a/]}]}", "StatefulSet"},
 		{"{tls: {enabled: true, certManager: {enabled: true, issuerRef: {name: one}}}}", "may be a node"},
 		{"{scopedFanouts: [{name: a}]}", "prefixes"},
+		{"archive: {restore: true}", "needs archive.url"},
+		{"archive: {url: bucket}", "url"},
 		{"cell: {prefixes: [/a]}", "need cell.home"},
 		{"cell: {home: \"http://a:2379\", prefixes: [/a]}", "cell.releases"},
 		{"{cells: [{resources: [events], servers: [\"http://a:2379\"]}]}", "resources"},
@@ -215,7 +217,7 @@ func checkServices(t *testing.T, objects []runtime.Object, pods []*pod) {
 }
 
 // given lists the Secrets and claims that the values refer to, but that users must create themselves.
-var given = []string{"store-server-tls", "store-peer-tls", "store-client-tls", "backups"}
+var given = []string{"store-server-tls", "store-peer-tls", "store-client-tls", "backups", "archive-key", "archive-credentials"}
 
 func checkVolumes(t *testing.T, objects []runtime.Object, pods []*pod) {
 	has := map[string]bool{}
@@ -262,7 +264,8 @@ func checkVolumes(t *testing.T, objects []runtime.Object, pods []*pod) {
 				}
 			}
 			for _, from := range container.EnvFrom {
-				if from.ConfigMapRef == nil || !configs[from.ConfigMapRef.Name] {
+				isSecret := from.SecretRef != nil && has[from.SecretRef.Name]
+				if !isSecret && (from.ConfigMapRef == nil || !configs[from.ConfigMapRef.Name]) {
 					t.Errorf("%s takes variables from %v", pod.name, from)
 				}
 			}

@@ -51,6 +51,7 @@ func begin(t *testing.T, objects []runtime.Object) *cluster {
 	}
 	c := &cluster{t: t, program: program(t), dir: t.TempDir(), pods: podsOf(objects), processes: map[string]*exec.Cmd{}}
 	c.writeHosts(of[*core.Service](objects))
+	c.writeConfigMaps(objects)
 	writeCertificates(t, objects, filepath.Join(c.dir, "secrets"))
 	// The image also provides the program under the name etcd.
 	check(t, os.Symlink(c.program, filepath.Join(c.dir, "etcd")))
@@ -76,6 +77,25 @@ func (c *cluster) writeHosts(services []*core.Service) {
 	check(c.t, os.WriteFile(os.Getenv(hostsVariable), []byte(strings.Join(lines, "\n")+"\n"), 0o644))
 }
 
+// writeConfigMaps updates the files of all ConfigMaps. Like the kubelet, it replaces each file in one step.
+func (c *cluster) writeConfigMaps(objects []runtime.Object) {
+	for _, config := range of[*core.ConfigMap](objects) {
+		dir := filepath.Join(c.dir, "configs", config.Name)
+		check(c.t, os.MkdirAll(dir, 0o755))
+		for name, text := range config.Data {
+			check(c.t, os.WriteFile(filepath.Join(dir, ".next"), []byte(text), 0o644))
+			check(c.t, os.Rename(filepath.Join(dir, ".next"), filepath.Join(dir, name)))
+		}
+	}
+}
+
+// apply makes the pods, names and ConfigMaps those of an upgraded release. It starts and stops no process.
+func (c *cluster) apply(objects []runtime.Object) {
+	c.pods = podsOf(objects)
+	c.writeHosts(of[*core.Service](objects))
+	c.writeConfigMaps(objects)
+}
+
 // volume returns the directory that backs a volume.
 func (c *cluster) volume(pod *pod, name string) string {
 	path := filepath.Join(c.dir, "pods", pod.name, name)
@@ -86,6 +106,8 @@ func (c *cluster) volume(pod *pod, name string) string {
 		switch {
 		case volume.Secret != nil:
 			return filepath.Join(c.dir, "secrets", volume.Secret.SecretName)
+		case volume.ConfigMap != nil:
+			return filepath.Join(c.dir, "configs", volume.ConfigMap.Name)
 		case volume.PersistentVolumeClaim != nil:
 			path = filepath.Join(c.dir, "claims", volume.PersistentVolumeClaim.ClaimName)
 		case volume.HostPath != nil:

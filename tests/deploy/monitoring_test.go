@@ -246,7 +246,7 @@ func (c *cluster) scraped(objects []runtime.Object) []prometheus.Target {
 // Scrapes the nodes as the chart's ServiceMonitor specifies, and kills one member along the way. Every alert, panel,
 // dashboard variable and autoscaler metric must have data, and so must each selector within them.
 func TestWhatIsLookedAtHasData(t *testing.T) {
-	objects := installed(t, valuesOf(t, "relays-and-scopes"))
+	objects := installed(t, valuesOf(t, "relays-and-scopes", `archive: {url: "file://`+t.TempDir()+`"}`))
 	c := begin(t, objects)
 	c.start()
 	c.exercise()

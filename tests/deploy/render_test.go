@@ -105,11 +105,14 @@ func render(values map[string]any) (manifests, notes string, err error) {
 }
 
 func renderAs(release string, values map[string]any) (manifests, notes string, err error) {
+	return renderWith(common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 1, IsInstall: true}, values)
+}
+
+func renderWith(options common.ReleaseOptions, values map[string]any) (manifests, notes string, err error) {
 	chart, err := loader.LoadDir(chartPath)
 	if err != nil {
 		return "", "", err
 	}
-	options := common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 1, IsInstall: true}
 	all, err := util.ToRenderValues(chart, values, options, nil)
 	if err != nil {
 		return "", "", err
@@ -134,6 +137,16 @@ func renderAs(release string, values map[string]any) (manifests, notes string, e
 func installed(t testing.TB, values map[string]any) []runtime.Object {
 	t.Helper()
 	manifests, _, err := render(values)
+	check(t, err)
+	objects, err := decode(manifests)
+	check(t, err)
+	return objects
+}
+
+// upgraded returns the objects of a release after an upgrade.
+func upgraded(t testing.TB, values map[string]any) []runtime.Object {
+	t.Helper()
+	manifests, _, err := renderWith(common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 2, IsUpgrade: true}, values)
 	check(t, err)
 	objects, err := decode(manifests)
 	check(t, err)

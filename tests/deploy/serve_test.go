@@ -15,7 +15,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	core "k8s.io/api/core/v1"
 )
 
 // The chart's containers must start, find each other by name and pass their probes. Every node that serves clients must
@@ -83,10 +82,10 @@ func TestAFanoutDrains(t *testing.T) {
 	}
 }
 
-// Follows docs/operating/running.md: add a learner, start one more pod with the upgraded chart's arguments, promote it,
+// The way by hand still works: add a learner, start one more pod with the upgraded chart's arguments, promote it,
 // and restart the other pods with those arguments.
 func TestAMemberIsAdded(t *testing.T) {
-	const alone = "fanout: {enabled: false}"
+	const alone = "{fanout: {enabled: false}, members: {heal: false}}"
 	c := begin(t, installed(t, valuesOf(t, "default", alone)))
 	c.start()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -99,9 +98,7 @@ func TestAMemberIsAdded(t *testing.T) {
 		added, err = api.MemberAddAsLearner(ctx, []string{url})
 		return err
 	}))
-	objects := installed(t, valuesOf(t, "default", alone, "members: {replicas: 4}"))
-	c.pods = podsOf(objects)
-	c.writeHosts(of[*core.Service](objects))
+	c.apply(upgraded(t, valuesOf(t, "default", alone, "members: {replicas: 4}")))
 	pods := c.nodes()
 	c.startPod(pods[3])
 	check(t, insist(ctx, func() error {

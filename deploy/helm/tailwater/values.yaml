@@ -22,13 +22,15 @@ serviceAccount:
 
 # Who agrees on writes and keeps history on disk.
 members:
-  # 3 or 5; 1 is for trying it. To add a member: `etcdctl member add NAME --learner …` first, then one more here, then
-  # `etcdctl member promote`. To take one away: `etcdctl member remove` first.
+  # 3 or 5; 1 is for trying it. The membership follows this number, as long as a majority stays.
   replicas: 3
+  # false: add, remove and replace members by hand. Going down to one member needs that.
+  heal: true
   # all: serve clients too. consensus: nothing that a client does shares a CPU with the writes; needs fanouts.
   roles: all
-  # new founds a cluster when all members are empty; one that was added joins. existing never founds.
-  clusterState: new
+  # new founds a cluster when all members are empty, and existing never does. "" means new until the first upgrade of a
+  # running release. Tools that only render the chart never upgrade: there, set existing once the cluster runs.
+  clusterState: ""
   # Part of the ids of the cluster, so that two of them never mix; the release's name.
   clusterToken: ""
   # Above this writes are refused. The volume takes twice as much and 2 GiB more.
@@ -203,6 +205,23 @@ monitoring:
     enabled: false
     labels: {grafana_dashboard: "1"}
     annotations: {}
+
+# The cluster's history in an object store. docs/operating/backup.md explains it. A fanout writes it if there is one.
+archive:
+  # s3://BUCKET/PREFIX; "" keeps no archive.
+  url: ""
+  # The URL of an S3-compatible server; "" means Amazon S3.
+  endpoint: ""
+  region: us-east-1
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty if the service account has a role.
+  credentialsSecret: ""
+  # A Secret whose entry `key` holds the keys that encrypt the archive. Keep a copy outside this cluster.
+  keySecret: ""
+  retention: 168h
+  # 0 sets no limit.
+  retentionBytes: 0
+  # Whether members that are all empty start from the archive by themselves.
+  restore: false
 
 # Snapshots in etcd's format, each read through after it was taken.
 snapshot:

@@ -10,3 +10,9 @@ tls:
 snapshot:
   enabled: true
   persistence: {existingClaim: backups}
+archive:
+  url: s3://backups/tailwater
+  endpoint: https://s3.example.com
+  credentialsSecret: archive-credentials
+  keySecret: archive-key
+  restore: true

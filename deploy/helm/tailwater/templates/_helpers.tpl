@@ -108,3 +108,13 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{- if $own }}{{ $own }}{{ else if .root.Values.tls.certManager.enabled }}{{ include "tailwater.fullname" .root }}-{{ .side }}{{ else }}
 {{- fail (printf "tls.enabled needs tls.certManager.enabled or tls.secrets.%s" .side) }}{{ end }}
 {{- end }}
+
+{{/* --initial-cluster-state. A release that has run must never found a second cluster because its volumes are gone. */}}
+{{- define "tailwater.clusterState" -}}
+{{- $name := include "tailwater.fullname" . }}
+{{- $before := dig "data" "TAILWATER_INITIAL_CLUSTER_STATE" "" (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" $name)) }}
+{{- $ready := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- /* An upgrade may repair an installation that has never started. */}}
+{{- $isNew := or .Release.IsInstall (not .Values.members.persistence.enabled) (and (eq $before "new") (not $ready)) }}
+{{- default (ternary "new" "existing" $isNew) .Values.members.clusterState }}
+{{- end }}

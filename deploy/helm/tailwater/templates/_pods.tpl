@@ -93,8 +93,11 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* What every node mounts. A snapshot of several cells is put together in /tmp. Takes root. */}}
+{{/* What every node mounts. A snapshot of several cells is put together in /tmp. Takes root and component. */}}
 {{- define "tailwater.nodeMounts" -}}
+{{- if and (include "tailwater.archives" .) .root.Values.archive.keySecret }}
+- {name: archive-key, mountPath: /etc/tailwater/archive, readOnly: true}
+{{- end }}
 {{- if .root.Values.cell.releases }}
 - {name: tmp, mountPath: /tmp}
 {{- end }}
@@ -104,8 +107,14 @@ topologySpreadConstraints:
 {{- end }}
 {{- end }}
 
-{{/* Takes root. */}}
+{{/* Takes root and component. */}}
 {{- define "tailwater.nodeVolumes" -}}
+{{- if and (include "tailwater.archives" .) .root.Values.archive.keySecret }}
+- name: archive-key
+  secret:
+    secretName: {{ .root.Values.archive.keySecret | quote }}
+    defaultMode: 0440
+{{- end }}
 {{- if .root.Values.cell.releases }}
 - {name: tmp, emptyDir: {}}
 {{- end }}
@@ -149,7 +158,8 @@ startupProbe:
   httpGet: {path: /livez, port: metrics}
   periodSeconds: 2
   timeoutSeconds: 5
-  failureThreshold: 300
+  # Ten minutes, or two hours if a start may restore an archive.
+  failureThreshold: {{ ternary 3600 300 .Values.archive.restore }}
 livenessProbe:
   httpGet: {path: /livez, port: metrics}
   periodSeconds: 10

@@ -158,11 +158,16 @@ spec:
         - --watch-memory-bytes={{ int64 $tier.watchMemoryBytes }}
         - --list-memory-bytes={{ int64 $tier.listMemoryBytes }}
         {{- end }}
+        {{- include "tailwater.archiveArgs" $of | nindent 8 }}
         {{- range $tier.extraArgs }}
         - {{ . | quote }}
         {{- end }}
+        {{- with include "tailwater.archiveEnvFrom" $of }}
+        envFrom: {{- . | nindent 8 }}
+        {{- end }}
         env:
         {{- include "tailwater.env" $root | nindent 8 }}
+        {{- include "tailwater.archiveEnv" $of | nindent 8 }}
         {{- with $tier.extraEnv }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

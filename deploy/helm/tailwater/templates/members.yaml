@@ -8,6 +8,26 @@
 {{- if and (not $members.persistence.enabled) (gt (int $members.replicas) 1) }}
 {{- fail "members.persistence.enabled=false is for a single member: one of several that comes back without its data may vote twice" }}
 {{- end }}
+{{- $before := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if and $members.heal (le (mul 2 (int $members.replicas)) (int $before)) }}
+{{- fail (printf "members.replicas=%d leaves no majority of the %d members: go down in smaller steps, or set members.heal=false and remove them by hand first" (int $members.replicas) (int $before)) }}
+{{- end }}
+{{- if and .Values.archive.restore (not .Values.archive.url) }}
+{{- fail "archive.restore needs archive.url" }}
+{{- end }}
+{{- if and .Values.archive.url .Values.cell.releases }}
+{{- fail "a cluster of several cells can't have archive.url: use snapshot.enabled" }}
+{{- end }}
+# Outside the pods' template, so that other replicas or another state restart no member. The leader follows the list.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-members
+  labels: {{- include "tailwater.labels" $of | nindent 4 }}
+data:
+  TAILWATER_INITIAL_CLUSTER: {{ include "tailwater.podURLs" (dict "root" . "set" $name "replicas" $members.replicas "port" 2380 "named" true) }}
+  TAILWATER_INITIAL_CLUSTER_STATE: {{ include "tailwater.clusterState" . }}
+---
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
@@ -120,17 +140,25 @@ spec:
         {{- end }}
         - --listen-peer-urls={{ include "tailwater.scheme" . }}://0.0.0.0:2380
         - --initial-advertise-peer-urls={{ $url }}:2380
-        - --initial-cluster={{ include "tailwater.podURLs" (dict "root" . "set" $name "replicas" $members.replicas "port" 2380 "named" true) }}
-        - --initial-cluster-state={{ $members.clusterState }}
+        {{- if $members.heal }}
+        - --members-file=/etc/tailwater/members/TAILWATER_INITIAL_CLUSTER
+        {{- else }}
+        - --replace-lost-members=false
+        {{- end }}
         - --initial-cluster-token={{ default $name $members.clusterToken }}
         - --quota-backend-bytes={{ int64 $members.quotaBytes }}
         - --auto-compaction-mode={{ $members.autoCompaction.mode }}
         - --auto-compaction-retention={{ $members.autoCompaction.retention }}
+        {{- include "tailwater.archiveArgs" $of | nindent 8 }}
         {{- range $members.extraArgs }}
         - {{ . | quote }}
         {{- end }}
+        envFrom:
+        - configMapRef: {name: {{ $name }}-members}
+        {{- include "tailwater.archiveEnvFrom" $of | nindent 8 }}
         env:
         {{- include "tailwater.env" . | nindent 8 }}
+        {{- include "tailwater.archiveEnv" $of | nindent 8 }}
         {{- with $members.extraEnv }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -155,14 +183,14 @@ spec:
         resources: {{- toYaml $members.resources | nindent 10 }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/tailwater}
+        - {name: members, mountPath: /etc/tailwater/members, readOnly: true}
         {{- include "tailwater.nodeMounts" $of | nindent 8 }}
-      {{- if or .Values.tls.enabled .Values.cell.releases (not $members.persistence.enabled) }}
       volumes:
+      - {name: members, configMap: {name: {{ $name }}-members}}
       {{- if not $members.persistence.enabled }}
       - {name: data, emptyDir: {}}
       {{- end }}
       {{- include "tailwater.nodeVolumes" $of | nindent 6 }}
-      {{- end }}
   {{- if $members.persistence.enabled }}
   volumeClaimTemplates:
   - apiVersion: v1

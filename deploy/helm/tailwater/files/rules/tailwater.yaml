@@ -28,6 +28,24 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.job }}: a member doesn't take part because of its data ({{ $labels.kind }}); `tailwater status` says which, and why."}
+  - alert: TailwaterMemberReplaced
+    expr: sum by (job, namespace) (increase(tailwater_members_admitted_total{job="tailwater-members"}[1h])) > 0
+    labels: {severity: info}
+    annotations: {summary: "{{ $labels.job }}: a member with an empty disk was admitted. Unless you added it, a disk was lost."}
+  - alert: TailwaterHealingSlow
+    expr: max by (job, namespace) (tailwater_members_healing{job="tailwater-members"}) > 0
+    for: 15m
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.job }}: a new member hasn't caught up for 15 minutes, so it doesn't vote."}
+  - alert: TailwaterArchiveLags
+    expr: min by (namespace) (tailwater_archive_lag_seconds{job="tailwater-members"} or tailwater_archive_lag_seconds{job="tailwater-fanouts"}) > 60
+    for: 2m
+    labels: {severity: critical}
+    annotations: {summary: "The archive lacks the writes of the last {{ $value }} s."}
+  - alert: TailwaterArchiveGap
+    expr: increase(tailwater_archive_gaps_total{job="tailwater-members"}[1h]) > 0 or increase(tailwater_archive_gaps_total{job="tailwater-fanouts"}[1h]) > 0
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.instance }}: the archive has a gap; `tailwater archive list` shows where."}
   - alert: TailwaterLeaderFlaps
     expr: increase(etcd_server_leader_changes_seen_total{job="tailwater-members"}[1h]) > 3
     labels: {severity: warning}
