@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -50,12 +51,21 @@ func binary(t testing.TB, dir string) string {
 	return link
 }
 
+// lastPort counts the ports tried so far, so that no two servers get the same one.
+var lastPort atomic.Int32
+
+// freePort returns a port below the ephemeral range, so that no outgoing connection takes it before the server does.
 func freePort(t testing.TB) int {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(t, err)
-	defer listener.Close()
-	return listener.Addr().(*net.TCPAddr).Port
+	for range 900 {
+		port := 13000 + int(lastPort.Add(1)+int32(os.Getpid()))%1000
+		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
+			check(t, listener.Close())
+			return port
+		}
+	}
+	t.Fatal("no free port between 13000 and 13999")
+	return 0
 }
 
 // start serves clients with own's certificate, and waits until it does.
