@@ -186,7 +186,7 @@ impl Side {
     /// Enables and cancels a downgrade. Unlike Tailwater, etcd starts lowering its versions within seconds. If that
     /// happens, this waits until they are restored and retries.
     async fn downgrade_and_back(&self, version: &str) -> anyhow::Result<String> {
-        loop {
+        for _ in 0..10 {
             let before = self.versions().await?;
             let mut told = Vec::new();
             for (action, version) in [
@@ -197,12 +197,16 @@ impl Side {
                 told.push(self.downgrade(action, version).await);
             }
             told.push(self.status().await);
+            let mut was_lowered = false;
             for _ in 0..2 {
-                told.push(self.downgrade(DowngradeAction::Cancel, "").await);
+                let canceled = self.downgrade(DowngradeAction::Cancel, "").await;
+                // The answer has the cluster version. etcd may have raised that again before the check below.
+                was_lowered |= canceled.as_ref().is_ok_and(|answer| answer.contains("\"3.5\""));
+                told.push(canceled);
             }
             // A change that etcd started before the cancellation may still take effect.
             tokio::time::sleep(DECIDED).await;
-            if self.versions().await? == before {
+            if !was_lowered && self.versions().await? == before {
                 return Ok(format!("{told:?}").replace(&self.names.member.to_string(), "OWN"));
             }
             let begin = Instant::now();
@@ -211,6 +215,7 @@ impl Side {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
+        anyhow::bail!("the versions are lowered every time")
     }
 
     /// Returns the cluster version and the storage version. The former is `None` during a downgrade.

@@ -3,7 +3,7 @@
 //! The store shows which calls are blocked: a call waits as long as older keys exist under its name. So the test can
 //! let each step settle before the next, and results don't depend on timing.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -31,8 +31,8 @@ const WAITING_MAX: usize = 5;
 const OBSERVERS_MAX: usize = 3;
 /// Long enough that no lease expires during a run.
 const TTL: i64 = 5000;
-/// Steps between two renewals of the leases that the servers granted themselves, which last only a minute.
-const RENEWAL_STEPS: usize = 100;
+/// How often the test renews the leases that the servers granted themselves, which last only a minute.
+const RENEWAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -327,8 +327,10 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
     let mut sides = [side(reference)?, side(subject)?];
     let mut generator = Generator { random: StdRng::seed_from_u64(seed), leaders: Vec::new(), values: 0 };
     let mut keys = sides[0].keys().await?;
+    let mut renewed = Instant::now();
     for at in 0..steps {
-        if at.is_multiple_of(RENEWAL_STEPS) {
+        if renewed.elapsed() > RENEWAL {
+            renewed = Instant::now();
             tokio::try_join!(sides[0].renew(), sides[1].renew())?;
         }
         let step = generator.step(sides[0].waiting.len(), sides[0].observers.len());
