@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
@@ -72,18 +73,7 @@ impl Renumbering {
         let shared = Arc::new(Shared { upstream, tls, channel, member_id, ledger });
         let listener = TcpListener::bind(address).await?;
         let url = format!("http://{}", listener.local_addr()?);
-        let task = tokio::spawn(async move {
-            while let Ok((socket, remote)) = listener.accept().await {
-                let (shared, door) = (shared.clone(), door.clone());
-                let service = hyper::service::service_fn(move |request| forward(shared.clone(), request));
-                tokio::spawn(async move {
-                    let socket = socket.enter(&door, remote).await.map_err(|_| "the handshake failed")?.stream;
-                    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-                    server.http2().max_concurrent_streams(None);
-                    server.serve_connection(TokioIo::new(socket), service).await
-                });
-            }
-        });
+        let task = tokio::spawn(async move { listen(listener, &door, &shared).await.expect("the port stays free") });
         Ok(Self { url, task })
     }
 
@@ -97,6 +87,31 @@ impl Renumbering {
 impl Drop for Renumbering {
     fn drop(&mut self) {
         self.task.abort();
+    }
+}
+
+/// Accepts clients. While the member is stopped, the port is closed, as the member's own would be.
+async fn listen(mut listener: TcpListener, door: &Door, shared: &Arc<Shared>) -> std::io::Result<()> {
+    let address = listener.local_addr()?;
+    let is_stopped = async || shared.upstream.dial(Some(&shared.tls), Protocol::Http2).await.is_err();
+    loop {
+        let (socket, remote) = listener.accept().await?;
+        if is_stopped().await {
+            drop((listener, socket));
+            while is_stopped().await {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            listener = TcpListener::bind(address).await?;
+            continue;
+        }
+        let (shared, door) = (shared.clone(), door.clone());
+        let service = hyper::service::service_fn(move |request| forward(shared.clone(), request));
+        tokio::spawn(async move {
+            let socket = socket.enter(&door, remote).await.map_err(|_| "the handshake failed")?.stream;
+            let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+            server.http2().max_concurrent_streams(None);
+            server.serve_connection(TokioIo::new(socket), service).await
+        });
     }
 }
 
