@@ -115,6 +115,10 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<(
         writers.spawn(write(channel.clone(), writer, scaled(250, 5000)));
     }
     sleep(Duration::from_millis(rand::random_range(4000..7000))).await;
+    if round.is_multiple_of(4) {
+        s3.set_down(true);
+        sleep(Duration::from_millis(rand::random_range(1000..4000))).await;
+    }
     let asked = Instant::now();
     let lags = try_join_all((0..SLOTS).map(|slot| metric(cluster.url(slot), LAG))).await?;
     let (shown, killed) = (Duration::from_secs_f64(lags.into_iter().fold(f64::MAX, f64::min)), Instant::now());
@@ -122,6 +126,7 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<(
     (0..3).try_for_each(|slot| std::fs::remove_dir_all(cluster.data(slot)))?;
     let written: Vec<Written> = writers.join_all().await.into_iter().flatten().collect();
 
+    s3.set_down(false);
     start(cluster).await?;
     s3.misbehave(false);
     let (last, took) = (reported(cluster)?, killed.elapsed());
@@ -129,10 +134,11 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<(
     let oldest = missing.iter().min().copied().unwrap_or(killed);
     let (rate, lost) = (written.len() as f64 / (killed - begun).as_secs_f64(), killed - oldest);
     println!(
-        "round {round}, {} store: {rate:.0} writes/s; {} missing, of the last {lost:.2?}; lag shown {shown:.2?}; last \
-         revision {last}; archiving again after {took:.0?}",
+        "round {round}, {} store: {rate:.0} writes/s; {} missing, of the last {lost:.2?}; lag shown {shown:.2?}, \
+         {:.0?} before the kill; last revision {last}; archiving again after {took:.0?}",
         if is_faulty { "faulty" } else { "prompt" },
         missing.len(),
+        killed - asked,
     );
     ensure!(asked - oldest <= shown, "more is missing than the lag had shown");
     ensure!(is_faulty || lost <= LOSS_MAX, "more than {LOSS_MAX:?} is missing");
@@ -140,6 +146,7 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<(
 }
 
 /// One round at 250 writes a second. The full run has 20 rounds at 5,000, and the store misbehaves in every other one.
+/// In every fourth, it also fails completely for the last seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::print_stdout, reason = "the figures tell more than the pass")]
 async fn a_cluster_that_loses_all_disks_starts_from_its_archive() {

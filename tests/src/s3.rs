@@ -38,6 +38,7 @@ pub struct S3 {
 #[derive(Debug, Default)]
 pub struct Faults {
     is_on: AtomicBool,
+    is_down: AtomicBool,
     errors: AtomicU64,
     slow_answers: AtomicU64,
     lost_answers: AtomicU64,
@@ -78,6 +79,11 @@ impl S3 {
         self.faults.is_on.store(is_on, Ordering::Relaxed);
     }
 
+    /// Makes every request fail, or ends that.
+    pub fn set_down(&self, is_down: bool) {
+        self.faults.is_down.store(is_down, Ordering::Relaxed);
+    }
+
     /// Returns the counts of the faults, for printing.
     #[must_use]
     pub fn faults(&self) -> &Faults {
@@ -104,7 +110,7 @@ async fn serve(request: Request<Incoming>, port: u16, faults: Arc<Faults>) -> an
     };
     let (mut head, body) = request.into_parts();
     let (body, target) = (Full::new(body.collect().await?.to_bytes()), head.uri.to_string());
-    if strikes(&faults.errors, 0.1) {
+    if faults.is_down.load(Ordering::Relaxed) || strikes(&faults.errors, 0.1) {
         let body = Full::from("<Error><Code>SlowDown</Code></Error>");
         return Ok(Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).body(body)?);
     }
