@@ -18,6 +18,8 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// Number of objects that are read at once.
 pub(crate) const READS_MAX: usize = 8;
 pub(crate) const LIVES: &str = "lives";
+/// The oldest kept base of a life that has expired completely.
+pub(crate) const NONE_KEPT: u64 = u64::MAX;
 
 /// An archive in a store. Clones share the store.
 #[derive(Clone)]
@@ -61,6 +63,17 @@ pub(crate) fn damaged(name: &str, damage: Damage) -> ArchiveError {
     ArchiveError::Object { name: name.to_owned(), damage }
 }
 
+/// Returns `None` for an object whose contents are gone, and logs its name. Other errors stay.
+pub(crate) fn unless_lost<T>(read: Result<T, ArchiveError>) -> Result<Option<T>, ArchiveError> {
+    match read {
+        Err(ArchiveError::Object { name, damage }) if damage.is_loss() => {
+            tracing::warn!(name, %damage, "skipping a lost object of the archive");
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
+
 /// Makes a request, and repeats it for a few seconds while it fails.
 pub(crate) async fn persist<T, Request: Future<Output = Result<T, StoreError>>>(
     request: impl Fn() -> Request,
@@ -95,7 +108,17 @@ impl Archive {
     /// # Errors
     /// Fails if the store does.
     pub async fn is_empty(&self) -> Result<bool, StoreError> {
-        Ok(self.last(LIVES, 0).await? == 0)
+        Ok(self.last_life().await? == 0)
+    }
+
+    /// Returns the number of the last life. A life counts even if its record is lost, because a restore needs only its
+    /// bases and segments.
+    pub(crate) async fn last_life(&self) -> Result<u64, StoreError> {
+        let mut last = self.last(LIVES, 0).await?;
+        while last < u64::MAX && self.last(&folder(last + 1, "bases"), 0).await? > 0 {
+            last += 1;
+        }
+        Ok(last)
     }
 
     pub(crate) async fn exists(&self, name: &str) -> Result<bool, StoreError> {
@@ -125,8 +148,8 @@ impl Archive {
         }
         let after = numbered(folder, last);
         let names = persist(|| self.objects.list(folder, &after)).await?;
-        let listed = names.iter().filter_map(|name| name.rsplit('/').next()?.parse().ok()).max();
-        match listed {
+        let number = |name: &String| name.rsplit('/').next()?.parse().ok().filter(|it| numbered(folder, *it) == *name);
+        match names.iter().filter_map(number).max() {
             Some(listed) if listed > last => self.probe(folder, listed).await,
             _ => Ok(last),
         }
@@ -190,9 +213,8 @@ impl Archive {
     pub(crate) async fn newest_base(&self, life: u64) -> Result<(Option<Base>, u64), ArchiveError> {
         let last = self.last(&folder(life, "bases"), 0).await?;
         for number in (1..=last).rev() {
-            match self.base(life, number).await {
-                Err(ArchiveError::Object { damage, .. }) if damage.is_loss() => {}
-                base => return Ok((Some(base?), last)),
+            if let Some(base) = unless_lost(self.base(life, number).await)? {
+                return Ok((Some(base), last));
             }
         }
         Ok((None, last))
@@ -228,7 +250,7 @@ impl Archive {
 
     /// Returns the number of the last life, and of its last segment.
     pub(crate) async fn end(&self) -> Result<(u64, u64), ArchiveError> {
-        let life = self.last(LIVES, 0).await?;
+        let life = self.last_life().await?;
         Ok((life, self.last_segment(life).await?))
     }
 }

@@ -56,7 +56,7 @@ impl<'a> Chain<'a> {
         Ok(if is_gap { Link::Gap } else { Link::Changes(events, segment.notes) })
     }
 
-    /// Returns the error for a chain that ends earlier than a base says.
+    /// Returns the error for a chain that ends earlier than another object says.
     pub(crate) fn missing(&self) -> ArchiveError {
         damaged(&self.beyond, Damage::Missing)
     }
@@ -68,6 +68,11 @@ impl<'a> Chain<'a> {
         (self.mark, self.previous) = (message.to.unwrap_or_default(), Some(digest));
         Ok(true)
     }
+}
+
+/// Whether `mark` includes all events and notes up to `wanted`.
+pub(crate) fn has_reached(mark: Mark, wanted: Mark) -> bool {
+    mark.revision >= wanted.revision && mark.notes >= wanted.notes
 }
 
 /// Decodes the events of the object `name`.

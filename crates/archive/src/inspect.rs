@@ -1,23 +1,27 @@
-//! Questions about an archive that need no restore: what it covers, whether it is whole, and what has changed.
+//! Questions about an archive that need no restore: what it covers, and what has changed.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::pin::pin;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _};
-use tailwater_api::archive::Base;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use tailwater_api::archive::{Base, Segment};
 use tailwater_model::{Event, EventKind, KeyRange, Revision};
 
-use crate::archive::LIVES;
+use crate::archive::{Stored, unless_lost};
 use crate::chain::{Chain, Link};
 use crate::{Archive, ArchiveError, Point};
+
+/// A summary gives up after this many lost segments in a row.
+const LOST_MAX: usize = 100;
 
 /// What one life of the archive covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LifeSummary {
     /// The life's number.
     pub number: u64,
-    /// The ID of the cluster that wrote it.
+    /// The ID of the cluster that wrote it; 0 if the life's record is lost.
     pub cluster_id: u64,
     /// The life and point that the cluster was restored from, if it began from this archive.
     pub origin: Option<(u64, Point)>,
@@ -61,14 +65,14 @@ pub enum Difference {
 }
 
 impl Archive {
-    /// Returns what each life covers, oldest first. Reads only a few segments.
+    /// Returns what each life covers, oldest first. Reads only a few segments, and skips lost objects.
     ///
     /// # Errors
-    /// Fails if the store does, or one of those objects is damaged.
+    /// Fails if the store does, or an object needs another key or release.
     pub async fn summary(&self) -> Result<Vec<LifeSummary>, ArchiveError> {
         let mut lives = Vec::new();
-        for number in 1..=self.last(LIVES, 0).await? {
-            let life = self.life(number).await?;
+        for number in 1..=self.last_life().await? {
+            let life = unless_lost(self.life(number).await)?.unwrap_or_default();
             let origin = life.origin.map(|origin| (origin.life, origin.mark.unwrap_or_default().into()));
             lives.push(LifeSummary {
                 number,
@@ -81,55 +85,49 @@ impl Archive {
     }
 
     async fn stretches(&self, life: u64) -> Result<Vec<Stretch>, ArchiveError> {
-        let mut bases: Vec<Base> = self.bases(life).await?.try_collect().await?;
+        let mut bases: Vec<Base> = self.whole_bases(life).await?.try_collect().await?;
         let (mut stretches, mut number) = (Vec::new(), self.last_segment(life).await?);
-        while !bases.is_empty() {
-            let last = self.segment(life, number).await?;
+        while let Some(oldest) = bases.last() {
+            let Some(last) = self.last_whole_segment(life, oldest.segment - 1..=number).await? else { break };
             let end = &last.message;
+            // The segments that a later base needs are lost.
+            bases.retain(|base| base.segment - 1 <= end.number);
             let own: Vec<Base> = bases.drain(..bases.partition_point(|base| base.segment > end.since)).collect();
             if let Some(oldest) = own.last() {
-                let segment_bytes = (end.bytes_before + last.bytes).saturating_sub(oldest.segment_bytes_before);
+                let segment_bytes =
+                    end.bytes_before.saturating_add(last.bytes).saturating_sub(oldest.segment_bytes_before);
                 stretches.push(Stretch {
                     first: Point { clock_ms: oldest.made_ms, ..oldest.to.unwrap_or_default().into() },
                     last: Point { clock_ms: end.as_of_ms.max(own[0].made_ms), ..end.to.unwrap_or_default().into() },
                     bases: own.len() as u64,
-                    segments: (number + 1).saturating_sub(oldest.segment),
-                    bytes: segment_bytes + own.iter().map(|base| base.bytes).sum::<u64>(),
+                    segments: end.number.saturating_sub(oldest.segment - 1),
+                    bytes: own.iter().map(|base| base.bytes).fold(segment_bytes, u64::saturating_add),
                 });
             }
-            number = end.since.min(number).saturating_sub(1);
+            number = end.since.min(end.number).saturating_sub(1);
         }
         stretches.reverse();
         Ok(stretches)
     }
 
-    /// Reads every kept object, and returns an error for each one that can't be used.
-    ///
-    /// # Errors
-    /// Fails if the store does.
-    pub async fn check(&self) -> Result<Vec<ArchiveError>, ArchiveError> {
-        let mut found = Vec::new();
-        for life in 1..=self.last(LIVES, 0).await? {
-            passed(self.life(life).await, &mut found)?;
-            let (mut bases, mut oldest) = (pin!(self.bases(life).await?), None);
-            while let Some(base) = bases.next().await {
-                let Some(base) = passed(base, &mut found)? else { continue };
-                for index in 0..base.parts.len() {
-                    passed(self.part(&base, index).await, &mut found)?;
-                }
-                oldest = Some(base);
-            }
-            let Some(oldest) = oldest else { continue };
-            let mut chain = Chain::after(self, &oldest).await?;
-            loop {
-                match passed(chain.next().await, &mut found)? {
-                    Some(Link::End) => break,
-                    Some(_) => {}
-                    None => while passed(chain.skip().await, &mut found)?.is_none() {},
-                }
+    /// Returns the kept bases of a life that aren't lost, newest first.
+    async fn whole_bases(&self, life: u64) -> Result<impl Stream<Item = Result<Base, ArchiveError>>, ArchiveError> {
+        Ok(self.bases(life).await?.filter_map(async |base| unless_lost(base).transpose()))
+    }
+
+    async fn last_whole_segment(
+        &self,
+        life: u64,
+        numbers: RangeInclusive<u64>,
+    ) -> Result<Option<Stored<Segment>>, ArchiveError> {
+        for (lost, number) in numbers.rev().enumerate() {
+            let read = self.segment(life, number).await;
+            let segment = if lost < LOST_MAX { unless_lost(read)? } else { Some(read?) };
+            if segment.is_some() {
+                return Ok(segment);
             }
         }
-        Ok(found)
+        Ok(None)
     }
 
     /// Passes each version of `key` from revision `from` to `to` to `each`, starting with the one that was current at
@@ -201,8 +199,8 @@ impl Archive {
 
     /// Returns the newest base that begins at or before `revision`, or else the oldest. The default life is the last.
     async fn base_before(&self, life: Option<u64>, revision: Revision) -> Result<Base, ArchiveError> {
-        let life = life.unwrap_or(self.last(LIVES, 0).await?);
-        let (mut bases, mut oldest) = (pin!(self.bases(life).await?), None);
+        let life = life.unwrap_or(self.last_life().await?);
+        let (mut bases, mut oldest) = (pin!(self.whole_bases(life).await?), None);
         while let Some(base) = bases.try_next().await? {
             if base.from.unwrap_or_default().revision <= revision.0 {
                 return Ok(base);
@@ -235,16 +233,5 @@ impl Archive {
             }
         }
         Ok((gaps, chain.mark.into()))
-    }
-}
-
-/// Moves the error about a damaged object to `found`. Other errors stay.
-fn passed<T>(read: Result<T, ArchiveError>, found: &mut Vec<ArchiveError>) -> Result<Option<T>, ArchiveError> {
-    match read {
-        Err(error @ ArchiveError::Object { .. }) => {
-            found.push(error);
-            Ok(None)
-        }
-        read => read.map(Some),
     }
 }

@@ -18,11 +18,15 @@
 //!   n + 1, whoever writes it, and writers need no lock.
 //! * Segment n + 1 begins at the mark where n ends and holds its digest, or it says that there is a gap.
 //! * A base is listed only after the segments have passed everything that it may hold.
-//! * A listing of the store can only add to what is known. Nothing is lost if a listing is late or empty.
+//! * A listing of the store can only add to what is known. Nothing is lost if a listing is late, is empty, or has
+//!   names from other folders.
 
 mod archive;
 mod chain;
+mod check;
 mod error;
+#[doc(hidden)]
+pub mod fuzzing;
 mod inspect;
 pub mod metrics;
 mod restore;

@@ -16,8 +16,8 @@ use tailwater_model::{Event, EventKind, KeyRange, Revision, StorageError};
 pub use self::directory::Directory;
 pub use self::disaster::Founded;
 pub(crate) use self::disaster::digest_of as life_digest;
-use crate::archive::{LIVES, READS_MAX, part_name};
-use crate::chain::{Chain, Link, events};
+use crate::archive::{READS_MAX, part_name};
+use crate::chain::{Chain, Link, events, has_reached};
 use crate::{Archive, ArchiveError, Point};
 
 /// The point to restore.
@@ -83,7 +83,7 @@ impl Target {
             Self::Latest => true,
             Self::Revision(revision) => exact.revision <= revision.0,
             Self::Time(time) => base.made_ms <= time && exact.clock_ms < time - time % CLOCK_STEP_MS,
-            Self::Mark(mark) => exact.revision <= mark.revision && exact.notes <= mark.notes,
+            Self::Mark(mark) => has_reached(mark, exact),
         }
     }
 
@@ -130,9 +130,9 @@ impl Archive {
     ) -> Result<Replayed<S>, ArchiveError> {
         let lives = match life {
             Some(life) => life..=life,
-            None => 1..=self.last(LIVES, 0).await?,
+            None => 1..=self.last_life().await?,
         };
-        let mut oldest = None;
+        let (mut oldest, last) = (None, *lives.end());
         for life in lives.rev() {
             let (mut bases, mut later, mut passed) = (pin!(self.bases(life).await?), None, None);
             while let Some(base) = bases.next().await {
@@ -145,7 +145,12 @@ impl Archive {
                     Err(error) => Err(error),
                 };
                 match replayed {
-                    Ok((replayed, short)) => return judge(replayed, short, target, later, passed),
+                    Ok((mut replayed, short)) => {
+                        if target == Target::Latest && life < last {
+                            replayed.warnings.push(format!("life {last} has no base, so its writes can't be restored"));
+                        }
+                        return judge(replayed, short, target, later, passed);
+                    }
                     Err(error @ ArchiveError::Object { .. }) => passed = passed.or(Some(error)),
                     Err(error) => return Err(error),
                 }
@@ -181,8 +186,7 @@ impl Archive {
                 Err(error) => return Err(error),
             }
         };
-        let exact = base.to.unwrap_or_default();
-        if state.mark.revision < exact.revision || state.mark.notes < exact.notes {
+        if !has_reached(state.mark, base.to.unwrap_or_default()) {
             return Err(if let Short::Broken(error) = short { error } else { chain.missing() });
         }
         if target.is_at(state.mark, as_of_ms.max(base.made_ms)) {
@@ -261,7 +265,7 @@ impl<S: Sink> Replayed<S> {
                 revision_max = revision_max.min(note.revision);
                 break;
             }
-            self.mark.notes += 1;
+            self.mark.notes = self.mark.notes.saturating_add(1);
             // A note at the last revision has the time of the next write.
             if note.revision < revision_max {
                 self.mark.clock_ms = note.clock_ms;

@@ -44,7 +44,8 @@ pub trait Objects: Send + Sync {
     /// Whether an object exists.
     async fn exists(&self, name: &str) -> Result<bool, StoreError>;
 
-    /// Returns the names below `folder` that sort after the name `after`, in any order. Some may be left out.
+    /// Returns the names below `folder` that sort after the name `after`, in any order. Some may be left out, and a
+    /// faulty store may add others.
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, StoreError>;
 
     /// Deletes those of the objects that exist.
@@ -167,10 +168,14 @@ impl Objects for Bucket {
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, StoreError> {
-        let listed = self.store.list_with_offset(Some(&self.path(folder)), &self.path(after));
-        let prefix_len = self.prefix.as_ref().len();
-        let names = listed.map_ok(|one| one.location.as_ref()[prefix_len..].trim_start_matches('/').to_owned());
-        Ok(names.try_collect().await?)
+        let (folder, after) = (self.path(folder), self.path(after));
+        // SeaweedFS ignores the prefix of a listing that starts outside it.
+        let listed = match after > folder {
+            true => self.store.list_with_offset(Some(&folder), &after),
+            false => self.store.list(Some(&folder)),
+        };
+        let name = |path: &Path| Some(Path::from_iter(path.prefix_match(&self.prefix)?).to_string());
+        Ok(listed.try_filter_map(|one| std::future::ready(Ok(name(&one.location)))).try_collect().await?)
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {

@@ -63,6 +63,11 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// Logs only warnings and errors, for a command that prints its own result.
+    pub(crate) fn warnings() -> Self {
+        Self { level: Level::WARN, ..Self::default() }
+    }
+
     /// Logs JSON to stderr, even if stderr is a terminal.
     pub(crate) fn json() -> Self {
         Self { format: Some(Format::Json), ..Self::default() }

@@ -12,6 +12,7 @@ use tailwater_model::{KeyRange, Revision};
 
 use super::directory::raised;
 use super::{Directory, Replayed, Target};
+use crate::archive::unless_lost;
 use crate::seal::sha256;
 use crate::writer::QUIET;
 use crate::{Archive, ArchiveError, Point};
@@ -87,8 +88,8 @@ impl Archive {
 
     /// Returns the last life, if it was begun for these founders.
     async fn life_of(&self, founders: &Bytes) -> Result<Option<Life>, ArchiveError> {
-        let life = self.life(self.last(crate::archive::LIVES, 0).await?).await?;
-        Ok(Some(life).filter(|life| life.origin.as_ref().is_some_and(|origin| origin.founders == *founders)))
+        let life = unless_lost(self.life(self.last_life().await?).await)?;
+        Ok(life.filter(|life| life.origin.as_ref().is_some_and(|origin| origin.founders == *founders)))
     }
 
     /// Checks that the archive still ends at `end`, unless these founders have begun their life.

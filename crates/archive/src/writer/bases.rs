@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::collect::cursor;
 use super::{OBJECT_BYTES, TICK, Writer};
 use crate::ArchiveError;
-use crate::archive::{Stored, folder, numbered, part_name};
+use crate::archive::{NONE_KEPT, Stored, folder, numbered, part_name, unless_lost};
 use crate::seal::digest_of;
 
 /// A new base is made after this many segments or milliseconds at the latest.
@@ -37,7 +37,7 @@ impl Writer {
                 self.write_base().await
             } else if expired.is_none_or(|(at, _)| at.elapsed() >= EXPIRY_INTERVAL) {
                 let cleared = expired.map_or(0, |(_, cleared)| cleared);
-                self.expire(cleared).await.map(|cleared| expired = Some((Instant::now(), cleared)))
+                self.review(cleared).await.map(|cleared| expired = Some((Instant::now(), cleared)))
             } else {
                 Ok(())
             };
@@ -45,6 +45,17 @@ impl Writer {
                 self.pause_after(&error).await;
             }
         }
+    }
+
+    /// Like [`Writer::expire`], unless someone has deleted the newest base. Then it makes a new one due, because
+    /// segments alone restore nothing.
+    async fn review(&self, cleared: u64) -> Result<u64, ArchiveError> {
+        let Some(Base { life, number, .. }) = *self.base.borrow() else { return Ok(cleared) };
+        if unless_lost(self.archive.base(life, number).await)?.is_some() {
+            return self.expire(cleared).await;
+        }
+        *self.base.borrow_mut() = None;
+        Ok(0)
     }
 
     fn is_base_due(&self) -> bool {
@@ -63,14 +74,18 @@ impl Writer {
         // An earlier writer may have made one meanwhile.
         let (newest, last) = self.archive.newest_base(life).await?;
         let base_bytes_before = newest.as_ref().map_or(0, |base| base.base_bytes_before + base.bytes);
-        self.base.replace(newest);
+        let first_kept = self.archive.first_kept(life).await?;
+        if first_kept == NONE_KEPT {
+            return Err(ArchiveError::Refused(format!("life {life} of the archive has expired")));
+        }
+        self.base.replace(newest.filter(|base| base.number >= first_kept));
         if !self.is_base_due() {
             return Ok(());
         }
         let Stored { message: head, bytes, .. } = self.head.borrow().clone();
         let mut base = Base {
             life,
-            number: last + 1,
+            number: first_kept.max(last + 1),
             segment: head.number + 1,
             from: head.to,
             attempt: self.config.id ^ self.feed.now_ms(),

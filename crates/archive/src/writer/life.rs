@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::collect::other_past;
 use super::{ALIVE, QUIET, Writer};
 use crate::ArchiveError;
-use crate::archive::{LIVES, Stored, folder, numbered, persist};
+use crate::archive::{LIVES, Stored, folder, numbered, persist, unless_lost};
 use crate::restore::life_digest;
 
 /// A fanout takes over when changes have waited this long for a segment. A member waits three times as long.
@@ -30,11 +30,11 @@ impl Writer {
     pub(super) async fn find_life(&self) -> Result<u64, ArchiveError> {
         let cell = self.ask(NotesRequest::default()).await?;
         self.check_store().await?;
-        let last = self.archive.last(LIVES, 0).await?;
+        let last = self.archive.last_life().await?;
         let mut is_restored_since = false;
         for number in (1..=last).rev() {
-            let life = self.archive.life(number).await?;
-            if self.is_own(&life, &cell).await? {
+            let life = unless_lost(self.archive.life(number).await)?;
+            if self.is_own(number, life.as_ref(), &cell).await? {
                 if number < last {
                     return self.step_back(last, is_restored_since).await;
                 }
@@ -45,7 +45,7 @@ impl Writer {
                     Sequel::Follows | Sequel::Lost => return Ok(number),
                 }
             }
-            is_restored_since |= life.origin.is_some();
+            is_restored_since |= life.is_some_and(|life| life.origin.is_some());
         }
         self.begin_life(last, &cell).await
     }
@@ -59,15 +59,16 @@ impl Writer {
         }
     }
 
-    /// Whether the cell has begun or written this life. If so, its head is loaded.
-    async fn is_own(&self, life: &Life, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+    /// Whether the cell has begun or written this life. If so, its head is loaded. If the life's record is lost, only
+    /// the head can tell.
+    async fn is_own(&self, number: u64, life: Option<&Life>, cell: &NotesResponse) -> Result<bool, ArchiveError> {
         let history_id = cell.end.unwrap_or_default().history_id;
-        if life.history_id != history_id && life_digest(life) != cell.restored {
+        if life.is_some_and(|life| life.history_id != history_id && life_digest(life) != cell.restored) {
             return Ok(false);
         }
-        self.base.replace(self.archive.newest_base(life.number).await?.0);
-        self.load_head(life.number, self.archive.last_segment(life.number).await?).await?;
-        Ok(self.head.borrow().message.to.is_none_or(|end| end.history_id == history_id))
+        self.base.replace(self.archive.newest_base(number).await?.0);
+        self.load_head(number, self.archive.last_segment(number).await?).await?;
+        Ok(self.head.borrow().message.to.map_or(life.is_some(), |end| end.history_id == history_id))
     }
 
     async fn load_head(&self, life: u64, number: u64) -> Result<(), ArchiveError> {
@@ -104,7 +105,7 @@ impl Writer {
 
     async fn begin_life(&self, last: u64, cell: &NotesResponse) -> Result<u64, ArchiveError> {
         if last > 0 {
-            let owner = self.archive.life(last).await?.cluster_id;
+            let owner = unless_lost(self.archive.life(last).await)?.map_or(cell.cluster_id, |life| life.cluster_id);
             if owner != cell.cluster_id {
                 return refused(format!("the archive belongs to cluster {owner:x}; give this one another --archive"));
             }

@@ -7,7 +7,7 @@ use tailwater_api::archive::{Base, Kept};
 
 use super::Writer;
 use crate::ArchiveError;
-use crate::archive::{folder, numbered, persist, segment_name};
+use crate::archive::{NONE_KEPT, folder, numbered, persist, segment_name};
 
 /// Number of objects in one request to delete.
 const DELETES_MAX: usize = 1000;
@@ -55,7 +55,7 @@ impl Writer {
         self.delete_segments(life, oldest.segment - 1).await?;
         self.delete_listed(&folder(life, "parts"), Some(numbered(&folder(life, "parts"), oldest.segment))).await?;
         for earlier in (1..life).filter(|_| cleared == 0) {
-            self.keep_from(earlier, u64::MAX).await?;
+            self.keep_from(earlier, NONE_KEPT).await?;
             self.delete_listed(&folder(earlier, "segments"), None).await?;
             self.delete_listed(&folder(earlier, "parts"), None).await?;
         }
@@ -86,6 +86,8 @@ impl Writer {
     /// Deletes the objects in a folder, or those whose names sort before `end`.
     async fn delete_listed(&self, folder: &str, end: Option<String>) -> Result<(), ArchiveError> {
         let mut names = persist(|| self.archive.objects.list(folder, folder)).await?;
+        // A store that lists too much must not cost the archive.
+        names.retain(|name| name.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/')));
         names.retain(|name| end.as_ref().is_none_or(|end| name < end));
         for names in names.chunks(DELETES_MAX) {
             persist(|| self.archive.objects.delete(names)).await?;

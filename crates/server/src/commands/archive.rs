@@ -19,7 +19,7 @@ use crate::telemetry::{self, LogConfig};
 
 /// Runs the command.
 pub(crate) fn run(flags: &ArchiveFlags) -> ExitCode {
-    telemetry::start_log(&LogConfig::default());
+    telemetry::start_log(&LogConfig::warnings());
     keep_new_files_private();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     match runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(Box::pin(command(flags)))) {

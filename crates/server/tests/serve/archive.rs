@@ -175,7 +175,7 @@ fn a_bad_segment_is_named_and_everything_before_it_is_restored() {
     let holds_value = |path: &&PathBuf| std::fs::read(path).unwrap().windows(10).any(|bytes| bytes == b"lost-value");
     let segment = segments(&archived.path("the archive")).iter().find(holds_value).unwrap().clone();
     let (whole, name) = (std::fs::read(&segment).unwrap(), segment.file_name().unwrap().to_str().unwrap());
-    let with_byte = |at: usize| [&whole[..at], &[whole[at] + 1], &whole[at + 1..]].concat();
+    let with_byte = |at: usize| [&whole[..at], &[whole[at].wrapping_add(1)], &whole[at + 1..]].concat();
     for (number, (bytes, told)) in [
         (Some(with_byte(whole.len() / 2)), "is damaged: its checksum doesn't fit".to_owned()),
         (Some(whole[..100].to_vec()), format!("is cut: it has 100 of at least {} bytes", whole.len())),
@@ -193,6 +193,27 @@ fn a_bad_segment_is_named_and_everything_before_it_is_restored() {
         assert!(error.contains("can still be restored, with --life=1 --revision=2"), "{error}");
         assert_eq!(ask(&archived.restore(&number.to_string(), "--life=1 --revision=2"), "get key"), "key\nbefore\n");
     }
+}
+
+/// The writer looks for its base once a minute. After a restart, it must know its life without that life's record.
+#[test]
+fn an_archive_that_is_deleted_under_its_writer_fills_again() {
+    let mut archived = Archived::start();
+    archived.write(2, "put early 1");
+    for folder in ["lives", "life-1"] {
+        std::fs::rename(archived.path("the archive").join(folder), archived.path(folder)).unwrap();
+    }
+    let begun = Instant::now();
+    while !archived.command("list").is_ok_and(|list| list.contains("bases: 1")) {
+        assert!(begun.elapsed() < Duration::from_secs(120), "{}", archived.server.log());
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    archived.server.signal("KILL");
+    archived.server.wait();
+    archived.server = Server::start_in(archived.home.path(), &[&archived.flag]);
+    archived.write(3, "put late 2");
+    assert!(!archived.command("list").unwrap().contains("Life 2"));
+    assert_eq!(ask(&archived.restore("copy", "--latest"), "get a z"), "early\n1\nlate\n2\n");
 }
 
 #[test]

@@ -28,7 +28,7 @@ impl Store {
         *self.down_until.lock() = Some(Instant::now() + time);
     }
 
-    /// Ends all faults but the incomplete lists.
+    /// Ends all faults but the wrong lists.
     pub(super) fn calm(&self) {
         *self.down_until.lock() = None;
     }
@@ -76,7 +76,8 @@ impl Objects for Store {
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, StoreError> {
         let (folder, is_empty) = (format!("{folder}/"), self.random.lock().chance(300));
-        let is_listed = |name: &&String| !is_empty && name.starts_with(&folder) && name.as_str() > after;
+        let is_all = self.random.lock().chance(300);
+        let is_listed = |name: &&String| is_all || !is_empty && name.starts_with(&folder) && name.as_str() > after;
         self.serve(|objects| objects.keys().filter(is_listed).cloned().collect()).await
     }
 

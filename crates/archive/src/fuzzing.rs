@@ -1,0 +1,19 @@
+//! Private decoders for the fuzz targets. Nothing else may use this module.
+
+use bytes::Bytes;
+
+use crate::{Damage, Keys};
+
+/// Returns the object that stores `message` under `name`.
+#[must_use]
+pub fn seal(keys: &Keys, name: &str, message: &[u8]) -> Bytes {
+    keys.seal(name, message)
+}
+
+/// Returns the message of an object.
+///
+/// # Errors
+/// Fails if the object isn't whole, or needs another key.
+pub fn open(keys: &Keys, name: &str, object: &[u8]) -> Result<Bytes, Damage> {
+    keys.open(name, object)
+}
