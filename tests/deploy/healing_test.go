@@ -6,10 +6,13 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	apps "k8s.io/api/apps/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
 )
 
 func TestAnUpgradeEndsTheFoundingAndRestartsNoMember(t *testing.T) {
@@ -22,6 +25,39 @@ func TestAnUpgradeEndsTheFoundingAndRestartsNoMember(t *testing.T) {
 	got := []string{podsOf(first)[0].environment[state], podsOf(later)[0].environment[state], podsOf(volatile)[0].environment[state]}
 	if !slices.Equal(got, []string{"new", "existing", "new"}) {
 		t.Errorf("the states are %v", got)
+	}
+}
+
+func TestAnUpgradeLooksAtTheRunningRelease(t *testing.T) {
+	for _, c := range []struct {
+		before, after, want string
+		ready               int32
+	}{
+		{"{}", "{}", "existing", 3},
+		{"{}", "{}", "new", 0},
+		{"{clusterState: existing}", "{}", "existing", 0},
+		{"{replicas: 5}", "{replicas: 3}", "existing", 5},
+		{"{replicas: 3}", "{replicas: 1}", "leaves no majority", 3},
+		{"{replicas: 3}", "{replicas: 1, heal: false}", "existing", 3},
+	} {
+		objects, live := installed(t, valuesOf(t, "default", "members: "+c.before)), map[string]map[string]any{}
+		of[*apps.StatefulSet](objects)[0].Status.ReadyReplicas = c.ready
+		for _, object := range objects {
+			fields, err := runtime.DefaultUnstructuredConverter.ToUnstructured(object)
+			check(t, err)
+			named := unstructured.Unstructured{Object: fields}
+			live[named.GetKind()+"/"+namespace+"/"+named.GetName()] = fields
+		}
+		manifests, _, err := renderWith(upgrade, valuesOf(t, "default", "members: "+c.after), live)
+		got := fmt.Sprint(err)
+		if err == nil {
+			objects, err = decode(manifests)
+			check(t, err)
+			got = podsOf(objects)[0].environment["TAILWATER_INITIAL_CLUSTER_STATE"]
+		}
+		if !strings.Contains(got, c.want) {
+			t.Errorf("%+v: got %s", c, got)
+		}
 	}
 }
 

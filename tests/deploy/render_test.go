@@ -33,6 +33,8 @@ const (
 	release   = "tailwater"
 )
 
+var upgrade = common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 2, IsUpgrade: true}
+
 // strict decodes objects into their published types and rejects unknown fields.
 var strict = func() runtime.Decoder {
 	known := runtime.NewScheme()
@@ -105,10 +107,11 @@ func render(values map[string]any) (manifests, notes string, err error) {
 }
 
 func renderAs(release string, values map[string]any) (manifests, notes string, err error) {
-	return renderWith(common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 1, IsInstall: true}, values)
+	return renderWith(common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 1, IsInstall: true}, values, nil)
 }
 
-func renderWith(options common.ReleaseOptions, values map[string]any) (manifests, notes string, err error) {
+// renderWith renders the chart. Its lookups find the objects in live, which is keyed by kind/namespace/name.
+func renderWith(options common.ReleaseOptions, values map[string]any, live map[string]map[string]any) (manifests, notes string, err error) {
 	chart, err := loader.LoadDir(chartPath)
 	if err != nil {
 		return "", "", err
@@ -117,7 +120,8 @@ func renderWith(options common.ReleaseOptions, values map[string]any) (manifests
 	if err != nil {
 		return "", "", err
 	}
-	files, err := engine.Engine{Strict: true}.Render(chart, all)
+	lookup := func(_, kind, namespace, name string) map[string]any { return live[kind+"/"+namespace+"/"+name] }
+	files, err := engine.Engine{Strict: true, CustomTemplateFuncs: map[string]any{"lookup": lookup}}.Render(chart, all)
 	if err != nil {
 		return "", "", err
 	}
@@ -146,7 +150,7 @@ func installed(t testing.TB, values map[string]any) []runtime.Object {
 // upgraded returns the objects of a release after an upgrade.
 func upgraded(t testing.TB, values map[string]any) []runtime.Object {
 	t.Helper()
-	manifests, _, err := renderWith(common.ReleaseOptions{Name: release, Namespace: namespace, Revision: 2, IsUpgrade: true}, values)
+	manifests, _, err := renderWith(upgrade, values, nil)
 	check(t, err)
 	objects, err := decode(manifests)
 	check(t, err)
