@@ -59,6 +59,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "consensus",
             "transport",
             "gateway",
+            "archive",
             "server",
             "fuzz",
         ],

@@ -9,6 +9,7 @@
 //!
 //! Start at [`TARGETS`].
 
+mod archives;
 mod certificates;
 mod commands;
 mod connections;
@@ -55,6 +56,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "rows", check: rows::check, seeds: rows::seeds },
     Target { name: "state", check: rows::state, seeds: rows::state_seeds },
     Target { name: "raft_log", check: raft_log::check, seeds: raft_log::seeds },
+    Target { name: "archives", check: archives::check, seeds: archives::seeds },
     // Configuration from operators.
     Target { name: "config", check: texts::config, seeds: texts::config_seeds },
 ];
