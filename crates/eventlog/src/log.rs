@@ -331,7 +331,7 @@ impl EventLog {
     /// Refreshes [`EventLog::disk_bytes`].
     pub fn measure_disk(&self) {
         let engine = &self.current.load().engine;
-        let memtables = engine.property_sum("rocksdb.cur-size-all-mem-tables");
+        let memtables = engine.memtable_bytes_in_use();
         // Excludes obsolete files pinned by a running read. They are deleted when it ends, so they must not block
         // writes.
         let files = engine.property_sum("rocksdb.live-sst-files-size");
@@ -362,7 +362,7 @@ impl EventLog {
     /// Bytes written since the last flush, in memtables.
     #[must_use]
     pub fn unflushed_bytes(&self) -> usize {
-        let bytes = self.current.load().engine.property_sum("rocksdb.cur-size-all-mem-tables");
+        let bytes = self.current.load().engine.memtable_bytes();
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 

@@ -1,7 +1,7 @@
 //! A wrapper around RocksDB: four column families, no write-ahead log, atomic flushes.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rocksdb::{
@@ -15,6 +15,8 @@ use crate::Background;
 
 /// Maximum number of memtables per column family, including those being flushed. Writes stall beyond it.
 const MEMTABLES_MAX: i32 = 4;
+/// The size of all memtables without rows. It keeps a new store from reporting a size of 0.
+const EMPTY_MEMTABLES_BYTES: u64 = 8 << 10;
 /// Number of concurrent flushes.
 const FLUSHES: i32 = 1;
 const COMPACTIONS: i32 = 1;
@@ -63,6 +65,9 @@ pub(super) struct Engine {
     unreadable: Unreadable,
     /// Whether flushes compress the log's files.
     compresses_log: AtomicBool,
+    /// Bytes of all batches since the engine was opened, and of those before the last [`Engine::flush`].
+    written_bytes: AtomicU64,
+    flushed_bytes: AtomicU64,
 }
 
 /// The first read error caused by a disk failure or corruption.
@@ -97,7 +102,13 @@ impl Engine {
         // Not all of RocksDB's open errors name the directory.
         let db = DB::open_cf_descriptors(&database_options()?, &config.path, families)
             .map_err(|error| StorageError::Engine(format!("{}: {error}", config.path.display())))?;
-        Ok(Self { db, unreadable: Unreadable::default(), compresses_log: AtomicBool::new(false) })
+        Ok(Self {
+            db,
+            unreadable: Unreadable::default(),
+            compresses_log: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
+            flushed_bytes: AtomicU64::new(0),
+        })
     }
 
     pub(super) fn family(&self, family: Family) -> &ColumnFamily {
@@ -134,7 +145,10 @@ impl Engine {
     pub(super) fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        Ok(self.db.write_opt(batch, &options)?)
+        let bytes = batch.size_in_bytes() as u64;
+        self.db.write_opt(batch, &options)?;
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Iterates over a snapshot of the rows from `start` (inclusive) to `end` (exclusive).
@@ -172,7 +186,23 @@ impl Engine {
         self.compress_log_from(LONG_LOG_BYTES)?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        Ok(self.db.flush_cfs_opt(&Family::ALL.map(|family| self.family(family)), &options)?)
+        let written = self.written_bytes.load(Ordering::Relaxed);
+        self.db.flush_cfs_opt(&Family::ALL.map(|family| self.family(family)), &options)?;
+        self.flushed_bytes.fetch_max(written, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns the memory of the memtables. It grows in blocks of up to 1 MiB per column family.
+    pub(super) fn memtable_bytes(&self) -> u64 {
+        self.property_sum("rocksdb.cur-size-all-mem-tables")
+    }
+
+    /// Like [`Engine::memtable_bytes`], without the unused part of the blocks.
+    pub(super) fn memtable_bytes_in_use(&self) -> u64 {
+        let written = self.written_bytes.load(Ordering::Relaxed);
+        let unflushed = written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed));
+        // RocksDB may have flushed on its own.
+        self.memtable_bytes().min(EMPTY_MEMTABLES_BYTES + unflushed)
     }
 
     /// Makes flushes compress the log once it has reached `bytes`. The log's files don't overlap, so RocksDB can then

@@ -270,7 +270,7 @@ impl Founder {
 
     fn write(&mut self) -> Result<(), StorageError> {
         self.engine.write(std::mem::take(&mut self.batch))?;
-        let unflushed = self.engine.property_sum("rocksdb.cur-size-all-mem-tables");
+        let unflushed = self.engine.memtable_bytes();
         if usize::try_from(unflushed).unwrap_or(usize::MAX) >= MEMTABLE_BYTES {
             self.engine.flush()?;
         }

@@ -383,7 +383,7 @@ impl Staging {
         put_number(&self.engine, &mut batch, format::STAGING_KEY, format::encode_progress(&progress));
         self.engine.write(batch)?;
         self.progress = progress;
-        let unflushed = self.engine.property_sum("rocksdb.cur-size-all-mem-tables");
+        let unflushed = self.engine.memtable_bytes();
         if usize::try_from(unflushed).unwrap_or(usize::MAX) >= self.config.memtable_bytes {
             self.engine.flush()?;
         }

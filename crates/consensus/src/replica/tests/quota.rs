@@ -30,6 +30,23 @@ fn an_exhausted_quota_raises_no_space() {
     consensus.stop();
 }
 
+/// RocksDB allocates memtables in blocks of 1 MiB. The unused part must not count.
+#[test]
+fn a_small_quota_holds_about_as_much_as_it_says() {
+    let dir = tempfile::tempdir().unwrap();
+    let (consensus, source) = start(ConsensusConfig { quota_bytes: 100_000, ..config(dir.path()) });
+    let runtime = runtime();
+    let is_taken = |_: &usize| {
+        source.log.measure_disk();
+        let value = (0..1000).map(|_| rand::random::<u8>()).collect();
+        let put = pb::PutRequest { key: "key".into(), value, ..Default::default() };
+        runtime.block_on(consensus.propose(Command::Put(put))).is_ok()
+    };
+    let writes = (0..200).take_while(is_taken).count();
+    assert!((60..100).contains(&writes), "{writes} writes");
+    consensus.stop();
+}
+
 /// The steps of the runbook: delete, compact at the newest revision, defragment, disarm.
 #[test]
 fn deleting_compacting_and_defragmenting_give_the_space_back() {
