@@ -179,6 +179,16 @@ impl FirstStart {
         leading.max_by_key(|(_, group)| group.term).map(|(urls, _)| urls.as_slice())
     }
 
+    /// Whether another member follows a leader that has this member's peer URLs. That leader has just lost its disk, or
+    /// is another process. [`FirstStart::leader`] never returns it, because a member doesn't poll its own URLs.
+    #[must_use]
+    pub fn has_address_of_leader(&self) -> bool {
+        self.running().any(|(_, Running { group, .. })| {
+            let leader = group.members.iter().find(|member| Some(member.id) == group.leader);
+            leader.is_some_and(|leader| leader.peer_urls.iter().any(|url| self.own.peer_urls.contains(url)))
+        })
+    }
+
     fn learn(&mut self, member: &Member, is_named: bool) {
         let mut urls = member.peer_urls.clone();
         urls.sort();

@@ -208,7 +208,13 @@ impl Starting<'_> {
     /// Asks the leader for a new ID, and returns why this member must go on waiting. `by_hand` says what an operator
     /// can do instead.
     async fn claim(&mut self, by_hand: &str) -> anyhow::Result<String> {
-        let Some(urls) = self.core.leader() else { return Ok("the cluster has no leader".into()) };
+        let Some(urls) = self.core.leader() else {
+            let reason = match self.core.has_address_of_leader() {
+                true => "the leader has this member's peer URLs: it has just died, or another process runs there",
+                false => "the cluster has no leader",
+            };
+            return Ok(reason.into());
+        };
         let Config { name, peer_urls, client_urls, healing, .. } = self.config;
         let claim = ClaimRequest {
             name: name.clone(),

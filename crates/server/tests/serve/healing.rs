@@ -71,13 +71,21 @@ fn a_second_process_with_the_name_of_a_living_member_is_not_admitted() {
         format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
     ];
     let mut flags: Vec<&str> = elsewhere.iter().map(String::as_str).collect();
-    let mut twin = cluster.start(2, &flags);
-    twin.wait_for("another process answers there");
-    assert!(twin.log().contains("etcdctl member remove"), "{}", twin.log());
-    kill(&mut twin);
+    let leader = || members.iter().position(|member| member.find_metric("etcd_server_is_leader") == Some(1.0));
+    until("a member leads", || leader().is_some());
+    let leader = leader().unwrap();
+    let follower = (leader + 1) % 3;
+    for (at, reason) in
+        [(leader, "the leader has this member's peer URLs"), (follower, "another process answers there")]
+    {
+        let mut twin = cluster.start(at, &flags);
+        twin.wait_for(reason);
+        assert!(twin.log().contains("etcdctl member remove"), "{}", twin.log());
+        kill(&mut twin);
+    }
 
     flags.push("--initial-cluster-token=another");
-    let mut stranger = cluster.start(2, &flags);
+    let mut stranger = cluster.start(follower, &flags);
     assert_eq!(stranger.wait().code(), Some(1));
     assert!(stranger.log().contains("the leader has another --initial-cluster-token"), "{}", stranger.log());
     assert_eq!(voters(&members[0]), before);
