@@ -95,6 +95,12 @@ impl Meter {
         let total = now.leader.since(&start.leader).cpu_seconds;
         Ok((now.all.since(&start.all), split(total, &start.threads, &now.threads)))
     }
+
+    /// Returns the stages of the leader without the threads that have ended. Those are only known to 10 ms, which is too
+    /// coarse for a short load.
+    pub(crate) fn read_threads(&self) -> anyhow::Result<Stages> {
+        Ok(split(0.0, &self.start.lock().threads, &Reading::take(&self.processes)?.threads))
+    }
 }
 
 impl Reading {

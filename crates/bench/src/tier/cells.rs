@@ -1,12 +1,13 @@
 //! Measures how write capacity grows with cells, and what calls pay for them.
 //!
 //! A machine with two cores can't give each cell its own, so capacity is *projected*. Each cell of a running cluster is
-//! saturated through its own leader, and its busiest single-threaded stage says how many writes a second it could take.
-//! The cells are loaded in turn, which stands for separate cores, and then together, where they share caches too. A
-//! cluster's capacity is the sum over its cells. All clusters run side by side and take short turns, so that a noisy
-//! machine slows them alike.
+//! saturated in turn, which stands for separate cores. Its busiest single-threaded stage says how many writes a second
+//! it could take, and a cluster's capacity is the sum over its cells. Two equal clusters of one cell show how much of
+//! any difference is noise.
 
 mod delays;
+mod load;
+mod turns;
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -17,21 +18,31 @@ use futures_util::future::try_join_all;
 use tokio::process::Command;
 
 use super::Common;
+use super::cluster::Fanout;
 use super::figures::{Figures, verdict};
-use super::puts::Target;
-use crate::meter::{Meter, Stage, Stages};
+use crate::meter::Stage;
 use crate::server::{BEFORE, Program, Running};
+use load::Call;
 
 /// The keys of each cell. The first is the home. No key lies between two of them.
 const PREFIXES: [&str; 4] = ["/cells/0", "/cells/1", "/cells/2", "/cells/3"];
 /// The name of each cluster, and its number of cells. One cell stands alone, without a table.
-const CLUSTERS: [(&str, usize); 3] = [(ALONE, 1), ("2 cells", 2), ("4 cells", 4)];
+const CLUSTERS: [(&str, usize); 4] = [(ALONE, 1), ("1 cell, again", 1), ("2 cells", 2), ("4 cells", 4)];
 const ALONE: &str = "1 cell";
-const KEYS: u64 = 10_000;
-const CPU: &str = "us/write";
-const MEASURED: &str = "writes/s here";
+const SCENARIOS: [Scenario; 8] = [
+    Scenario("put", Call::Put, Way::Direct),
+    Scenario("renewal", Call::Renewal, Way::Direct),
+    Scenario("get", Call::Get, Way::Direct),
+    Scenario("put, gateway", Call::Put, Way::Gateway),
+    Scenario("renewal, gateway", Call::Renewal, Way::Gateway),
+    Scenario("get, gateway", Call::Get, Way::Gateway),
+    Scenario("put, together", Call::Put, Way::Together),
+    Scenario("renewal, together", Call::Renewal, Way::Together),
+];
+const GATEWAY: &str = "gateway";
+const CPU: &str = "us/call";
+const MEASURED: &str = "calls/s here";
 const PROJECTED: &str = "writes/s projected";
-const ROUTING: &str = "us/write of the routing node";
 /// The least share of linear growth.
 const LINEAR_MIN: f64 = 0.9;
 
@@ -46,38 +57,30 @@ pub(crate) struct Arguments {
     /// Number of rounds.
     #[arg(long, default_value_t = 9)]
     rounds: usize,
-    /// Number of writes per cell in each phase.
-    #[arg(long, default_value_t = 20_000)]
+    /// Number of calls per cell in each round.
+    #[arg(long, default_value_t = 10_000)]
     writes: u64,
 }
 
+/// A name, what the clients send, and where.
 #[derive(Clone, Copy)]
-enum Write {
-    Put,
-    Renewal,
+struct Scenario(&'static str, Call, Way);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Way {
+    /// To the leader of one cell at a time.
+    Direct,
+    /// Through the cluster's gateway, to one cell at a time.
+    Gateway,
+    /// To the leaders of all cells at once. They share a core and its cache, so the targets don't apply.
+    Together,
 }
 
-impl Write {
-    const ALL: [Self; 2] = [Self::Put, Self::Renewal];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Put => "put",
-            Self::Renewal => "renewal",
-        }
-    }
-
-    fn together(self) -> String {
-        format!("{}, together", self.name())
-    }
-
-    /// Writes the keys of the cell in `slot` through the leader of `door`.
-    async fn send(self, door: &Running, slot: usize, count: u64) -> anyhow::Result<()> {
-        match self {
-            Self::Put => target(door, slot, 256).fill(count).await,
-            Self::Renewal => target(door, slot, 510).renew(count).await,
-        }
-    }
+/// One of the compared clusters.
+struct Side {
+    name: &'static str,
+    cells: Vec<Running>,
+    gateway: Fanout,
 }
 
 /// Runs all rounds, and prints medians and ratios.
@@ -85,43 +88,22 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let common = &arguments.common;
     let tailwater = Program::tailwater(common.tailwater.clone().context("name the server: --tailwater PATH")?);
     let before = arguments.before.clone().map(|path| (Program::before(path), (BEFORE, 1)));
-    let sides: Vec<_> = before.into_iter().chain(CLUSTERS.map(|cluster| (tailwater.clone(), cluster))).collect();
     common.begin()?;
-    let (mut figures, mut clusters) = (Figures::default(), Vec::new());
-    for (program, (name, count)) in sides {
-        clusters.push((name, start(common, &program, count).await?));
+    let (mut figures, mut sides) = (Figures::default(), Vec::new());
+    for (program, (name, count)) in before.into_iter().chain(CLUSTERS.map(|cluster| (tailwater.clone(), cluster))) {
+        let cells = start(common, &program, count).await?;
+        let gateway = Fanout::start_as("gateway", &program, &cells[0].peers, common.pin, &[]).await?;
+        sides.push(Side { name, cells, gateway });
     }
-    let (largest, cells) = clusters.last().expect("there are clusters");
+    let Side { name: largest, ref cells, .. } = *sides.last().expect("there are clusters");
     delays::measure(cells, largest, &mut figures).await?;
-    for write in Write::ALL {
-        for (slot, cell) in clusters.iter().flat_map(|(_, cells)| cells.iter().enumerate()) {
-            // The first writes create the keys, which costs more than changing them.
-            write.send(cell, slot, KEYS).await?;
-        }
-        for round in 1..=arguments.rounds {
-            eprintln!("{}: round {round} of {}", write.name(), arguments.rounds);
-            for (name, cells) in &clusters {
-                measure(cells, write, arguments.writes, name, &mut figures).await?;
-            }
-        }
+    for scenario in SCENARIOS {
+        turns::measure(&sides, scenario, (arguments.rounds, arguments.writes), &mut figures).await?;
     }
-    for write in Write::ALL {
-        let router = Meter::start(cells[0].processes()?)?;
-        write.send(&cells[0], 1, arguments.writes).await?;
-        figures.add(
-            largest,
-            write.name(),
-            ROUTING,
-            router.read()?.1.values().sum::<f64>() * 1e6 / arguments.writes as f64,
-        );
-    }
-    try_join_all(clusters.iter_mut().flat_map(|(_, cells)| cells).map(Running::stop)).await?;
+    try_join_all(sides.iter_mut().flat_map(|side| &mut side.cells).map(Running::stop)).await?;
     print(&arguments, &figures);
+    delays::print(&figures, largest);
     Ok(())
-}
-
-fn target(door: &Running, slot: usize, value_bytes: usize) -> Target {
-    Target { endpoint: door.endpoint.clone(), prefix: PREFIXES[slot], keys: KEYS, value_bytes }
 }
 
 async fn start(common: &Common, program: &Program, count: usize) -> anyhow::Result<Vec<Running>> {
@@ -139,67 +121,24 @@ async fn start(common: &Common, program: &Program, count: usize) -> anyhow::Resu
     Ok(cells)
 }
 
-async fn measure(
-    cells: &[Running],
-    write: Write,
-    count: u64,
-    name: &'static str,
-    figures: &mut Figures,
-) -> anyhow::Result<()> {
-    let meter = |cell: &Running| Meter::start(cell.processes()?);
-    let (mut costs, mut seconds) = (Vec::new(), 0.0);
-    for (slot, cell) in cells.iter().enumerate() {
-        let (meter, begun) = (meter(cell)?, std::time::Instant::now());
-        write.send(cell, slot, count).await?;
-        seconds += begun.elapsed().as_secs_f64();
-        costs.push(meter.read()?.1);
-    }
-    record(figures, (name, write.name()), &costs, count, seconds);
-    let (meters, begun) = (cells.iter().map(meter).collect::<anyhow::Result<Vec<_>>>()?, std::time::Instant::now());
-    try_join_all(cells.iter().enumerate().map(|(slot, cell)| write.send(cell, slot, count))).await?;
-    let costs = meters.iter().map(|meter| Ok(meter.read()?.1)).collect::<anyhow::Result<Vec<_>>>()?;
-    record(figures, (name, &write.together()), &costs, count, begun.elapsed().as_secs_f64());
-    Ok(())
-}
-
-/// `costs` has the CPU seconds that each cell's leader took for `count` writes.
-fn record(figures: &mut Figures, (name, scenario): (&'static str, &str), costs: &[Stages], count: u64, seconds: f64) {
-    let writes = count as f64 * costs.len() as f64;
-    let of = |cost: &Stages, stage| cost.get(&stage).copied().unwrap_or_default();
-    for stage in Stage::ALL {
-        figures.add(name, scenario, stage.name(), costs.iter().map(|cost| of(cost, stage)).sum::<f64>() * 1e6 / writes);
-    }
-    let busiest = |cost| Stage::SINGLE_THREADED.into_iter().map(|stage| of(cost, stage)).fold(0.0, f64::max);
-    figures.add(name, scenario, CPU, costs.iter().flat_map(Stages::values).sum::<f64>() * 1e6 / writes);
-    figures.add(name, scenario, MEASURED, writes / seconds);
-    figures.add(name, scenario, PROJECTED, costs.iter().map(|cost| count as f64 / busiest(cost)).sum());
-}
-
 #[expect(clippy::print_stdout, reason = "the result of the command")]
 fn print(arguments: &Arguments, figures: &Figures) {
-    println!(
-        "Medians of {} rounds, {} writes per cell. Stages are in us per write.",
-        arguments.rounds, arguments.writes
-    );
-    figures.print(&[&Stage::ALL.map(Stage::name)[..], &[CPU, MEASURED, PROJECTED, ROUTING]].concat());
-    println!();
-    for write in Write::ALL {
+    println!("Medians of {} rounds. The leader's stages and the gateway are in us per call.", arguments.rounds);
+    figures.print(&[&Stage::ALL.map(Stage::name)[..], &[GATEWAY, CPU, MEASURED, PROJECTED]].concat());
+    for Scenario(scenario, call, way) in SCENARIOS {
+        let ratio =
+            |name, base, figure| figures.get(name, scenario, figure).against(&figures.get(base, scenario, figure));
+        let word = |is_kept| if way == Way::Together { "no target" } else { verdict(is_kept) };
+        println!("\n{scenario}");
         for (name, _) in CLUSTERS.into_iter().filter(|_| arguments.before.is_some()) {
-            let cpu = figures.get(name, write.name(), CPU).against(&figures.get(BEFORE, write.name(), CPU));
-            println!("{name}, {}: {cpu} x the CPU of {BEFORE}", write.name());
+            let cpu = ratio(name, BEFORE, CPU);
+            println!("{}: {name}: {cpu} x the CPU of {BEFORE}", word(cpu.median <= 1.0));
         }
-        for (name, count) in CLUSTERS.into_iter().skip(1) {
-            for scenario in [write.name().to_owned(), write.together()] {
-                let alone = |figure| figures.get(ALONE, &scenario, figure);
-                let [growth, cpu] =
-                    [PROJECTED, CPU].map(|figure| figures.get(name, &scenario, figure).against(&alone(figure)));
-                let linear = growth.median / count as f64;
-                println!(
-                    "{}: {name}, {scenario}: {growth} x the capacity, {linear:.2} of linear; {cpu} x the CPU",
-                    verdict(linear >= LINEAR_MIN)
-                );
-            }
+        for (name, count) in CLUSTERS.into_iter().skip(1).filter(|_| call != Call::Get) {
+            let [growth, cpu] = [PROJECTED, CPU].map(|figure| ratio(name, ALONE, figure));
+            let linear = growth.median / count as f64;
+            let word = word(linear >= LINEAR_MIN);
+            println!("{word}: {name}: {growth} x the capacity, {linear:.2} of linear; {cpu} x the CPU of {ALONE}");
         }
     }
-    delays::print(figures, CLUSTERS[2].0);
 }

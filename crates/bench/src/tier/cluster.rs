@@ -30,18 +30,31 @@ impl Fanout {
         pin: bool,
         arguments: &[String],
     ) -> anyhow::Result<Self> {
+        Self::start_as("fanout,gateway", program, upstream, pin, arguments).await
+    }
+
+    /// Like [`Fanout::start`], with any roles that need no disk.
+    pub(crate) async fn start_as(
+        roles: &str,
+        program: &Program,
+        upstream: &[String],
+        pin: bool,
+        arguments: &[String],
+    ) -> anyhow::Result<Self> {
         let url = || Ok::<_, anyhow::Error>(format!("http://127.0.0.1:{}", free_port()?));
         let (endpoint, peer) = (url()?, url()?);
         let mut command = nice(&program.path, pin, FANOUT_NICE);
         command
-            .args(["serve", "--roles=fanout,gateway", "--log-level", "error", "--name", &format!("f{endpoint}")])
+            .args(["serve", "--roles", roles, "--log-level", "error", "--name", &format!("f{endpoint}")])
             .arg(format!("--upstream={}", upstream.join(",")))
             .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .kill_on_drop(true);
+        if roles.contains("fanout") {
+            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        }
         let child = command.spawn().with_context(|| format!("starting {command:?}"))?;
         wait_until_it_answers(program, &endpoint).await?;
         Ok(Self { endpoint, peer, child })
@@ -54,7 +67,12 @@ impl Fanout {
 
     /// Returns the current resident memory, in bytes.
     pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
-        resident_bytes(self.child.id().context("the fanout has ended")?)
+        resident_bytes(self.process()?)
+    }
+
+    /// Returns the process ID.
+    pub(crate) fn process(&self) -> anyhow::Result<u32> {
+        self.child.id().context("the fanout has ended")
     }
 }
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::drive::{Measured, Pace, drive};
 use crate::load::connect;
-use crate::workload::writes::{Put, Updater, Writer};
+use crate::workload::writes::{Put, Writer};
 
 /// The number of writers, each with one put in flight, and the number of connections that they share.
-const SENDERS: usize = 256;
-const CONNECTIONS: usize = 32;
+pub(super) const SENDERS: usize = 256;
+pub(super) const CONNECTIONS: usize = 32;
 /// Time limit for filling a store. Reaching it means that something is wrong.
 const FILL_MAX: Duration = Duration::from_secs(3600);
 
@@ -43,17 +43,6 @@ impl Target {
     /// Sends `count` puts as fast as the server accepts them.
     pub(crate) async fn fill(&self, count: u64) -> anyhow::Result<()> {
         none_failed(self.run(Pace { rate: 0, total: Some(count), time: FILL_MAX }).await?).map(drop)
-    }
-
-    /// Updates the keys in turn as Kubernetes renews node leases, `count` times in all and as fast as the server accepts.
-    pub(crate) async fn renew(&self, count: u64) -> anyhow::Result<()> {
-        let channels = connect(&self.endpoint, CONNECTIONS).await?;
-        let updater = |at: usize| {
-            let keys = (at as u64..self.keys).step_by(SENDERS).map(|key| format!("{}lease-{key:08}", self.prefix));
-            Updater::new(&channels[at % CONNECTIONS], keys, self.value_bytes)
-        };
-        let pace = Pace { rate: 0, total: Some(count), time: FILL_MAX };
-        none_failed(drive((0..SENDERS).map(updater).collect(), pace, &Arc::default()).await?).map(drop)
     }
 
     /// Sends `rate` puts per second for `time`, regardless of earlier responses.

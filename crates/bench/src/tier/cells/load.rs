@@ -1,0 +1,102 @@
+//! The clients of one cell. They keep their connections and their keys' revisions from one turn to the next.
+
+use anyhow::ensure;
+use tailwater_api::etcdserverpb as pb;
+use tokio::task::JoinSet;
+
+use crate::drive::Client as _;
+use crate::load::{Kv, connect, kv};
+use crate::tier::puts::{CONNECTIONS, SENDERS};
+use crate::workload::writes::{Put, Updater, Writer};
+
+/// Calls per turn. They take about a tenth of a second.
+pub(super) const TURN_CALLS: u64 = 8 * SENDERS as u64;
+const KEYS: u64 = 5 * TURN_CALLS;
+const PUT_BYTES: usize = 256;
+/// The size of a node's lease in Kubernetes.
+const RENEWAL_BYTES: usize = 510;
+
+/// What the clients send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Call {
+    Put,
+    /// Kubernetes' compare-and-put.
+    Renewal,
+    /// A linearizable read of one key.
+    Get,
+}
+
+pub(super) struct Load {
+    call: Call,
+    senders: Vec<Sender>,
+    sent: u64,
+}
+
+struct Sender {
+    kv: Kv,
+    keys: Put,
+    writer: Writer,
+    updater: Updater,
+}
+
+impl Load {
+    /// Connects and creates the keys, which costs more than changing them. `folder` must be empty.
+    pub(super) async fn start(call: Call, endpoint: &str, folder: String) -> anyhow::Result<Self> {
+        let keys = Put { val_size: PUT_BYTES, key_space: KEYS, prefix: folder, sequential: false };
+        let channels = connect(endpoint, CONNECTIONS).await?;
+        let sender = |at: usize| {
+            let own = (at as u64..KEYS).step_by(SENDERS).map(|key| format!("{}{key:08}", keys.prefix));
+            let channel = &channels[at % CONNECTIONS];
+            let (writer, updater) =
+                (Writer::new(channel, keys.clone(), None), Updater::new(channel, own, RENEWAL_BYTES));
+            Sender { kv: kv(channel), keys: keys.clone(), writer, updater }
+        };
+        let first = if call == Call::Get { Call::Put } else { call };
+        let mut load = Self { call: first, senders: (0..SENDERS).map(sender).collect(), sent: 0 };
+        while load.sent < KEYS {
+            load.turn().await?;
+        }
+        Ok(Self { call, ..load })
+    }
+
+    /// Sends [`TURN_CALLS`] calls as fast as the server answers.
+    pub(super) async fn turn(&mut self) -> anyhow::Result<()> {
+        let (mut tasks, call, end) = (JoinSet::new(), self.call, self.sent + TURN_CALLS);
+        for (first, mut sender) in (self.sent..).zip(self.senders.drain(..)) {
+            tasks.spawn(async move {
+                for number in (first..end).step_by(SENDERS) {
+                    sender.send(call, number).await?;
+                }
+                anyhow::Ok(sender)
+            });
+        }
+        self.senders = tasks.join_all().await.into_iter().collect::<anyhow::Result<_>>()?;
+        self.sent = end;
+        Ok(())
+    }
+
+    /// Fails unless every write has changed its key. A renewal whose compare fails costs much less.
+    pub(super) async fn check(mut self) -> anyhow::Result<()> {
+        let Sender { kv, keys: Put { prefix, .. }, .. } = &mut self.senders[0];
+        let (key, range_end) = (prefix.clone().into(), format!("{prefix}~").into());
+        let listed = kv.range(pb::RangeRequest { key, range_end, keys_only: true, ..Default::default() }).await?;
+        let written: u64 = listed.get_ref().kvs.iter().map(|kv| kv.version.unsigned_abs()).sum();
+        let sent = if self.call == Call::Get { KEYS } else { self.sent };
+        ensure!(written == sent, "{written} of {sent} writes to {prefix} took effect");
+        Ok(())
+    }
+}
+
+impl Sender {
+    async fn send(&mut self, call: Call, number: u64) -> anyhow::Result<()> {
+        match call {
+            Call::Put => self.writer.request(number).await.map(drop),
+            Call::Renewal => self.updater.request(number).await.map(drop),
+            Call::Get => {
+                let got = self.kv.range(pb::RangeRequest { key: self.keys.key(number), ..Default::default() }).await?;
+                ensure!(got.get_ref().count == 1, "a key is missing");
+                Ok(())
+            }
+        }
+    }
+}
