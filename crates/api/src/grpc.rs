@@ -247,6 +247,9 @@ where
     Ok(message)
 }
 
+/// The header or trailer with a call's status code.
+pub const STATUS: http::HeaderName = http::HeaderName::from_static("grpc-status");
+
 /// The trailers that end a call: `grpc-status`, and `grpc-message` unless it is empty.
 ///
 /// # Panics
@@ -254,7 +257,7 @@ where
 #[must_use]
 pub fn trailers(code: i32, message: &str) -> HeaderMap {
     let mut map = HeaderMap::with_capacity(2);
-    map.insert("grpc-status", status_value(code));
+    map.insert(STATUS, status_value(code));
     if !message.is_empty() {
         let value = HeaderValue::from_str(&percent_encode(message)).expect("percent encoding leaves printable ASCII");
         map.insert("grpc-message", value);

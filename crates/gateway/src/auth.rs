@@ -10,7 +10,8 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderValue, Request, request};
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, request};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Auth, AuthError};
 use tailwater_model::AuthFacts;
@@ -38,6 +39,10 @@ pub(crate) use service::is_stale;
 pub(crate) use token::Tokens;
 pub use vouch::{AuthTeller, VouchForwarder, Voucher};
 
+/// The header that marks calls of etcd's JSON gateway.
+pub(crate) const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
+const TOKEN: HeaderName = HeaderName::from_static("token");
+
 /// The identity of a connection's client. Attached to each request as an extension, like the client's address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerIdentity {
@@ -58,8 +63,7 @@ impl Credentials {
     /// The certificate is ignored for calls that came through a JSON gateway, because it belongs to that gateway.
     pub(crate) fn of(head: &request::Parts) -> Self {
         let token = token_of(&head.headers).cloned();
-        let is_proxied = head.headers.contains_key("grpcgateway-accept");
-        let peer = head.extensions.get::<PeerIdentity>().filter(|_| !is_proxied);
+        let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
         Self { token, common_name: peer.and_then(|peer| peer.common_name.clone()) }
     }
 
@@ -71,7 +75,7 @@ impl Credentials {
 
 /// Returns the value of the header that carries the token.
 pub(crate) fn token_of(headers: &HeaderMap) -> Option<&HeaderValue> {
-    headers.get("token").or_else(|| headers.get("authorization"))
+    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
 }
 
 /// A decoded snapshot of the auth state.
@@ -191,7 +195,7 @@ impl Gateway {
             && let Ok(token) = self.tokens().assign(&view.rules, &user)
             && let Ok(token) = HeaderValue::try_from(token)
         {
-            head.headers.insert("token", token);
+            head.headers.insert(TOKEN, token);
         }
         Request::from_parts(head, body)
     }

@@ -33,7 +33,7 @@ impl Caller {
     pub(crate) fn of(gateway: &Gateway, head: &request::Parts) -> Self {
         let mut headers = head.headers.clone();
         // These headers describe the original call, not its client.
-        for name in [header::CONTENT_LENGTH.as_str(), "grpc-timeout", POSITION_MIN, ticket::TICKET.as_str()] {
+        for name in [header::CONTENT_LENGTH, crate::rpc::TIMEOUT, POSITION_MIN, ticket::TICKET] {
             headers.remove(name);
         }
         Self { gateway: gateway.clone(), headers, extensions: head.extensions.clone() }

@@ -32,7 +32,10 @@ impl Seen {
     }
 
     pub(crate) fn raise(&self, revision: i64) {
-        self.0.fetch_max(revision, Ordering::AcqRel);
+        // All threads share this number, so only write it when it rises.
+        if revision > self.get().0 {
+            self.0.fetch_max(revision, Ordering::AcqRel);
+        }
     }
 }
 
@@ -77,11 +80,12 @@ impl Gateway {
         owners: impl Fn(&CellTable) -> Slots,
     ) -> Result<(), Fault> {
         let seen = self.seen().get();
-        if seen == Revision(0) && self.fanout().snapshot().cells.is_none() {
-            return self.settle(serializable).await;
-        }
         let floor = if serializable { seen.min(Revision(named)) } else { seen };
-        Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
+        if floor <= self.fanout().snapshot().cursor.revision {
+            self.settle(serializable).await?;
+        } else {
+            Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
+        }
         self.check_cell(owners)
     }
 

@@ -28,9 +28,10 @@ use tailwater_tls::ClientTls;
 use tokio::sync::watch as signal;
 
 use crate::caller::Answering;
+use crate::cell::ticket::TICKET;
 use crate::methods::{self, Kind, Method};
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::rpc::{not_post, refusal};
+use crate::rpc::{Decoded, not_post, refusal};
 use crate::status::{Code, Fault};
 use crate::{AccessControl, Gateway, inflate, json};
 
@@ -42,6 +43,7 @@ pub(crate) mod position;
 mod replica;
 mod requests;
 mod response;
+mod socket;
 mod wanted;
 mod watch;
 
@@ -55,6 +57,8 @@ use replica::{Call, Replica};
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Maximum number of replicas to try for one call.
 const ATTEMPTS_MAX: usize = 3;
+/// Forwarding adds this many headers: the position, its term, the ticket and the mark of a proxy.
+const HEADERS_ADDED: usize = 4;
 /// The error message for a call that no replica can serve.
 const NO_REPLICA: &str = "tailwater: no replica here covers the range";
 /// Read-only methods, which are safe to retry on another replica.
@@ -272,16 +276,16 @@ impl Forwarder {
         headers: &HeaderMap,
         message: &Bytes,
     ) -> Result<Response<Body>, Fault> {
-        let ranges = wanted::ranges(method, message)?;
+        let ranges = wanted::ranges(method, message, Decoded::Nothing)?;
         let is_read = READS.contains(&method.path) || ranges.is_read;
-        self.forward_message(method.path, headers, message, &ranges.ranges, is_read).await
+        self.forward_message(method.path, (headers, None), message, &ranges.ranges, is_read).await
     }
 
     /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.
     async fn forward_message(
         &self,
         path: &'static str,
-        headers: &HeaderMap,
+        (headers, ticket): (&HeaderMap, Option<HeaderValue>),
         message: &Bytes,
         ranges: &[KeyRange],
         is_read: bool,
@@ -291,8 +295,11 @@ impl Forwarder {
         while asked.len() < if is_read { ATTEMPTS_MAX } else { 1 } {
             let Some(replica) = self.pick(ranges, &asked) else { break };
             asked.push(replica.id());
-            let body = Body::new(Full::new(framed(message)));
-            last = replica.call(self.request(path, headers, body)).await;
+            let mut request = self.request(path, headers, Body::new(Full::new(framed(message))));
+            if let Some(ticket) = &ticket {
+                request.headers_mut().insert(TICKET, ticket.clone());
+            }
+            last = replica.call(request).await;
             let is_final = match &last {
                 Ok(call) => !is_elsewhere(call.response.headers()),
                 // After its deadline the client is no longer waiting, so don't retry.
@@ -356,15 +363,16 @@ pub(crate) fn is_routed(path: &str) -> bool {
 /// Whether the response is an error that calls for a retry on another replica.
 fn is_elsewhere(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    text("grpc-status") == "14"
+    headers.get(grpc::STATUS).is_some_and(|code| code == "14")
         && (text("grpc-message").starts_with("tailwater: ") || text("grpc-message") == Fault::Stopped.status().1)
 }
 
 /// Returns the headers that concern the call rather than the connection.
 fn call_headers(headers: &HeaderMap) -> HeaderMap {
-    let mut kept = headers.clone();
-    for name in [header::HOST, header::CONTENT_LENGTH, header::CONNECTION, header::TRANSFER_ENCODING] {
-        kept.remove(name);
+    let mut kept = HeaderMap::with_capacity(headers.keys_len() + HEADERS_ADDED);
+    let dropped = [header::HOST, header::CONTENT_LENGTH, header::CONNECTION, header::TRANSFER_ENCODING];
+    for (name, value) in headers.iter().filter(|(name, _)| !dropped.contains(name)) {
+        kept.append(name, value.clone());
     }
     kept.insert(header::TE, HeaderValue::from_static("trailers"));
     kept

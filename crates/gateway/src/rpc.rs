@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use prost::Message;
 use tailwater_api::{etcdserverpb as pb, grpc};
 use tailwater_model::MemberId;
@@ -24,6 +24,9 @@ use crate::status::{Code, Fault};
 use crate::watch::WatchCall;
 use crate::{Gateway, inflate};
 
+pub(crate) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const AUTH: &str = "etcdserverpb.Auth";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// The methods that a learner serves, as in etcd. It only serves range requests if they are serializable.
@@ -39,10 +42,30 @@ const SERVED_BY_LEARNERS: &[&str] = &[
 const SERVED_UNREADY: &[&str] =
     &["/etcdserverpb.Maintenance/Status", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
-/// The body of a call. Routing among cells may have read it already, and have decoded a txn.
+/// The body of a call. Routing among cells may have read it already.
 pub(crate) enum Input {
     Unread(Body),
-    Read(bytes::Bytes, Option<pb::TxnRequest>),
+    Read(bytes::Bytes, Decoded),
+}
+
+/// A request that routing has decoded, so that this node's own replica needn't do it again.
+pub(crate) enum Decoded {
+    Nothing,
+    Range(pb::RangeRequest),
+    Put(pb::PutRequest),
+    Txn(pb::TxnRequest),
+}
+
+impl Decoded {
+    /// Decodes the request if its method is one of the common three.
+    pub(crate) fn of(method: &Method, message: &bytes::Bytes) -> Result<Self, Fault> {
+        Ok(match method.path {
+            RANGE => Self::Range(decode(message.clone())?),
+            "/etcdserverpb.KV/Put" => Self::Put(decode(message.clone())?),
+            "/etcdserverpb.KV/Txn" => Self::Txn(decode(message.clone())?),
+            _ => Self::Nothing,
+        })
+    }
 }
 
 impl Gateway {
@@ -59,7 +82,11 @@ impl Gateway {
             if let Some(routes) = self.routes().filter(|_| !request.headers().contains_key(ticket::TICKET)) {
                 // A node that forwards without a ticket lacks the table. It sends no floors, so its clients could see
                 // revisions go back.
-                return if is_first { Box::pin(routes.call(request)).await } else { refusal(&Fault::other_cell()) };
+                if !is_first {
+                    return refusal(&Fault::other_cell());
+                }
+                let (head, body) = request.into_parts();
+                return routes.call(&head, body).await;
             }
             // Never forward a call that has already been forwarded, because that could cause a loop.
             return match self.forwarder().filter(|_| is_first && is_routed(request.uri().path())) {
@@ -153,7 +180,7 @@ impl Gateway {
         if let Some(reason) = self.unready().filter(|_| !SERVED_UNREADY.contains(&method.path)) {
             return Err(Fault::Other(Code::Unavailable, reason.into()));
         }
-        let requires_leader = headers.get("hasleader").is_some_and(|value| value == "true");
+        let requires_leader = headers.get(HAS_LEADER).is_some_and(|value| value == "true");
         let snapshot = self.fanout().snapshot();
         if requires_leader && snapshot.leader.is_none() {
             return Err(Fault::NoLeader);
@@ -171,7 +198,7 @@ impl Gateway {
         let credentials = Credentials::of(head);
         self.learn(&credentials).await?;
         self.admit(method, &credentials).await?;
-        let (message, txn) = match input {
+        let (message, mut request) = match input {
             Input::Unread(body) if method.kind == Kind::BidiStream => {
                 return Ok(Answer::Stream(match method.path {
                     "/etcdserverpb.Watch/Watch" => {
@@ -182,24 +209,23 @@ impl Gateway {
                     _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials, body)),
                 }));
             }
-            Input::Unread(body) => (grpc::collect_unary(body, self.config().message_bytes_max()).await?, None),
-            Input::Read(message, txn) => (message, txn),
+            Input::Unread(body) => {
+                (grpc::collect_unary(body, self.config().message_bytes_max()).await?, Decoded::Nothing)
+            }
+            Input::Read(message, request) => (message, request),
         };
         observation.received(message.len());
-        if is_learner && method.path == RANGE {
-            // This decodes the request twice, but only on learners.
-            let request: pb::RangeRequest = decode(message.clone())?;
-            if !request.serializable {
-                return Err(Fault::NotSupportedForLearner);
-            }
+        if matches!(request, Decoded::Nothing) {
+            request = Decoded::of(method, &message)?;
         }
         let by = &credentials;
-        Ok(match method.path {
-            RANGE => Answer::Range(Box::new(self.range(by, decode(message)?).await?)),
-            "/etcdserverpb.KV/Put" => Answer::message(&self.put(by, decode(message)?).await?)?,
-            "/etcdserverpb.KV/Txn" => self.txn(by, txn.map_or_else(|| decode(message), Ok)?).await?,
+        Ok(match request {
+            Decoded::Range(range) if is_learner && !range.serializable => return Err(Fault::NotSupportedForLearner),
+            Decoded::Range(range) => Answer::Range(Box::new(self.range(by, range).await?)),
+            Decoded::Put(put) => Answer::message(&self.put(by, put).await?)?,
+            Decoded::Txn(txn) => self.txn(by, txn).await?,
             // Rarer methods are boxed, because every call allocates and copies the largest state that it could need.
-            _ => match method.service() {
+            Decoded::Nothing => match method.service() {
                 "v3electionpb.Election" | "v3lockpb.Lock" => {
                     Box::pin(self.dispatch_recipe(method, head, message)).await?
                 }
@@ -302,7 +328,7 @@ impl Gateway {
     }
 
     fn count_client(&self, method: &Method, headers: &HeaderMap) -> Result<(), Fault> {
-        let version = match headers.get("client-api-version") {
+        let version = match headers.get(CLIENT_VERSION) {
             None => "unknown",
             Some(value) => std::str::from_utf8(value.as_bytes()).map_err(|_| Fault::InvalidClientApiVersion)?,
         };
@@ -343,7 +369,7 @@ pub(crate) fn http_refusal(status: StatusCode, text: String) -> Response<Body> {
 
 /// Parses `grpc-timeout`: up to eight digits and a unit. The error messages match grpc-go's.
 pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, String> {
-    let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
+    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match text.len() {
         0 | 1 => return Err(format!("timeout string is too short: {text:?}")),

@@ -160,15 +160,33 @@ impl CellTable {
 
     /// Returns the cells that a txn names in any compare or branch.
     #[must_use]
-    pub fn owners_of_txn(&self, txn: &TxnRequest) -> Slots {
-        let compared = txn.compare.iter().map(|compare| self.owners(&compare.key, &compare.range_end));
+    pub fn owners_of_txn<'a>(&self, txn: &'a TxnRequest) -> Slots {
+        // A txn of Kubernetes names one key three times, and needs only one lookup.
+        let mut last = None;
+        let mut further = |key: &'a [u8], range_end: &'a [u8]| {
+            let is_repeated = range_end.is_empty() && last.replace(key) == Some(key);
+            if is_repeated { Slots::default() } else { self.owners(key, range_end) }
+        };
+        let compared = txn.compare.iter().map(|compare| further(&compare.key, &compare.range_end));
+        let compared = compared.fold(Slots::default(), Slots::and);
         let used = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()).map(|op| match op {
-            Request::RequestRange(range) => self.owners(&range.key, &range.range_end),
-            Request::RequestPut(put) => Slots::of(self.owner(&put.key)),
-            Request::RequestDeleteRange(delete) => self.owners(&delete.key, &delete.range_end),
+            Request::RequestRange(range) => further(&range.key, &range.range_end),
+            Request::RequestPut(put) => further(&put.key, &[]),
+            Request::RequestDeleteRange(delete) => further(&delete.key, &delete.range_end),
             Request::RequestTxn(inner) => self.owners_of_txn(inner),
         });
-        compared.chain(used).fold(Slots::default(), Slots::and)
+        used.fold(compared, Slots::and)
+    }
+
+    /// Returns the cells that hold keys in the folder `path`, which may end with a slash.
+    #[must_use]
+    pub fn owners_below(&self, path: &[u8]) -> Slots {
+        let path = path.strip_suffix(b"/").unwrap_or(path);
+        let row = self.row_of(path);
+        if self.rows.get(row + 1).is_some_and(|(from, _)| from.starts_with(path)) {
+            return self.owners(&[path, b"/"].concat(), &[path, b"0"].concat());
+        }
+        Slots::of(self.rows[row].1)
     }
 
     /// Cuts a range where its cell changes. Returns at least one part, in key order. A cell may have several.
@@ -218,6 +236,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use proptest::prelude::*;
+    use tailwater_api::etcdserverpb::Compare;
 
     use super::*;
 
@@ -247,6 +266,23 @@ mod tests {
         fn a_cell_takes_the_next_revision_of_its_own(slot in 0..CELLS_MAX, revision in 1..1i64 << 53) {
             let next = Slot(slot).revision_after(Revision(revision)).0;
             prop_assert!(next > revision && next - revision <= 64 && next % 64 == i64::try_from(slot).unwrap());
+        }
+
+        #[test]
+        fn a_folder_is_in_the_cells_of_its_range(path in "([a-d][./a]?[ab])?|[a-d]", slash in "/?") {
+            let table = table(&[&[("a/b", "b.a"), ("d", "")], &[("b/", "b0")]]).unwrap();
+            let expected = table.owners(format!("{path}/").as_bytes(), format!("{path}0").as_bytes());
+            prop_assert_eq!(table.owners_below((path + &slash).as_bytes()), expected);
+        }
+
+        #[test]
+        fn a_txn_is_in_the_cells_of_all_its_ranges(ranges in prop::collection::vec(("[a-c]", "[b-d]?"), 0..4)) {
+            let table = table(&[&[("b", "c")], &[("c", "d")]]).unwrap();
+            let each = ranges.iter().map(|(key, end)| table.owners(key.as_bytes(), end.as_bytes()));
+            let expected = each.fold(Slots::default(), Slots::and);
+            let compare = |(key, end): (String, String)| Compare { key: key.into(), range_end: end.into(), ..Compare::default() };
+            let txn = TxnRequest { compare: ranges.into_iter().map(compare).collect(), ..TxnRequest::default() };
+            prop_assert_eq!(table.owners_of_txn(&txn), expected);
         }
 
         #[test]

@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tailwater_model::{CellTable, Revision};
 
 use crate::PeerIdentity;
+use crate::auth::PROXIED;
 
 /// Request header: the secret in base64, a slash, and the floor in decimal. A call with a ticket is never routed again.
 pub(crate) const TICKET: HeaderName = HeaderName::from_static("tailwater-cell");
@@ -57,7 +58,7 @@ pub(super) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
     if let Some(name) = head.headers.get(CLIENT) {
         let name = String::from_utf8(BASE64.decode(name).ok()?).ok()?;
         head.extensions.insert(PeerIdentity { common_name: Some(name.into()) });
-        head.headers.remove("grpcgateway-accept");
+        head.headers.remove(PROXIED);
     }
     Some(floor)
 }
@@ -88,7 +89,7 @@ mod tests {
     fn call(secret: &'static str, client: Option<&str>) -> Parts {
         let (mut head, ()) = http::Request::new(()).into_parts();
         head.headers.insert(TICKET, Tickets::new(&table(secret)).make(Revision(70)));
-        head.headers.insert("grpcgateway-accept", HeaderValue::from_static("tailwater"));
+        head.headers.insert(PROXIED, HeaderValue::from_static("tailwater"));
         head.headers.insert(CLIENT, HeaderValue::from_static("cm9vdA"));
         name_client(&mut head.headers, client);
         head

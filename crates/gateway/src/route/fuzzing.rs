@@ -53,5 +53,6 @@ pub fn place(value: &HeaderValue) -> bool {
 #[must_use]
 pub fn reads(path: &str, message: &[u8]) -> bool {
     let method = methods::find(path).expect("the path of a method");
-    wanted::ranges(&method, &Bytes::copy_from_slice(message)).is_ok_and(|wanted| wanted.is_read)
+    wanted::ranges(&method, &Bytes::copy_from_slice(message), crate::rpc::Decoded::Nothing)
+        .is_ok_and(|wanted| wanted.is_read)
 }

@@ -5,18 +5,18 @@
 //! each call also carries the newest term known when that position was served. A replica that has a newer term but a
 //! lower position knows that the requested position was discarded. It responds immediately, with a header that says so.
 
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use tailwater_model::{Cursor, HistoryId, Position, Term};
 
 /// Request header: the minimum position for the response. A replica ignores positions from another history.
-pub(crate) const POSITION_MIN: &str = "tailwater-position-min";
+pub(crate) const POSITION_MIN: HeaderName = HeaderName::from_static("tailwater-position-min");
 /// Response header: the position that the response reflects. Sent if the request had [`POSITION_MIN`].
-pub(crate) const POSITION: &str = "tailwater-position";
+pub(crate) const POSITION: HeaderName = HeaderName::from_static("tailwater-position");
 /// Header with [`Place::term`] in decimal. Sent along with [`POSITION_MIN`], and in the response to such a request.
-const TERM: &str = "tailwater-position-term";
+const TERM: HeaderName = HeaderName::from_static("tailwater-position-term");
 /// Response header: repeats the requested position if a rollback has discarded it.
-const GIVEN_UP: &str = "tailwater-position-given-up";
+const GIVEN_UP: HeaderName = HeaderName::from_static("tailwater-position-given-up");
 
 /// A position within a history. Headers encode it as "history/position", both in decimal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Place {
     /// Formats the history ID and position as a header value.
     pub(crate) fn to_header(self) -> HeaderValue {
         let text = format!("{}/{}", self.history.0, self.position.0);
-        HeaderValue::from_str(&text).expect("digits and a slash are a header's value")
+        HeaderValue::try_from(text).expect("digits and a slash are a header's value")
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
 
     fn shown(history: u64, position: u64) -> HeaderMap {
         let place = Place { history: HistoryId(history), position: Position(position), term: Term(0) };
-        HeaderMap::from_iter([(http::HeaderName::from_static(POSITION), place.to_header())])
+        HeaderMap::from_iter([(POSITION, place.to_header())])
     }
 
     #[test]

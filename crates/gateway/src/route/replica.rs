@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Request, Response, Uri};
+use http::{HeaderValue, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tailwater_model::{KeyRange, Scope};
 use tailwater_tls::{ClientTls, Protocol, Stream, Target};
@@ -15,7 +15,9 @@ use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
 
 use super::position::Place;
+use super::socket::{Batched, batched};
 use crate::Gateway;
+use crate::auth::PROXIED;
 use crate::caller::Answering;
 use crate::status::{Code, Fault};
 
@@ -26,8 +28,6 @@ const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 /// The flow control window of a whole connection. It exceeds the sum of the stream windows, so that stalled clients
 /// never block others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// The header that marks calls of etcd's JSON gateway.
-const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -276,8 +276,8 @@ impl Replica {
     }
 }
 
-async fn dial(target: Target, tls: Option<ClientTls>) -> std::io::Result<TokioIo<Stream>> {
-    target.dial(tls.as_ref(), Protocol::Http2).await.map(TokioIo::new)
+async fn dial(target: Target, tls: Option<ClientTls>) -> std::io::Result<TokioIo<Batched<Stream>>> {
+    target.dial(tls.as_ref(), Protocol::Http2).await.map(batched).map(TokioIo::new)
 }
 
 #[cfg(test)]

@@ -1,12 +1,11 @@
 //! Finds the ranges that a call reads, so that it can be routed to a replica that holds them.
 
 use bytes::Bytes;
-use prost::Message;
-use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_model::KeyRange;
 
 use crate::methods::Method;
+use crate::rpc::{Decoded, decode};
 use crate::status::Fault;
 use crate::txn;
 
@@ -19,22 +18,23 @@ pub(super) struct Wanted {
     pub(super) is_read: bool,
 }
 
-/// Decodes the routing requirements. A txn that writes has none, because it is evaluated on the leader.
+/// Finds the routing requirements. A txn that writes has none, because it is evaluated on the leader.
 ///
 /// # Errors
 /// Fails if the message is not a valid request for the method.
-pub(super) fn ranges(method: &Method, message: &Bytes) -> Result<Wanted, Fault> {
-    let malformed = |error: prost::DecodeError| Fault::malformed(&error);
-    match method.path {
-        "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream" => {
-            let request = pb::RangeRequest::decode(message.clone()).map_err(malformed)?;
+pub(super) fn ranges(method: &Method, message: &Bytes, decoded: Decoded) -> Result<Wanted, Fault> {
+    let request = match (decoded, method.path) {
+        (Decoded::Nothing, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream") => {
+            Decoded::Range(decode(message.clone())?)
+        }
+        (Decoded::Nothing, "/etcdserverpb.KV/Txn") => Decoded::Txn(decode(message.clone())?),
+        (decoded, _) => decoded,
+    };
+    match request {
+        Decoded::Range(request) => {
             Ok(Wanted { ranges: vec![KeyRange::from_etcd(request.key, request.range_end)], is_read: true })
         }
-        "/etcdserverpb.KV/Txn" => {
-            let request = pb::TxnRequest::decode(message.clone()).map_err(malformed)?;
-            if !txn::is_read_only(&request) {
-                return Ok(Wanted::default());
-            }
+        Decoded::Txn(request) if txn::is_read_only(&request) => {
             let compared = request.compare.into_iter().map(|compare| (compare.key, compare.range_end));
             let ops = request.success.into_iter().chain(request.failure);
             let read = ops.filter_map(|op| match op.request {
@@ -50,11 +50,15 @@ pub(super) fn ranges(method: &Method, message: &Bytes) -> Result<Wanted, Fault> 
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+    use tailwater_api::etcdserverpb as pb;
+
     use super::*;
     use crate::methods;
 
     fn wanted(path: &str, message: &impl Message) -> Wanted {
-        ranges(&methods::find(path).expect("known"), &message.encode_to_vec().into()).expect("decodes")
+        ranges(&methods::find(path).expect("known"), &message.encode_to_vec().into(), Decoded::Nothing)
+            .expect("decodes")
     }
 
     #[test]

@@ -161,9 +161,9 @@ impl Answering {
         let (front, surface) = (self.front.clone(), self.surface);
         // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
         match surface {
-            Surface::Client => Box::pin(async move { front.serve(request).await }),
-            Surface::Grpc => Box::pin(async move { front.serve_one(request, true).await }),
-            Surface::Http => Box::pin(async move { front.serve_one(request, false).await }),
+            Surface::Client => front.serve(request),
+            Surface::Grpc => front.serve_one(request, true),
+            Surface::Http => front.serve_one(request, false),
             Surface::Metrics => Box::pin(async move { front.serve_metrics(request).await }),
             Surface::Full => Box::pin(async move { front.serve_full(request).await }),
         }

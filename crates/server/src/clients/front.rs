@@ -11,6 +11,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_fanout::SocketShare;
 use tailwater_gateway::{AccessControl, Cells, Code, Forwarder, Gateway, tell_whether_ready};
+use tailwater_http2::Call;
 use tailwater_transport::{Description, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -156,27 +157,40 @@ impl Front {
         }
     }
 
-    /// Answers a client's request.
-    pub(crate) async fn serve(&self, mut request: Request<Body>) -> Response<Body> {
-        let span = self.tracer.as_ref().filter(|_| is_call(&request)).and_then(|tracer| tracer.sample(&mut request));
-        let response = self.answer(request).await;
-        match span {
-            Some(span) => span.end_with(response),
-            None => response,
+    /// Answers a client's request. This isn't an async function, because each such layer would copy the request and
+    /// enlarge the state that every call allocates.
+    pub(crate) fn serve(self: &Arc<Self>, mut request: Request<Body>) -> Call<Body> {
+        match self.tracer.as_ref().filter(|_| is_call(&request)).and_then(|tracer| tracer.sample(&mut request)) {
+            Some(span) => {
+                let answer = self.answer(request);
+                Box::pin(async move { span.end_with(answer.await) })
+            }
+            None => self.answer(request),
         }
     }
 
-    async fn answer(&self, request: Request<Body>) -> Response<Body> {
+    fn answer(self: &Arc<Self>, request: Request<Body>) -> Call<Body> {
         let gateway = self.gateway.read().clone();
-        if let Some(seen) = self.overview(&request, gateway.as_ref().is_some_and(|gateway| gateway.admits(&request))) {
-            return seen;
+        if request.method() == Method::GET
+            && let Some(seen) =
+                self.overview(&request, gateway.as_ref().is_some_and(|gateway| gateway.admits(&request)))
+        {
+            return Box::pin(std::future::ready(seen));
         }
-        if let Some(gateway) = gateway {
-            return gateway.serve(request).await;
+        match (gateway, self.forwarder.get()) {
+            (Some(gateway), _) => Box::pin(async move { gateway.serve(request).await }),
+            (None, Some((forwarder, _))) if is_call(&request) => {
+                let forwarder = forwarder.clone();
+                Box::pin(async move { forwarder.call(request).await })
+            }
+            (None, None) if is_call(&request) => Box::pin(std::future::ready(self.refuse_call())),
+            (None, _) => Box::pin(self.clone().answer_http(request)),
         }
+    }
+
+    /// Answers plain HTTP on a node that has no gateway.
+    async fn answer_http(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let request = match self.forwarder.get() {
-            Some((forwarder, _)) if is_call(&request) => return Box::pin(forwarder.call(request)).await,
-            None if is_call(&request) => return self.refuse_call(),
             Some((forwarder, Some(access))) => match Box::pin(forwarder.call_json(request, access)).await {
                 Ok(response) => return response,
                 Err(request) => request,
@@ -196,11 +210,11 @@ impl Front {
     }
 
     /// Answers a request on a restricted listener: gRPC only if `grpc` is true, and everything except gRPC otherwise.
-    pub(crate) async fn serve_one(&self, request: Request<Body>, grpc: bool) -> Response<Body> {
+    pub(crate) fn serve_one(self: &Arc<Self>, request: Request<Body>, grpc: bool) -> Call<Body> {
         if is_call(&request) == grpc {
-            return self.serve(request).await;
+            return self.serve(request);
         }
-        response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into())
+        Box::pin(std::future::ready(response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into())))
     }
 
     /// Answers a request on a listener that serves only metrics and health.

@@ -327,8 +327,8 @@ impl Inner {
         command: Command,
     ) -> Result<Applied, ProposeError> {
         let alarm = self.replica.as_ref().and_then(|replica| replica.alarm_instead_of(&command));
-        let Some(alarm) = alarm else { return self.hand_over(floor, caller, command).await };
-        if let Err(error) = self.hand_over(floor, None, alarm).await {
+        let Some(alarm) = alarm else { return self.hand_over(floor, caller.as_ref(), &command).await };
+        if let Err(error) = self.hand_over(floor, None, &alarm).await {
             tracing::warn!(%error, "NOSPACE could not be raised");
         }
         Err(ApplyError::NoSpace.into())
@@ -338,16 +338,16 @@ impl Inner {
     async fn hand_over(
         &self,
         floor: Revision,
-        caller: Option<Caller>,
-        command: Command,
+        caller: Option<&Caller>,
+        command: &Command,
     ) -> Result<Applied, ProposeError> {
         let question = Question {
             remote: &|| {
-                let (caller, command) = (caller.clone(), Some(command.clone()));
+                let (caller, command) = (caller.cloned(), Some(command.clone()));
                 Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
             },
             repeat: Repeat::Never,
-            local: &|replica| replica.propose_above(floor, caller.clone(), command.clone()),
+            local: &|replica| replica.propose_above(floor, caller.cloned(), command.clone()),
             decode: |response| match response {
                 Response::Applied(applied) => codec::decode_applied(applied),
                 _ => None,

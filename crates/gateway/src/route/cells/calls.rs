@@ -14,14 +14,14 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use futures_util::stream;
-use http::{Request, Response, request::Parts};
+use http::{Response, request::Parts};
 use prost::Message;
 use tailwater_api::cells::{ConsultRequest, SteerRequest, SteerResponse, steer_request::Change};
 use tailwater_api::{errors, etcdserverpb as pb, grpc};
-use tailwater_model::{KeyRange, Slot, Slots};
+use tailwater_model::{Slot, Slots};
 
 use super::client::RETRY_PAUSE;
-use super::list::{RANGE, RANGE_STREAM};
+use super::list::RANGE_STREAM;
 use super::reply::{reply, streaming};
 use super::{CONSULT, Client, Routes, txn};
 use crate::auth::Credentials;
@@ -29,7 +29,7 @@ use crate::caller::Answers;
 use crate::cell::ticket::CellCount;
 use crate::methods::{self, Kind, Method};
 use crate::route::{WATCH, call_headers, framed, headers, wanted, watch};
-use crate::rpc::{Input, decode, not_post, refusal};
+use crate::rpc::{Decoded, Input, decode, not_post, refusal};
 use crate::status::{Code, Fault};
 use crate::{Gateway, checks, snapshot};
 
@@ -55,13 +55,12 @@ struct Headed {
 
 impl Routes {
     /// Serves one gRPC call.
-    pub(crate) async fn call(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
-        let (head, body) = request.into_parts();
+    pub(crate) async fn call(self: Arc<Self>, head: &Parts, body: Body) -> Response<Body> {
         if head.method != http::Method::POST {
-            return not_post(&head);
+            return not_post(head);
         }
         match methods::find(head.uri.path()) {
-            Ok(method) => self.route(&method, &head, body).await.unwrap_or_else(|fault| refusal(&fault)),
+            Ok(method) => self.route(&method, head, body).await.unwrap_or_else(|fault| refusal(&fault)),
             Err(text) => refusal(&Fault::Other(Code::Unimplemented, text)),
         }
     }
@@ -119,22 +118,22 @@ impl Routes {
 
 impl Call<'_> {
     async fn answer(&self) -> Result<Response<Body>, Fault> {
-        let table = &self.routes.table;
-        match self.method.path {
-            "/etcdserverpb.KV/Put" => self.send(table.owner(&self.request::<pb::PutRequest>()?.key)).await,
-            TXN => self.txn(self.request()?).await,
-            RANGE | RANGE_STREAM => self.range(self.request()?).await,
-            "/etcdserverpb.KV/DeleteRange" => {
-                let request: pb::DeleteRangeRequest = self.request()?;
-                checks::delete_range(&request)?;
-                self.send(self.sole(table.owners(&request.key, &request.range_end))?).await
-            }
-            _ => Box::pin(self.answer_without_keys()).await,
+        match Decoded::of(self.method, self.message)? {
+            Decoded::Put(put) => self.send_decoded(self.routes.table.owner(&put.key), Decoded::Put(put)).await,
+            Decoded::Txn(txn) => self.txn(txn).await,
+            Decoded::Range(range) => self.range(range).await,
+            Decoded::Nothing => Box::pin(self.answer_rarer()).await,
         }
     }
 
-    async fn answer_without_keys(&self) -> Result<Response<Body>, Fault> {
+    async fn answer_rarer(&self) -> Result<Response<Body>, Fault> {
         match (self.method.service(), self.method.name()) {
+            (_, "RangeStream") => self.range(self.request()?).await,
+            (_, "DeleteRange") => {
+                let request: pb::DeleteRangeRequest = self.request()?;
+                checks::delete_range(&request)?;
+                self.send(self.sole(self.routes.table.owners(&request.key, &request.range_end))?).await
+            }
             (_, "Compact") => {
                 self.client()?.admit(self.request::<pb::CompactionRequest>()?.revision).await;
                 self.change_home(false).await
@@ -171,19 +170,18 @@ impl Call<'_> {
                 false => Box::pin(client.range(owners, &request, is_stream)).await,
             };
         };
-        if !request.range_end.is_empty() || request.serializable || request.revision > 0 {
-            return self.send(slot).await;
-        }
+        let is_newest = request.range_end.is_empty() && !request.serializable && request.revision <= 0;
         // kube-apiserver takes the revision of a consistent list from a Get of the resource's prefix. So that revision
         // must cover every cell with keys below it, including one that this node only hears of now.
-        let prefix = request.key.strip_suffix(b"/").unwrap_or(&request.key);
-        let below = self.routes.table.owners(&[prefix, b"/"].concat(), &[prefix, b"0"].concat()).without(slot);
+        let below =
+            if is_newest { self.routes.table.owners_below(&request.key).without(slot) } else { Slots::default() };
         if below != Slots::default() {
             let barrier = ConsultRequest { linearizable: true, ..ConsultRequest::default() };
             Box::pin(self.client()?.gather(below, &barrier)).await?;
         }
-        let response = self.send(slot).await?;
-        if self.has_missed_a_cell(&response) { Err(Fault::other_cell()) } else { Ok(response) }
+        let response =
+            self.send_decoded(slot, if is_stream { Decoded::Nothing } else { Decoded::Range(request) }).await?;
+        if is_newest && self.has_missed_a_cell(&response) { Err(Fault::other_cell()) } else { Ok(response) }
     }
 
     /// Whether the table has grown since this call was routed, as far as this node or the answering replica knows.
@@ -206,7 +204,7 @@ impl Call<'_> {
         if owners.sole().is_none() && !txn::writes(&request) {
             return Box::pin(self.client()?.read_txn(owners, &request)).await;
         }
-        self.send_decoded(self.sole(owners)?, Some(request)).await
+        self.send_decoded(self.sole(owners)?, Decoded::Txn(request)).await
     }
 
     /// Returns the one cell that a write touches.
@@ -345,20 +343,16 @@ impl Call<'_> {
 
     /// Passes the call on to one cell as it is.
     async fn send(&self, slot: Slot) -> Result<Response<Body>, Fault> {
-        self.send_decoded(slot, None).await
+        self.send_decoded(slot, Decoded::Nothing).await
     }
 
-    /// Like [`Call::send`]. This node's own replica doesn't have to decode `txn` again.
-    async fn send_decoded(&self, slot: Slot, txn: Option<pb::TxnRequest>) -> Result<Response<Body>, Fault> {
-        match self.routes.here(slot) {
-            Some(gateway) => Ok(gateway.call_here(self.head, Input::Read(self.message.clone(), txn)).await),
-            None => Box::pin(self.forward(slot)).await,
+    /// Like [`Call::send`], without decoding the request again.
+    async fn send_decoded(&self, slot: Slot, request: Decoded) -> Result<Response<Body>, Fault> {
+        if let Some(gateway) = self.routes.here(slot) {
+            return Ok(gateway.call_here(self.head, Input::Read(self.message.clone(), request)).await);
         }
-    }
-
-    async fn forward(&self, slot: Slot) -> Result<Response<Body>, Fault> {
-        let ranges: Vec<KeyRange> = wanted::ranges(self.method, self.message)?.ranges;
-        self.client()?.send(slot, self.method.path, self.message, &ranges).await
+        let wanted = wanted::ranges(self.method, self.message, request)?;
+        self.client()?.send(slot, self.method.path, self.message, &wanted.ranges).await
     }
 
     /// Passes the call on to `first`, or to any other cell while that one is away.
@@ -407,8 +401,8 @@ fn status(answer: &Result<Response<Body>, Fault>) -> Option<(Code, &str)> {
         Ok(response) => response.headers(),
         Err(fault) => return Some(fault.status()),
     };
-    let text = |name: &str| headers.get(name)?.to_str().ok();
-    Some((Code::from_number(text("grpc-status")?.parse().ok()?), text("grpc-message")?))
+    let code = Code::from_number(headers.get(grpc::STATUS)?.to_str().ok()?.parse().ok()?);
+    Some((code, headers.get("grpc-message")?.to_str().ok()?))
 }
 
 /// Whether a call had no effect because it was routed by another table than the cell's.

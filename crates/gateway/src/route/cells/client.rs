@@ -59,8 +59,12 @@ impl Client {
     /// Returns the headers for a call to a cell, with the current floor.
     pub(in crate::route) fn headers(&self) -> HeaderMap {
         let mut headers = self.headers.clone();
-        headers.insert(ticket::TICKET, self.routes.tickets.make(self.seen().get()));
+        headers.insert(ticket::TICKET, self.ticket());
         headers
+    }
+
+    fn ticket(&self) -> HeaderValue {
+        self.routes.tickets.make(self.seen().get())
     }
 
     /// Returns the way to a cell. Waits a little for the replicas of a cell that this node has only just heard of.
@@ -85,7 +89,8 @@ impl Client {
         ranges: &[KeyRange],
     ) -> Result<Response<Body>, Fault> {
         let (forwarder, is_read) = (self.forwarder(slot).await, !ranges.is_empty() || READS.contains(&path));
-        let answer = forwarder.forward_message(path, &self.headers(), message, ranges, is_read).await;
+        let answer =
+            forwarder.forward_message(path, (&self.headers, Some(self.ticket())), message, ranges, is_read).await;
         answer.map(|response| self.noted(response)).map_err(|fault| self.naming(slot, fault))
     }
 

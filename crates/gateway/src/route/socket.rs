@@ -1,0 +1,102 @@
+//! Batches the writes of a connection to a replica.
+//!
+//! h2 writes and flushes each message of 256 bytes or more by itself. That would cost both nodes a system call per
+//! request. So h2 writes to memory, and a task sends whatever has gathered there. No timer holds anything back.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, Join, ReadBuf, ReadHalf};
+use tokio::task::JoinSet;
+
+/// The size of one batch. A connection holds at most two: one gathers while the other is sent.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+
+/// A socket whose writes are batched. Dropping it closes the socket, even if bytes are still waiting.
+pub(super) type Batched<S> = Join<Reader<S>, DuplexStream>;
+
+/// Reads straight from the socket, and owns the task that writes to it.
+pub(super) struct Reader<S> {
+    socket: ReadHalf<S>,
+    _writer: JoinSet<io::Result<()>>,
+}
+
+/// Starts the writing task. It ends when the socket fails, and all later writes fail too.
+pub(super) fn batched<S: AsyncRead + AsyncWrite + Send + 'static>(socket: S) -> Batched<S> {
+    let (socket, out) = tokio::io::split(socket);
+    let (gathering, gathered) = tokio::io::duplex(BATCH_BYTES_MAX);
+    let mut writer = JoinSet::new();
+    writer.spawn(send(gathered, out));
+    tokio::io::join(Reader { socket, _writer: writer }, gathering)
+}
+
+impl<S: AsyncRead> AsyncRead for Reader<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_read(cx, buffer)
+    }
+}
+
+async fn send(mut gathered: DuplexStream, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let mut batch = Vec::with_capacity(BATCH_BYTES_MAX);
+    while gathered.read_buf(&mut batch).await? > 0 {
+        socket.write_all(&batch).await?;
+        // TLS may keep the end of a batch until it is flushed.
+        socket.flush().await?;
+        batch.clear();
+    }
+    socket.shutdown().await
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+    use futures_util::FutureExt as _;
+    use tokio::io::{BufWriter, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_writes_leave_together_even_if_the_socket_buffers() {
+        let (socket, mut replica) = duplex(100);
+        let (mut socket, mut read) = (batched(BufWriter::new(socket)), Vec::new());
+        for message in [b"one", b"two"] {
+            socket.write_all(message).await.unwrap();
+            socket.flush().await.unwrap();
+        }
+        assert!(replica.read_u8().now_or_never().is_none());
+        replica.read_buf(&mut read).await.unwrap();
+        assert_eq!(read, b"onetwo");
+    }
+
+    #[tokio::test]
+    async fn a_large_message_arrives_whole_through_a_slow_socket() {
+        let (socket, mut replica) = duplex(1000);
+        let message: Vec<u8> = (0..251).cycle().take(5 * BATCH_BYTES_MAX).collect();
+        let (mut socket, mut read) = (batched(socket), Vec::new());
+        let sending = async { socket.write_all(&message).await.and(socket.shutdown().await) };
+        tokio::try_join!(sending, replica.read_to_end(&mut read)).unwrap();
+        assert_eq!(read, message);
+    }
+
+    #[tokio::test]
+    async fn a_stalled_connection_takes_two_batches_and_closes_when_dropped() {
+        let (socket, mut replica) = duplex(1);
+        let mut socket = batched(socket);
+        socket.write_all(&vec![0; 2 * BATCH_BYTES_MAX]).await.unwrap();
+        tokio::task::yield_now().await;
+        assert!(socket.write_u8(0).now_or_never().is_none());
+        replica.write_u8(7).await.unwrap();
+        assert_eq!(socket.read_u8().await.unwrap(), 7);
+        drop(socket);
+        assert_eq!(replica.read_to_end(&mut Vec::new()).await.unwrap(), 1);
+    }
+
+    #[tokio::test]
+    async fn writes_fail_once_the_socket_has_failed() {
+        let mut socket = batched(duplex(1).0);
+        let error = socket.write_all(&vec![0; 3 * BATCH_BYTES_MAX]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+    }
+}
