@@ -140,6 +140,17 @@ impl Fanout {
         self.hub.published.load().snapshot.clone()
     }
 
+    /// Like [`Fanout::snapshot`], for a short look. It doesn't touch the reference count that all threads share. Don't
+    /// hold it across an `await`: each thread can hold only a few of these cheaply.
+    #[must_use]
+    #[inline]
+    pub fn peek(&self) -> impl std::ops::Deref<Target = ReadSnapshot> {
+        fn snapshot_of(published: &crate::store::Published) -> &ReadSnapshot {
+            &published.snapshot
+        }
+        arc_swap::access::Access::load(&self.hub.published.map(snapshot_of))
+    }
+
     /// Whether `auth`, taken from [`ReadSnapshot::auth`], is still current. Cheaper than taking a snapshot.
     #[must_use]
     pub fn is_auth(&self, auth: &Arc<AuthFacts>) -> bool {

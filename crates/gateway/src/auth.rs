@@ -16,9 +16,9 @@ use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Auth, AuthError};
 use tailwater_model::AuthFacts;
 
-use crate::Gateway;
 use crate::methods::Method;
 use crate::status::Fault;
+use crate::{Gateway, headers};
 
 pub(crate) mod access;
 mod config;
@@ -43,7 +43,7 @@ pub use vouch::{AuthTeller, VouchForwarder, Voucher};
 pub(crate) const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// The identity of a connection's client. Attached to each request as an extension, like the client's address.
+/// The identity of a connection's client. Attached to each request as an extension.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// The common name of the verified client certificate. `None` if there is no certificate, or if certificates don't
@@ -75,7 +75,7 @@ impl Credentials {
 
 /// Returns the value of the header that carries the token.
 pub(crate) fn token_of(headers: &HeaderMap) -> Option<&HeaderValue> {
-    headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
+    headers::find(headers, &TOKEN).or_else(|| headers::find(headers, &AUTHORIZATION))
 }
 
 /// A decoded snapshot of the auth state.

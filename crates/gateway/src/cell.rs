@@ -49,7 +49,7 @@ pub(crate) struct Closing(Mutex<Option<WeakShared<Close>>>);
 impl Gateway {
     /// Checks the ticket of a call that another node has routed here, and takes over its floor and its client's name.
     pub(crate) fn accept_ticket(&self, head: &mut Parts) -> Result<(), Fault> {
-        let snapshot = self.fanout().snapshot();
+        let snapshot = self.fanout().peek();
         let floor = snapshot.cells.as_ref().and_then(|table| ticket::accept(table, head));
         self.seen().raise(floor.ok_or_else(Fault::other_cell)?);
         Ok(())
@@ -57,12 +57,12 @@ impl Gateway {
 
     /// The number of cells in this replica's table.
     pub(crate) fn cell_count(&self) -> usize {
-        self.fanout().snapshot().cells.as_ref().map_or(0, |table| table.cells().len())
+        self.fanout().peek().cells.as_ref().map_or(0, |table| table.cells().len())
     }
 
     /// Fails unless this node's cell holds all keys of a request. `owners` returns the cells that hold them.
     pub(crate) fn check_cell(&self, owners: impl Fn(&CellTable) -> Slots) -> Result<(), Fault> {
-        match &self.fanout().snapshot().cells {
+        match &self.fanout().peek().cells {
             Some(table) if !owners(table).is_within(table.slot_of(self.config().cluster_id)) => {
                 Err(Fault::other_cell())
             }
@@ -81,7 +81,7 @@ impl Gateway {
     ) -> Result<(), Fault> {
         let seen = self.seen().get();
         let floor = if serializable { seen.min(Revision(named)) } else { seen };
-        if floor <= self.fanout().snapshot().cursor.revision {
+        if floor <= self.fanout().peek().cursor.revision {
             self.settle(serializable).await?;
         } else {
             Box::pin(try_join(self.settle(serializable), self.raise(floor))).await?;
@@ -146,7 +146,7 @@ impl Gateway {
     /// Fails if this node has missed that its cell has joined a home. The home may then have a lease that the cell lacks.
     pub(crate) async fn check_alone(&self) -> Result<(), Fault> {
         self.settle(false).await?;
-        if self.fanout().snapshot().cells.is_some() { Err(Fault::other_cell()) } else { Ok(()) }
+        if self.fanout().peek().cells.is_some() { Err(Fault::other_cell()) } else { Ok(()) }
     }
 
     /// Has the cell apply the home's current word, and waits until this node shows the result.
@@ -160,8 +160,7 @@ impl Gateway {
         if !head.headers.contains_key(ticket::TICKET) {
             return Err(only_for_nodes());
         }
-        if self.fanout().snapshot().cells.as_ref().is_none_or(|table| table.slot_of(self.config().cluster_id).is_none())
-        {
+        if self.fanout().peek().cells.as_ref().is_none_or(|table| table.slot_of(self.config().cluster_id).is_none()) {
             // The cell has joined, but hasn't heard yet that it was added.
             return Err(Fault::other_cell());
         }

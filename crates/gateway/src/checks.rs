@@ -78,8 +78,14 @@ pub(crate) fn delete_range(request: &pb::DeleteRangeRequest) -> Result<(), Fault
 /// operation has no request (`KeyNotFound`), or a key is written twice (`DuplicateKey`).
 pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), Fault> {
     txn_parts(request, ops_max)?;
-    intervals(&request.success)?;
-    intervals(&request.failure)?;
+    for branch in [&request.success, &request.failure] {
+        // A lone operation has nothing to clash with, unless it is a txn.
+        if branch.len() > 1
+            || branch.iter().any(|op| matches!(op.request, Some(pb::request_op::Request::RequestTxn(_))))
+        {
+            intervals(branch)?;
+        }
+    }
     Ok(())
 }
 

@@ -155,7 +155,7 @@ impl Gateway {
     }
 
     /// Ends the watches on a client connection with UNAVAILABLE, so that the client resumes them on another connection.
-    /// `peer` is the client's address, which each request carries as an extension.
+    /// `peer` is the client's address, which each watch call carries as an extension.
     pub fn end_streams_of(&self, peer: SocketAddr) {
         self.fanout().end_streams_of(peer);
     }
@@ -237,7 +237,7 @@ impl Gateway {
 
     /// Builds a response header for `revision`.
     pub(crate) fn header(&self, revision: Revision) -> pb::ResponseHeader {
-        let snapshot = self.shared.fanout.snapshot();
+        let snapshot = self.shared.fanout.peek();
         if snapshot.cells.is_some() {
             self.shared.seen.raise(revision.0);
         }
@@ -251,7 +251,7 @@ impl Gateway {
 
     /// Builds a response header for the newest revision that this node knows, in any cell.
     pub(crate) fn current_header(&self) -> pb::ResponseHeader {
-        let snapshot = self.shared.fanout.snapshot();
+        let snapshot = self.shared.fanout.peek();
         let elsewhere = if snapshot.cells.is_some() { self.seen().get() } else { Revision(0) };
         self.header(snapshot.cursor.revision.max(elsewhere))
     }
@@ -266,7 +266,7 @@ impl Gateway {
 
     /// The highest position that any response from this gateway has reflected.
     pub(crate) fn answered(&self) -> Position {
-        self.shared.answered.position(self.fanout().snapshot().past)
+        self.shared.answered.position(self.fanout().peek().past)
     }
 
     /// Records that a response was served from this snapshot.
@@ -287,7 +287,7 @@ impl Gateway {
     /// node's log has diverged from theirs. The node then has writes that the leader lacks, and may lack some of the
     /// leader's.
     async fn confirmed(&self) -> Result<Position, Fault> {
-        let shown = self.fanout().snapshot().cursor.position;
+        let shown = self.fanout().peek().cursor.position;
         let confirmed = self.shared.write_plane.barrier().await;
         if let Err(ProposeError::Timeout | ProposeError::NoLeader) = confirmed {
             self.calls().barrier_timed_out();
@@ -343,7 +343,7 @@ impl Gateway {
     /// Waits until this node reaches `place`, a position that a forwarding gateway's clients have already seen. Doesn't
     /// wait if that position belongs to another history or was discarded by a rollback.
     pub(crate) async fn reach_place(&self, place: Place) -> Result<(), Fault> {
-        let here = self.fanout().snapshot().cursor;
+        let here = self.fanout().peek().cursor;
         if here.history != place.history || place.is_given_up(here) {
             return Ok(());
         }
@@ -352,7 +352,7 @@ impl Gateway {
 
     /// Returns the highest position that any response from this gateway has reflected, with its history ID and term.
     pub(crate) fn place(&self) -> Place {
-        let snapshot = self.fanout().snapshot();
+        let snapshot = self.fanout().peek();
         let Cursor { history, term, .. } = snapshot.cursor;
         Place { history, position: self.shared.answered.position(snapshot.past), term }
     }
@@ -370,7 +370,7 @@ impl Gateway {
 
     /// Whether everything up to `position` is visible on this node.
     pub(crate) fn is_visible(&self, position: Position) -> bool {
-        self.shared.fanout.snapshot().cursor.position >= position
+        self.shared.fanout.peek().cursor.position >= position
     }
 
     /// Proposes a client's command and waits until it is applied. `request_bytes` is the size of the client's request.
@@ -387,7 +387,7 @@ impl Gateway {
         let (caller, view) = self.authorize_command(credentials, &command).await?;
         let (past, leases, was_alone) = {
             // The resulting position belongs to the past in which the command was proposed.
-            let snapshot = self.fanout().snapshot();
+            let snapshot = self.fanout().peek();
             (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
         };
         let answer = if !view.rules.is_enabled() && leases.is_empty() {
@@ -431,7 +431,7 @@ impl Gateway {
     /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
     /// the client's permissions.
     pub(crate) async fn propose_as_system(&self, command: Command) -> Result<Answer, Fault> {
-        let past = self.fanout().snapshot().past;
+        let past = self.fanout().peek().past;
         self.settle_proposal(past, self.shared.write_plane.propose(command).await).await
     }
 

@@ -20,7 +20,7 @@ const ACCEPTED: (HeaderName, HeaderValue) =
 
 /// Whether the request specifies an encoding, even if that is `identity`.
 pub(crate) fn names_encoding(headers: &HeaderMap) -> bool {
-    headers.contains_key(ENCODING)
+    crate::headers::has(headers, &ENCODING)
 }
 
 /// Advertises the supported encodings to the client.

@@ -30,6 +30,7 @@ mod election;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
+mod headers;
 mod http;
 mod inflate;
 mod json;

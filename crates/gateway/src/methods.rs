@@ -1,8 +1,5 @@
 //! Every method of the services that etcd registers, and our own for `tailwater move` and for cells.
 
-use std::collections::HashMap;
-use std::sync::LazyLock;
-
 /// A method's streaming mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -42,7 +39,7 @@ impl Method {
     }
 }
 
-/// The path and kind of every method.
+/// The path and kind of every method. The busiest ones come first, which keeps [`find`] quick.
 pub(crate) const METHODS: &[(&str, Kind)] = &[
     ("/etcdserverpb.KV/Range", Kind::Unary),
     ("/etcdserverpb.KV/RangeStream", Kind::ServerStream),
@@ -105,15 +102,10 @@ pub(crate) fn of_etcd() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|&(path, _)| path).filter(|path| !path.starts_with("/tailwater."))
 }
 
-static BY_PATH: LazyLock<HashMap<&str, Method>> = LazyLock::new(|| {
-    let entries = METHODS.iter().enumerate();
-    entries.map(|(index, &(path, kind))| (path, Method { index, path, kind })).collect()
-});
-
 /// Returns the method at `path`, or grpc-go's error message for an unknown service or method.
 pub(crate) fn find(path: &str) -> Result<Method, String> {
-    if let Some(method) = BY_PATH.get(path) {
-        return Ok(*method);
+    if let Some((index, &(path, kind))) = METHODS.iter().enumerate().find(|(_, (known, _))| *known == path) {
+        return Ok(Method { index, path, kind });
     }
     let Some((service, name)) = path.strip_prefix('/').unwrap_or(path).rsplit_once('/') else {
         return Err(format!("malformed method name: {path:?}"));

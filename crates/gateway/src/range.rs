@@ -79,7 +79,7 @@ impl Gateway {
         self.recheck(&view, credentials, may)?;
         self.check_cell(owners)?;
         // The snapshot that was read is no newer than the one that is visible now.
-        self.remember(&self.fanout().snapshot());
+        self.remember(&self.fanout().peek());
         let header = self.header(answer.header_revision);
         Ok(RangeMessage::new(header, answer, request.keys_only))
     }

@@ -22,7 +22,7 @@ use crate::route::position::{POSITION_MIN, Place};
 use crate::snapshot::SnapshotCall;
 use crate::status::{Code, Fault};
 use crate::watch::WatchCall;
-use crate::{Gateway, inflate};
+use crate::{Gateway, headers, inflate};
 
 pub(crate) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -78,8 +78,8 @@ impl Gateway {
             if inflate::names_encoding(request.headers()) {
                 return Box::pin(self.serve_inflated(request)).await;
             }
-            let is_first = !request.headers().contains_key(POSITION_MIN);
-            if let Some(routes) = self.routes().filter(|_| !request.headers().contains_key(ticket::TICKET)) {
+            let is_first = !headers::has(request.headers(), &POSITION_MIN);
+            if let Some(routes) = self.routes().filter(|_| !headers::has(request.headers(), &ticket::TICKET)) {
                 // A node that forwards without a ticket lacks the table. It sends no floors, so its clients could see
                 // revisions go back.
                 if !is_first {
@@ -115,7 +115,7 @@ impl Gateway {
     /// Serves a gRPC call using the local fanout and the write plane.
     pub(crate) async fn call(&self, request: Request<Body>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
-        let has_ticket = head.headers.contains_key(ticket::TICKET);
+        let has_ticket = headers::has(&head.headers, &ticket::TICKET);
         if has_ticket && let Err(fault) = self.accept_ticket(&mut head) {
             return refusal(&fault);
         }
@@ -155,8 +155,8 @@ impl Gateway {
                 let limit = limit.filter(|_| method.kind != Kind::Unary);
                 let mut response = Response::new(Body::new(CallBody::new(answer, limit, observation)));
                 mark_as_grpc(response.headers_mut());
-                if head.headers.contains_key(POSITION_MIN) {
-                    self.place().tell(response.headers_mut(), &head.headers, self.fanout().snapshot().cursor);
+                if headers::has(&head.headers, &POSITION_MIN) {
+                    self.place().tell(response.headers_mut(), &head.headers, self.fanout().peek().cursor);
                 }
                 response
             }
@@ -180,14 +180,13 @@ impl Gateway {
         if let Some(reason) = self.unready().filter(|_| !SERVED_UNREADY.contains(&method.path)) {
             return Err(Fault::Other(Code::Unavailable, reason.into()));
         }
-        let requires_leader = headers.get(HAS_LEADER).is_some_and(|value| value == "true");
-        let snapshot = self.fanout().snapshot();
-        if requires_leader && snapshot.leader.is_none() {
+        let requires_leader = headers::find(headers, &HAS_LEADER).is_some_and(|value| value == "true");
+        if requires_leader && self.fanout().peek().leader.is_none() {
             return Err(Fault::NoLeader);
         }
         // Use the membership from the tail. Reading the write plane's status would take a lock that its threads need.
         let own = MemberId(self.config().member_id);
-        let is_learner = snapshot.members.iter().any(|member| member.id == own && member.is_learner);
+        let is_learner = self.fanout().peek().members.iter().any(|member| member.id == own && member.is_learner);
         if is_learner && !SERVED_BY_LEARNERS.contains(&method.path) {
             return Err(Fault::NotSupportedForLearner);
         }
@@ -204,7 +203,7 @@ impl Gateway {
                     "/etcdserverpb.Watch/Watch" => {
                         let peer = head.extensions.get::<SocketAddr>().copied();
                         let call = WatchCall::open(self.clone(), *method, credentials, body, requires_leader, peer);
-                        Box::new(call.with_floors(headers.contains_key(ticket::TICKET)))
+                        Box::new(call.with_floors(headers::has(headers, &ticket::TICKET)))
                     }
                     _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials, body)),
                 }));
@@ -328,7 +327,7 @@ impl Gateway {
     }
 
     fn count_client(&self, method: &Method, headers: &HeaderMap) -> Result<(), Fault> {
-        let version = match headers.get(CLIENT_VERSION) {
+        let version = match headers::find(headers, &CLIENT_VERSION) {
             None => "unknown",
             Some(value) => std::str::from_utf8(value.as_bytes()).map_err(|_| Fault::InvalidClientApiVersion)?,
         };
@@ -369,7 +368,7 @@ pub(crate) fn http_refusal(status: StatusCode, text: String) -> Response<Body> {
 
 /// Parses `grpc-timeout`: up to eight digits and a unit. The error messages match grpc-go's.
 pub(crate) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, String> {
-    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
+    let Some(value) = headers::find(headers, &TIMEOUT) else { return Ok(None) };
     let text = String::from_utf8_lossy(value.as_bytes());
     match text.len() {
         0 | 1 => return Err(format!("timeout string is too short: {text:?}")),

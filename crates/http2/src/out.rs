@@ -15,6 +15,9 @@ use crate::frame::{HEAD_BYTES, Head, PAYLOAD_MAX, flag, kind};
 const COPY_BYTES_MAX: usize = 256;
 /// Maximum number of slices in a vectored write.
 const SLICES_MAX: usize = 64;
+/// The size of a response's headers. Room for several is reserved at once, or the buffer would grow from nothing after
+/// each large payload.
+const HEADERS_BYTES_USUAL: usize = 64;
 /// An empty buffer is kept for reuse if its capacity is at most this.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
@@ -54,6 +57,9 @@ impl Out {
 
     /// Appends a header block that `encode` writes, in as many frames as it needs.
     pub(crate) fn headers(&mut self, stream: u32, flags: u8, encode: impl FnOnce(&mut BytesMut)) {
+        if self.tail.capacity() - self.tail.len() < HEADERS_BYTES_USUAL {
+            self.tail.reserve(8 * HEADERS_BYTES_USUAL);
+        }
         let begin = self.tail.len();
         self.tail.put_bytes(0, HEAD_BYTES);
         encode(&mut self.tail);

@@ -244,7 +244,7 @@ impl Cells {
 impl Gateway {
     /// Returns the routes, if this node's cell is one of several.
     pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
-        let snapshot = self.fanout().snapshot();
+        let snapshot = self.fanout().peek();
         let (table, cells) = (snapshot.cells.as_ref()?, self.cells().get()?.upgrade()?);
         if cells.shared.followed.load().as_ref().is_none_or(|followed| !Arc::ptr_eq(followed, table)) {
             cells.follow(Some(table.clone()));

@@ -31,7 +31,7 @@ pub(crate) struct Place {
 impl Place {
     /// Reads the required minimum position from a request's headers, if present.
     pub(crate) fn asked(headers: &HeaderMap) -> Option<Self> {
-        let place = headers.get(POSITION_MIN).and_then(Self::parse)?;
+        let place = crate::headers::find(headers, &POSITION_MIN).and_then(Self::parse)?;
         Some(Self { term: term_in(headers).unwrap_or_default(), ..place })
     }
 

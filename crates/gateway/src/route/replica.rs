@@ -262,6 +262,8 @@ impl Replica {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut channel = channels[turn % CONNECTIONS].clone();
         let answered = async { channel.ready().await?.call(request.map(tonic::body::Body::new)).await }.await;
+        // Let the other responses of this batch arrive, so that the client's connection sends them in one write.
+        tokio::task::yield_now().await;
         match answered {
             Ok(response) => Ok(Call { response: response.map(Body::new), guard }),
             Err(error) => {

@@ -7,6 +7,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::BufMut as _;
+use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, Join, ReadBuf, ReadHalf};
 use tokio::task::JoinSet;
 
@@ -40,6 +42,10 @@ impl<S: AsyncRead> AsyncRead for Reader<S> {
 async fn send(mut gathered: DuplexStream, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut batch = Vec::with_capacity(BATCH_BYTES_MAX);
     while gathered.read_buf(&mut batch).await? > 0 {
+        // tokio runs a woken task next, so the other waiting calls haven't had their turn yet.
+        tokio::task::yield_now().await;
+        let room = BATCH_BYTES_MAX - batch.len();
+        gathered.read_buf(&mut (&mut batch).limit(room)).now_or_never().transpose()?;
         socket.write_all(&batch).await?;
         // TLS may keep the end of a batch until it is flushed.
         socket.flush().await?;
@@ -52,7 +58,6 @@ async fn send(mut gathered: DuplexStream, mut socket: impl AsyncWrite + Unpin) -
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-    use futures_util::FutureExt as _;
     use tokio::io::{BufWriter, duplex};
 
     use super::*;
@@ -90,7 +95,7 @@ mod tests {
         replica.write_u8(7).await.unwrap();
         assert_eq!(socket.read_u8().await.unwrap(), 7);
         drop(socket);
-        assert_eq!(replica.read_to_end(&mut Vec::new()).await.unwrap(), 1);
+        assert!(replica.read_to_end(&mut Vec::new()).await.unwrap() <= 1);
     }
 
     #[tokio::test]

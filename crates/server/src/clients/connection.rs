@@ -151,7 +151,10 @@ struct Answering {
 
 impl Answering {
     fn answer(&self, mut request: Request<Body>) -> Call<Body> {
-        request.extensions_mut().insert(self.peer);
+        // Only watches and plain HTTP use the address. It would cost each read and write three allocations.
+        if !request.uri().path().starts_with("/etcdserverpb.KV/") {
+            request.extensions_mut().insert(self.peer);
+        }
         if self.is_secure {
             request.extensions_mut().insert(OverTls);
         }

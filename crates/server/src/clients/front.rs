@@ -178,10 +178,10 @@ impl Front {
             return Box::pin(std::future::ready(seen));
         }
         match (gateway, self.forwarder.get()) {
-            (Some(gateway), _) => Box::pin(async move { gateway.serve(request).await }),
+            (Some(gateway), _) => boxed(|| async move { gateway.serve(request).await }),
             (None, Some((forwarder, _))) if is_call(&request) => {
                 let forwarder = forwarder.clone();
-                Box::pin(async move { forwarder.call(request).await })
+                boxed(|| async move { forwarder.call(request).await })
             }
             (None, None) if is_call(&request) => Box::pin(std::future::ready(self.refuse_call())),
             (None, _) => Box::pin(self.clone().answer_http(request)),
@@ -305,6 +305,11 @@ impl Front {
 fn is_call(request: &Request<Body>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Like `Box::pin`, but allocates first. The compiler then builds a call's state in place, and doesn't copy kilobytes.
+fn boxed<F: Future<Output = Response<Body>> + Send + 'static>(start: impl FnOnce() -> F) -> Call<Body> {
+    Box::<F>::into_pin(Box::write(Box::new_uninit(), start()))
 }
 
 /// Whether the request asks for HTML.

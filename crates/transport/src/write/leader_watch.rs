@@ -28,11 +28,11 @@ impl LeaderWatch {
 
     /// Returns the current leader, or 0 if none is known.
     pub(super) fn now(&self) -> MemberId {
-        if let Some(replica) = &self.replica {
-            // Publish the value to waiters too, so that it is never compared with an older view.
-            set(&self.leader, replica.status().leader);
-        }
-        *self.leader.borrow()
+        let Some(replica) = &self.replica else { return *self.leader.borrow() };
+        let leader = replica.status().leader;
+        // Publish the value to waiters too, so that it is never compared with an older view.
+        set(&self.leader, leader);
+        leader
     }
 
     /// Records the leader reported by another node. Ignored if there is a local replica, which is more reliable.

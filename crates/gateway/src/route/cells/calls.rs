@@ -401,7 +401,7 @@ fn status(answer: &Result<Response<Body>, Fault>) -> Option<(Code, &str)> {
         Ok(response) => response.headers(),
         Err(fault) => return Some(fault.status()),
     };
-    let code = Code::from_number(headers.get(grpc::STATUS)?.to_str().ok()?.parse().ok()?);
+    let code = Code::from_number(crate::headers::find(headers, &grpc::STATUS)?.to_str().ok()?.parse().ok()?);
     Some((code, headers.get("grpc-message")?.to_str().ok()?))
 }
 
