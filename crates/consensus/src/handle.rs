@@ -5,39 +5,31 @@ use std::sync::{Arc, Weak};
 
 use crossbeam::channel::TrySendError;
 use parking_lot::Mutex;
-use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
-use tailwater_api::etcdserverpb as pb;
-use tailwater_api::write::{self, Caller, command::Command};
 use tailwater_eventlog::{EventLog, Staged};
-use tailwater_model::{LeaseId, MemberId, Position, Revision, StorageError, Term};
+use tailwater_model::{LeaseId, MemberId, Position, StorageError, Term};
 use tokio::sync::{oneshot, watch};
 
-use crate::limits::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
-use crate::machine::quota;
 use crate::parts::Threads;
 use crate::raft_log::RaftLogView;
 use crate::replica::apply::ApplyJob;
-use crate::replica::core::{CatchUp, Change, Pending};
+use crate::replica::core::CatchUp;
 use crate::replica::driver::REMOVED;
-use crate::replica::entry::is_readable;
 use crate::replica::queue::Sender;
-use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared, Waiter};
-use crate::{Applied, ApplyError, ConsensusConfig, PeerTransport, ProposeError, SourceReady, reach};
+use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared};
+use crate::{ConsensusConfig, PeerTransport, ProposeError, SourceReady};
 
 pub(crate) mod cells;
 mod healing;
 mod leases;
 mod mirror;
 mod notes;
+mod propose;
 
 pub use healing::{Claim, ClaimError};
 pub use mirror::MirrorView;
-
-/// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
-/// a generated lease ID.
-const ENVELOPE_BYTES_MAX: usize = 64;
+pub(crate) use propose::{over_quota, raise_no_space};
 
 /// The state of the write plane, for `Maintenance.Status` and the metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -264,74 +256,6 @@ impl Consensus {
         Err(ProposeError::Timeout)
     }
 
-    /// Proposes an internal command; see [`Consensus::propose_as`].
-    ///
-    /// # Errors
-    /// See [`Consensus::propose_as`].
-    pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        self.propose_as(None, command).await
-    }
-
-    /// Proposes a command on behalf of `caller`, subject to its permissions, and waits until the command is committed
-    /// *and applied* on this member. Cancel safe: dropping the future doesn't withdraw the command. A lease or new
-    /// member without an ID gets a random one, and a TTL below the minimum is raised to the minimum.
-    ///
-    /// # Errors
-    /// See [`ProposeError`]; after `LeaderChanged`, `Timeout` and `Stopped` the command may have taken effect.
-    pub async fn propose_as(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
-        self.propose_above(Revision(0), caller, command).await
-    }
-
-    /// Like [`Consensus::propose_as`]. In a cluster of several cells, the cell first raises its revision to `floor`.
-    ///
-    /// # Errors
-    /// See [`Consensus::propose_as`].
-    pub async fn propose_above(
-        &self,
-        floor: Revision,
-        caller: Option<Caller>,
-        mut command: Command,
-    ) -> Result<Applied, ProposeError> {
-        if matches!(command, Command::Cells(_)) {
-            Box::pin(self.reach_cells_level()).await?;
-        }
-        self.complete(&mut command);
-        let shared = &self.shared;
-        if let Some(change) = Change::of(&command).filter(|_| shared.config.strict_reconfig_check)
-            && let Some(peers) = self.peers.upgrade()
-        {
-            reach::check_connected(change, shared.config.member_id, &shared.cell.lock().members, &*peers)?;
-        }
-        if self.alarm_instead_of(&command).is_some() {
-            raise_no_space(shared);
-            return Err(ApplyError::NoSpace.into());
-        }
-        enqueue(shared, floor, caller, command)?.await.unwrap_or(Err(ProposeError::Stopped))
-    }
-
-    /// See [`WritePlane::alarm_instead_of`](crate::WritePlane::alarm_instead_of).
-    #[must_use]
-    pub fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
-        let (config, cost) = (&self.shared.config, quota::cost(command));
-        (cost > 0 && over_quota(&self.events, config.quota_bytes, cost)).then(|| no_space_alarm(config.member_id))
-    }
-
-    /// Fills in values that must be chosen once, so that all members apply the same command.
-    fn complete(&self, command: &mut Command) {
-        if let Command::LeaseGrant(grant) = command {
-            grant.ttl = grant.ttl.max(self.shared.config.lease_ttl_min);
-            while grant.id == 0 {
-                grant.id = rand::random::<i64>() & i64::MAX;
-            }
-        }
-        if let Command::MemberAdd(write::MemberAdd { member: Some(member), learners_max }) = command {
-            *learners_max = self.shared.config.learners_max;
-            while member.id == 0 {
-                member.id = rand::random();
-            }
-        }
-    }
-
     /// Returns the position that a linearizable read must wait for, if the read arrived before this call. Concurrent
     /// calls share a leadership confirmation, but a call only joins a confirmation that starts after it.
     ///
@@ -409,92 +333,4 @@ impl Consensus {
         }
         self.shared.end.send_if_modified(|end| end.is_none() && end.replace(None).is_none());
     }
-}
-
-/// Whether a command with this cost would exhaust the quota.
-pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
-    quota > 0 && events.disk_bytes().0 + cost >= quota
-}
-
-/// Proposes this member's NOSPACE alarm without waiting for the result.
-pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
-    if let Err(error) = enqueue(shared, Revision(0), None, no_space_alarm(shared.config.member_id)) {
-        tracing::warn!(%error, "NOSPACE could not be raised");
-    }
-}
-
-fn no_space_alarm(member: MemberId) -> Command {
-    Command::Alarm(pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Activate as i32,
-        member_id: member.0,
-        alarm: pb::AlarmType::Nospace as i32,
-    })
-}
-
-type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
-
-/// Adds a command to the inbox, unless that would exceed a limit.
-fn enqueue(
-    shared: &Arc<Shared>,
-    floor: Revision,
-    caller: Option<Caller>,
-    command: Command,
-) -> Result<AnswerReceiver, ProposeError> {
-    let config = &shared.config;
-    let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
-    let change = Change::of(&command);
-    check_size(shared, &command)?;
-    // The source has accepted what a mirror's step holds, and the home what its word holds, so our own limit
-    // for requests doesn't apply.
-    let bytes_max = if matches!(command, Command::Mirror(_) | Command::Cells(_)) {
-        REQUEST_BYTES_MAX
-    } else {
-        config.request_bytes_max
-    };
-    let envelope_bytes = ENVELOPE_BYTES_MAX + caller.as_ref().map_or(0, prost::Message::encoded_len);
-    let command =
-        write::Command { proposal_id, proposer_id: shared.proposer_id, caller, floor: floor.0, command: Some(command) };
-    let bytes = command.encoded_len();
-    if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(&command) {
-        return Err(ProposeError::TooLarge);
-    }
-    let lag = shared.committed.load(Ordering::Relaxed).saturating_sub(shared.applied.get());
-    if lag > config.apply_lag_max {
-        return Err(ProposeError::TooManyRequests);
-    }
-    if shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > config.proposal_queue_bytes_max {
-        shared.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        return Err(ProposeError::TooManyRequests);
-    }
-    let (answer, receiver) = oneshot::channel();
-    let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
-    shared.waiters.lock().insert(proposal_id, Waiter { answer, deadline, bytes });
-    let mut encoded = Vec::with_capacity(bytes);
-    command.encode_raw(&mut encoded);
-    shared.inbox.lock().proposals.push(Pending { proposal_id, command: encoded.into(), change });
-    shared.wake();
-    if shared.stopping() {
-        shared.fail_waiter(proposal_id, ProposeError::Stopped);
-    }
-    Ok(receiver)
-}
-
-/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current gateways check
-/// the same limits and give clients the reason. Older gateways don't, but they understand `TooLarge`.
-fn check_size(shared: &Shared, command: &Command) -> Result<(), ProposeError> {
-    if let Err(error) = check_limits(command) {
-        tracing::warn!(%error, "refused a write of an older gateway");
-        return Err(ProposeError::TooLarge);
-    }
-    let auth_bytes = shared.auth_bytes.load(Ordering::Relaxed);
-    if auth_bytes >= AUTH_BYTES_MAX && grows_auth(command) {
-        tracing::warn!(auth_bytes, limit = AUTH_BYTES_MAX, "users and roles take too much space; nothing is added");
-        return Err(ProposeError::TooLarge);
-    }
-    Ok(())
-}
-
-fn timeout_ticks(config: &ConsensusConfig) -> u64 {
-    let ticks = config.request_timeout.as_nanos().div_ceil(config.heartbeat_interval.as_nanos().max(1));
-    u64::try_from(ticks).unwrap_or(u64::MAX / 2).max(1)
 }

@@ -29,6 +29,17 @@ pub trait WritePlane: Send + Sync {
         self.propose_as(caller, command)
     }
 
+    /// Like [`WritePlane::propose_above`], for a sender that keeps the command in case it must try again. The default
+    /// copies the command.
+    fn propose_borrowed<'a>(
+        &'a self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: &'a Command,
+    ) -> Reply<'a, Applied> {
+        self.propose_above(floor, caller, command.clone())
+    }
+
     /// Asks the home's leader for its word, or another cell's leader to apply that word. Safe to repeat. The default is
     /// the answer of a cell that stands alone.
     fn ask_cells(&self, _request: LeaderRequest) -> Reply<'_, LeaderResponse> {
@@ -96,11 +107,20 @@ pub trait WritePlane: Send + Sync {
 
 impl WritePlane for Consensus {
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(Self::propose_above(self, Revision(0), caller, command))
+        Box::pin(self.submit(Revision(0), caller, command))
     }
 
     fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(Self::propose_above(self, floor, caller, command))
+        Box::pin(self.submit(floor, caller, command))
+    }
+
+    fn propose_borrowed<'a>(
+        &'a self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: &'a Command,
+    ) -> Reply<'a, Applied> {
+        Box::pin(self.submit(floor, caller, command))
     }
 
     fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {

@@ -362,7 +362,10 @@ impl Gateway {
         if self.is_visible(position) {
             return Ok(());
         }
-        match tokio::time::timeout(self.shared.config.request_timeout, self.shared.fanout.reach(position)).await {
+        // Boxed, so that the calls that needn't wait have little state.
+        let reaching =
+            Box::pin(tokio::time::timeout(self.shared.config.request_timeout, self.shared.fanout.reach(position)));
+        match reaching.await {
             Ok(reached) => Ok(reached?),
             Err(_) => Err(Fault::Timeout),
         }
@@ -391,9 +394,9 @@ impl Gateway {
             (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
         };
         let answer = if !view.rules.is_enabled() && leases.is_empty() {
-            self.settle_proposal(past, self.propose_for(caller, command).await).await
+            self.settle_proposal(past, self.propose_for(caller, &command).await).await
         } else {
-            Box::pin(self.propose_with_retry(credentials, caller, command, (past, leases))).await
+            Box::pin(self.propose_with_retry(credentials, caller, &command, (past, leases))).await
         };
         if was_alone && answer.as_ref().is_err_and(|fault| *fault == ApplyError::LeaseNotFound.into()) {
             Box::pin(self.check_alone()).await?;
@@ -408,14 +411,14 @@ impl Gateway {
         &self,
         credentials: &Credentials,
         mut caller: Caller,
-        command: Command,
+        command: &Command,
         (past, leases): (u64, Vec<i64>),
     ) -> Result<Answer, Fault> {
-        let mut proposed = self.propose_for(caller.clone(), command.clone()).await;
+        let mut proposed = self.propose_for(caller.clone(), command).await;
         if proposed.as_ref().is_err_and(is_stale) {
             self.settle(false).await?;
-            (caller, _) = self.authorize_command(credentials, &command).await?;
-            proposed = self.propose_for(caller.clone(), command.clone()).await;
+            (caller, _) = self.authorize_command(credentials, command).await?;
+            proposed = self.propose_for(caller.clone(), command).await;
         }
         if !leases.is_empty() && matches!(proposed, Err(ProposeError::Refused(ApplyError::LeaseNotFound))) {
             self.hear_home(leases).await?;
@@ -424,8 +427,8 @@ impl Gateway {
         self.settle_proposal(past, proposed).await
     }
 
-    fn propose_for(&self, caller: Caller, command: Command) -> Reply<'_, Applied> {
-        self.shared.write_plane.propose_above(self.seen().get(), Some(caller), command)
+    fn propose_for<'a>(&'a self, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
+        self.shared.write_plane.propose_borrowed(self.seen().get(), Some(caller), command)
     }
 
     /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
@@ -454,7 +457,7 @@ impl Gateway {
     /// wait fails, the error is ignored, because the write has taken effect.
     async fn follow_up(&self, position: Position) {
         if self.write_plane().status().applied < position
-            && let Err(fault) = Box::pin(self.reach(position)).await
+            && let Err(fault) = self.reach(position).await
         {
             tracing::debug!(reason = fault.status().1, "answered before it is visible here");
         }

@@ -58,6 +58,18 @@ impl WritePlane for Mirror {
         }
     }
 
+    fn propose_borrowed<'a>(
+        &'a self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: &'a Command,
+    ) -> Reply<'a, Applied> {
+        match self.is_ordinary() {
+            true => self.shared.consensus.propose_borrowed(floor, caller, command),
+            false => self.propose_above(floor, caller, command.clone()),
+        }
+    }
+
     /// While the source takes writes, its quota decides.
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
         self.shared.consensus.alarm_instead_of(command).filter(|_| self.shared.state().takes_writes())

@@ -4,7 +4,8 @@ use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::LeaseId;
 use tokio::sync::oneshot;
 
-use super::{Consensus, LeaseInfo, timeout_ticks};
+use super::propose::timeout_ticks;
+use super::{Consensus, LeaseInfo};
 use crate::replica::apply::ApplyJob;
 use crate::replica::driver::checkpoint_request;
 use crate::replica::lessor::Renewal;

@@ -22,10 +22,11 @@ const COMPARE_KEY: u32 = 3;
 ///
 /// Decoding can only fail on nesting depth: the types guarantee valid text and lengths, and only txns have a variable
 /// depth. So only nested txns get a trial decode, and plain writes cost nothing here.
-pub(crate) fn is_readable(command: &write::Command) -> bool {
-    match &command.command {
-        Some(Command::Txn(txn)) if nested_txns(txn).next().is_some() => {
-            let batch = CommandBatch { commands: vec![command.clone()] };
+pub(crate) fn is_readable(command: &Command) -> bool {
+    match command {
+        Command::Txn(txn) if nested_txns(txn).next().is_some() => {
+            let command = write::Command { command: Some(command.clone()), ..Default::default() };
+            let batch = CommandBatch { commands: vec![command] };
             CommandBatch::decode(batch.encode_to_vec().as_slice()).is_ok()
         }
         _ => true,

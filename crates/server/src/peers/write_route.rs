@@ -35,6 +35,15 @@ impl WritePlane for TierPlane {
         self.router.propose_above(floor, caller, command)
     }
 
+    fn propose_borrowed<'a>(
+        &'a self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: &'a Command,
+    ) -> Reply<'a, Applied> {
+        self.router.propose_borrowed(floor, caller, command)
+    }
+
     fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
         self.router.ask_cells(request)
     }

@@ -106,7 +106,7 @@ enum Next<T> {
 struct Question<'a, T> {
     remote: &'a (dyn Fn() -> Request + Send + Sync),
     repeat: Repeat,
-    local: &'a (dyn for<'b> Fn(&'b dyn WritePlane) -> Reply<'b, T> + Send + Sync),
+    local: &'a (dyn Fn(&'a dyn WritePlane) -> Reply<'a, T> + Send + Sync),
     /// Returns `None` for a response of the wrong kind or from a newer version.
     decode: fn(Response) -> Option<T>,
 }
@@ -161,6 +161,15 @@ impl WritePlane for Router {
     }
 
     fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        Box::pin(async move { self.inner.propose(floor, caller, &command).await })
+    }
+
+    fn propose_borrowed<'a>(
+        &'a self,
+        floor: Revision,
+        caller: Option<Caller>,
+        command: &'a Command,
+    ) -> Reply<'a, Applied> {
         Box::pin(self.inner.propose(floor, caller, command))
     }
 
@@ -324,10 +333,10 @@ impl Inner {
         &self,
         floor: Revision,
         caller: Option<Caller>,
-        command: Command,
+        command: &Command,
     ) -> Result<Applied, ProposeError> {
-        let alarm = self.replica.as_ref().and_then(|replica| replica.alarm_instead_of(&command));
-        let Some(alarm) = alarm else { return self.hand_over(floor, caller.as_ref(), &command).await };
+        let alarm = self.replica.as_ref().and_then(|replica| replica.alarm_instead_of(command)).map(Box::new);
+        let Some(alarm) = alarm else { return self.hand_over(floor, caller.as_ref(), command).await };
         if let Err(error) = self.hand_over(floor, None, &alarm).await {
             tracing::warn!(%error, "NOSPACE could not be raised");
         }
@@ -347,7 +356,7 @@ impl Inner {
                 Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
             },
             repeat: Repeat::Never,
-            local: &|replica| replica.propose_above(floor, caller.cloned(), command.clone()),
+            local: &|replica| replica.propose_borrowed(floor, caller.cloned(), command),
             decode: |response| match response {
                 Response::Applied(applied) => codec::decode_applied(applied),
                 _ => None,
@@ -381,7 +390,7 @@ impl Inner {
     }
 
     /// Sends a request to the leader, retrying until it gets a response or times out.
-    async fn ask<T>(&self, question: Question<'_, T>) -> Result<T, ProposeError> {
+    async fn ask<'a, T>(&'a self, question: Question<'a, T>) -> Result<T, ProposeError> {
         let deadline = Instant::now() + self.config.request_timeout;
         let mut permit = None;
         loop {
@@ -392,13 +401,8 @@ impl Inner {
             } else if let Some(replica) = self.replica.as_ref().filter(|_| leader == self.greeter.member_id()) {
                 self.ask_replica(&question, &**replica).await
             } else {
-                let request = (question.remote)();
-                let permit = match &permit {
-                    Some(permit) => permit,
-                    None => permit.insert(self.permit(&request)?),
-                };
                 // Boxed, like the pause, so that a request to the local replica has little state to copy.
-                Box::pin(self.ask_member(&question, (leader, known), (request, permit.clone()), deadline)).await
+                Box::pin(self.ask_member(&question, (leader, known), &mut permit, deadline)).await
             };
             let error = match next {
                 Next::Done(answered) => return answered,
@@ -409,10 +413,6 @@ impl Inner {
             }
             Box::pin(self.pause(known, deadline)).await;
         }
-    }
-
-    fn permit(&self, request: &Request) -> Result<Permit, ProposeError> {
-        self.permits.take(request.encoded_len()).ok_or(ProposeError::TooManyRequests)
     }
 
     /// Waits until the known leader changes or it is time to retry.
@@ -434,7 +434,7 @@ impl Inner {
         members.get(turn % members.len().max(1)).map_or(MemberId(0), |member| member.id)
     }
 
-    async fn ask_replica<T>(&self, question: &Question<'_, T>, replica: &dyn WritePlane) -> Next<T> {
+    async fn ask_replica<'a, T>(&self, question: &Question<'a, T>, replica: &'a dyn WritePlane) -> Next<T> {
         match (question.local)(replica).await {
             Err(ProposeError::NoLeader) => Next::Again(ProposeError::NoLeader),
             Err(ProposeError::LeaderChanged) if question.repeat == Repeat::Harmless => {
@@ -448,9 +448,13 @@ impl Inner {
         &self,
         question: &Question<'_, T>,
         (leader, known): (MemberId, MemberId),
-        (request, permit): (Request, Permit),
+        permit: &mut Option<Permit>,
         deadline: Instant,
     ) -> Next<T> {
+        let request = (question.remote)();
+        // All attempts share one permit.
+        *permit = permit.take().or_else(|| self.permits.take(request.encoded_len()));
+        let Some(permit) = permit.clone() else { return Next::Done(Err(ProposeError::TooManyRequests)) };
         let stream = self.stream(leader);
         let (id, mut outcome) = stream.ask(request, permit);
         let mut is_sent = false;

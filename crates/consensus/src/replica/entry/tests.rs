@@ -28,7 +28,7 @@ fn entry(data: Vec<u8>) -> Entry {
 #[test]
 fn the_deepest_txn_passes_every_decoder_on_its_way() {
     let command = command(TXN_LEVELS_MAX);
-    assert!(is_readable(&command));
+    assert!(is_readable(command.command.as_ref().unwrap()));
     let batch = CommandBatch { commands: vec![command.clone()] };
     assert_eq!(CommandBatch::decode(batch.encode_to_vec().as_slice()).unwrap(), batch);
     let request = WriteRequest { request_id: 1, request: Some(write_request::Request::Propose(command)) };
@@ -53,7 +53,7 @@ fn the_deepest_txn_passes_every_decoder_on_its_way() {
 #[test]
 fn undecodable_commands_are_detected() {
     for (levels, readable) in [(1, true), (49, true), (50, false), (200, false)] {
-        assert_eq!(is_readable(&command(levels)), readable, "{levels} levels");
+        assert_eq!(is_readable(&Command::Txn(nested_txn(levels))), readable, "{levels} levels");
     }
 }
 
