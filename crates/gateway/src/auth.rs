@@ -148,9 +148,18 @@ impl Gateway {
         check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
     ) -> Result<(Caller, Arc<AuthView>), Fault> {
         let view = self.auth();
-        let caller = self.identify(&view, credentials)?;
+        Ok((self.authorize_by(&view, credentials, check)?, view))
+    }
+
+    fn authorize_by(
+        &self,
+        view: &AuthView,
+        credentials: &Credentials,
+        check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
+    ) -> Result<Caller, Fault> {
+        let caller = self.identify(view, credentials)?;
         check(&view.rules, &caller)?;
-        Ok((caller, view))
+        Ok(caller)
     }
 
     /// Like `authorize_here`, for use after a wait. The auth state may have changed since the call arrived, so another
@@ -172,15 +181,15 @@ impl Gateway {
         check: impl Fn(&Auth, &Caller) -> Result<(), AuthError>,
     ) -> Result<(Caller, Arc<AuthView>), Fault> {
         let view = self.auth();
-        match self.authorize_here(credentials, &check) {
+        match self.authorize_by(&view, credentials, &check) {
             Err(refused) => {
                 // Without a leader, the result of the local check is final.
-                if self.settle(false).await.is_err() || self.auth().is_same(&view) {
+                if Box::pin(self.settle(false)).await.is_err() || self.auth().is_same(&view) {
                     return Err(refused);
                 }
                 self.authorize_settled(credentials, check).await
             }
-            permitted => permitted,
+            Ok(caller) => Ok((caller, view)),
         }
     }
 

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http_body::Frame;
 use prost::Message;
 use tailwater_api::grpc;
@@ -55,8 +55,9 @@ impl Answer {
     /// # Errors
     /// See [`check_len`].
     pub(crate) fn with_lists(message: &impl Message, lists: WriteLists) -> Result<Self, Fault> {
-        check_len(message.encoded_len())?;
-        Ok(Self::Message(lists.keep_for(framed(message))))
+        let len = message.encoded_len();
+        check_len(len)?;
+        Ok(Self::Message(lists.keep_for(framed_with_len(message, len))))
     }
 }
 
@@ -73,21 +74,25 @@ pub(crate) fn check_len(len: usize) -> Result<(), Fault> {
 
 /// Encodes a message with its gRPC prefix.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
-    let mut out = BytesMut::with_capacity(grpc::PREFIX_BYTES + message.encoded_len());
-    put_framed(&mut out, message);
-    out.freeze()
+    framed_with_len(message, message.encoded_len())
+}
+
+fn framed_with_len(message: &impl Message, len: usize) -> Bytes {
+    let mut out = Vec::with_capacity(grpc::PREFIX_BYTES + len);
+    put_framed(&mut out, message, len);
+    out.into()
 }
 
 /// Encodes messages back to back, each with its gRPC prefix.
 pub(crate) fn framed_all(messages: impl Iterator<Item = impl Message>) -> Bytes {
-    let mut out = BytesMut::new();
-    messages.for_each(|message| put_framed(&mut out, &message));
-    out.freeze()
+    let mut out = Vec::new();
+    messages.for_each(|message| put_framed(&mut out, &message, message.encoded_len()));
+    out.into()
 }
 
-fn put_framed(out: &mut BytesMut, message: &impl Message) {
-    grpc::put_prefix(out, message.encoded_len());
-    message.encode(out).expect("the buffer grows");
+fn put_framed(out: &mut Vec<u8>, message: &impl Message, len: usize) {
+    grpc::put_prefix(out, len);
+    message.encode_raw(out);
 }
 
 /// The response body of one call. If it is dropped before the trailers are sent, the call counts as cancelled.

@@ -62,7 +62,7 @@ impl Decoded {
         Ok(match method.path {
             RANGE => Self::Range(decode(message.clone())?),
             "/etcdserverpb.KV/Put" => Self::Put(decode(message.clone())?),
-            "/etcdserverpb.KV/Txn" => Self::Txn(decode(message.clone())?),
+            "/etcdserverpb.KV/Txn" => Self::Txn(decode_txn(message.clone())?),
             _ => Self::Nothing,
         })
     }
@@ -192,7 +192,7 @@ impl Gateway {
         }
         // The client may have seen a newer state on another replica.
         if let Some(place) = Place::asked(headers) {
-            Box::pin(self.reach_place(place)).await?;
+            self.reach_place(place).await?;
         }
         let credentials = Credentials::of(head);
         self.learn(&credentials).await?;
@@ -338,6 +338,17 @@ impl Gateway {
 
 pub(crate) fn decode<M: Message + Default>(message: bytes::Bytes) -> Result<M, Fault> {
     M::decode(message).map_err(|error| Fault::malformed(&error))
+}
+
+/// Each list in a txn of Kubernetes has one item, and an empty `Vec` would make room for four.
+fn decode_txn(message: bytes::Bytes) -> Result<pb::TxnRequest, Fault> {
+    let mut txn = pb::TxnRequest {
+        compare: Vec::with_capacity(1),
+        success: Vec::with_capacity(1),
+        failure: Vec::with_capacity(1),
+    };
+    txn.merge(message).map_err(|error| Fault::malformed(&error))?;
+    Ok(txn)
 }
 
 pub(crate) fn mark_as_grpc(headers: &mut HeaderMap) {

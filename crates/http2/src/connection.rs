@@ -131,6 +131,8 @@ pub struct Connection<IO, S, B> {
     is_greeted: bool,
     decoder: Decoder,
     block: Option<Block>,
+    /// The number of headers in the last request. A client's requests are much alike.
+    header_count: usize,
     slots: Vec<Slot<B>>,
     free: Vec<usize>,
     by_id: HashMap<u32, usize>,
@@ -188,6 +190,7 @@ where
             is_greeted: false,
             decoder: Decoder::default(),
             block: None,
+            header_count: 0,
             slots: Vec::new(),
             free: Vec::new(),
             by_id: HashMap::new(),
@@ -573,7 +576,7 @@ where
             return Ok(());
         }
         self.newest = id;
-        let mut builder = HeadBuilder::new(self.config.headers_bytes_max as usize);
+        let mut builder = HeadBuilder::new(self.config.headers_bytes_max as usize, self.header_count);
         if self.decoder.decode(block, |field, bytes| builder.add(field, bytes)).is_err() {
             return broken(Reason::CompressionError, UNREADABLE);
         }
@@ -602,6 +605,7 @@ where
     }
 
     fn open(&mut self, id: u32, ends_stream: bool, request: Request<()>) {
+        self.header_count = request.headers().len();
         let window = self.sending.stream_window;
         let mut stream = Stream::new(id, request, window, i64::from(self.config.stream_window_bytes));
         if ends_stream && !stream.end() {

@@ -6,8 +6,8 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version};
 
 use crate::hpack::{Field, is_of_a_connection};
 
-/// The number of headers in a typical call, plus a margin.
-const HEADERS_USUAL: usize = 12;
+/// Room is reserved for at most this many headers.
+const RESERVED_MAX: usize = 12;
 
 /// Why a request is rejected without being processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,13 +31,14 @@ pub(crate) struct HeadBuilder {
 
 impl HeadBuilder {
     /// Creates a builder for a head of up to `bytes_max` bytes, as counted by [`Decoder`](crate::hpack::Decoder).
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    /// `expected` is the likely number of headers.
+    pub(crate) fn new(bytes_max: usize, expected: usize) -> Self {
         Self {
             method: None,
             scheme: None,
             authority: None,
             path: None,
-            headers: HeaderMap::new(),
+            headers: HeaderMap::with_capacity(expected.min(RESERVED_MAX)),
             bytes_left: bytes_max,
             refused: None,
         }
@@ -62,9 +63,6 @@ impl HeadBuilder {
             Field::Path(path) => self.path.replace(path).is_some(),
             Field::Regular(name, value) => {
                 let is_allowed = !is_of_a_connection(&name) && (name != http::header::TE || value == "trailers");
-                if self.headers.is_empty() {
-                    self.headers.reserve(HEADERS_USUAL);
-                }
                 self.headers.append(name, value);
                 !is_allowed
             }
@@ -112,7 +110,7 @@ mod tests {
     use super::*;
 
     fn read(fields: &[(&str, &str)], bytes_max: usize) -> Result<Request<()>, Refused> {
-        let mut builder = HeadBuilder::new(bytes_max);
+        let mut builder = HeadBuilder::new(bytes_max, 0);
         for (name, value) in fields {
             builder.add(Field::parse(name.as_bytes(), value.as_bytes()), name.len() + value.len() + 32);
         }

@@ -20,6 +20,10 @@ const TABLE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 32;
 /// Maximum capacity that the string decoding buffers keep between header blocks.
 const SCRATCH_BYTES_MAX: usize = 1024;
+/// The first byte of a `:path` that isn't added to the dynamic table.
+const UNINDEXED_PATH: u8 = 4;
+/// Maximum encoded size of a path that is remembered.
+const PATH_BYTES_MAX: usize = 128;
 /// The largest integer accepted. Header blocks are far smaller than this.
 const INTEGER_MAX: usize = 1 << 24;
 
@@ -41,11 +45,19 @@ pub(crate) struct Decoder {
     bytes: usize,
     bytes_max: usize,
     scratch: (Vec<u8>, Vec<u8>),
+    /// The last unindexed path as it was sent, and as a field with its size.
+    last_path: Option<(Box<[u8]>, Field, usize)>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, bytes_max: TABLE_BYTES, scratch: Default::default() }
+        Self {
+            entries: VecDeque::new(),
+            bytes: 0,
+            bytes_max: TABLE_BYTES,
+            scratch: Default::default(),
+            last_path: None,
+        }
     }
 }
 
@@ -73,6 +85,9 @@ impl Decoder {
                 self.bytes_max = bytes_max;
                 self.evict(0);
                 continue;
+            } else if first == UNINDEXED_PATH {
+                let (field, bytes) = self.unindexed_path(&mut rest)?;
+                on_field(field, bytes);
             } else {
                 let (field, bytes) = self.literal(&mut rest, 4)?;
                 on_field(field, bytes);
@@ -86,6 +101,22 @@ impl Decoder {
         let at = index.checked_sub(1).ok_or(Malformed)?;
         let known = STATIC.get(at).or_else(|| self.entries.get(at - STATIC.len()));
         known.ok_or(Malformed)
+    }
+
+    /// Gateways and many clients spell out the path of every call, which is mostly that of the call before. The field's
+    /// bytes include their own length and don't refer to the dynamic table, so equal bytes mean an equal field.
+    fn unindexed_path(&mut self, rest: &mut &[u8]) -> Result<(Field, usize), Malformed> {
+        let whole = *rest;
+        if let Some((sent, path, bytes)) = &self.last_path
+            && let Some(after) = whole.strip_prefix(&**sent)
+        {
+            *rest = after;
+            return Ok((path.clone(), *bytes));
+        }
+        let (path, bytes) = self.literal(rest, 4)?;
+        let sent = &whole[..whole.len() - rest.len()];
+        self.last_path = (sent.len() <= PATH_BYTES_MAX).then(|| (sent.into(), path.clone(), bytes));
+        Ok((path, bytes))
     }
 
     fn literal(&mut self, rest: &mut &[u8], prefix_bits: u32) -> Result<(Field, usize), Malformed> {
@@ -241,6 +272,19 @@ mod tests {
         let mut fields = Vec::new();
         decoder.decode(block, |field, _| fields.push(field))?;
         Ok(fields)
+    }
+
+    #[test]
+    fn a_remembered_path_stands_only_for_itself() {
+        let (mut decoder, long) = (Decoder::default(), "/a".repeat(PATH_BYTES_MAX));
+        for path in ["/a", "/a", "/ab", "/a", "/b", "bad", "bad", &long, &long, "/b"] {
+            let mut block = BytesMut::from(&[UNINDEXED_PATH][..]);
+            put_string(&mut block, path.as_bytes());
+            block.put_u8(0x83);
+            assert_eq!(decode(&mut decoder, &block).unwrap(), [regular(":path", path), regular(":method", "POST")]);
+            assert_eq!(decoder.last_path.is_none(), path == long);
+        }
+        assert_eq!(decode(&mut decoder, &[UNINDEXED_PATH, 2, b'/']), Err(Malformed));
     }
 
     /// RFC 7541, appendix C.4: three requests on one connection.

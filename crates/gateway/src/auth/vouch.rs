@@ -129,7 +129,7 @@ impl Gateway {
     pub(crate) async fn learn(&self, credentials: &Credentials) -> Result<(), Fault> {
         let Some(token) = &credentials.token else { return Ok(()) };
         let Some(token) = self.tokens().unknown(&self.auth().rules, token) else { return Ok(()) };
-        if let Some(vouched) = self.ask_elsewhere(Shown::Token(token)).await? {
+        if let Some(vouched) = Box::pin(self.ask_elsewhere(Shown::Token(token))).await? {
             self.tokens().learn(&vouched);
         }
         Ok(())

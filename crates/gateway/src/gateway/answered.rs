@@ -24,7 +24,11 @@ impl Answered {
 
     /// Records that a response reflected `position` in the log that `past` identifies.
     pub(super) fn shown(&self, past: u64, position: Position) {
-        self.0.fetch_max(past << POSITION_BITS | position.0.min(POSITION_MAX), Ordering::AcqRel);
+        let shown = past << POSITION_BITS | position.0.min(POSITION_MAX);
+        // All threads share this number, so only write it when it rises.
+        if shown > self.0.load(Ordering::Acquire) {
+            self.0.fetch_max(shown, Ordering::AcqRel);
+        }
     }
 
     /// Resets the position and the `past` number to 0.

@@ -190,7 +190,7 @@ impl Call<'_> {
         let counts = [
             response.extensions().get().map(|CellCount(told)| *told),
             cells.shared.here.as_ref().map(Gateway::cell_count),
-            cells.routes().map(|routes| routes.forwarders.len()),
+            cells.shared.routes.load().as_ref().map(|routes| routes.forwarders.len()),
         ];
         counts.into_iter().any(|count| count > Some(self.routes.forwarders.len()))
     }
