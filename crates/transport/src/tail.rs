@@ -26,7 +26,7 @@ mod vouch;
 
 pub use codec::CodecError;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
-pub use describe::{DescribeFailed, describe};
+pub use describe::{DescribeClient, DescribeFailed, describe};
 pub use description::{Description, NodeDescription, TurnedAway};
 pub use hash::{HashFailed, fetch_hash, fetch_hash_kv, fetch_snapshot};
 pub use remote::{RemoteSource, RemoteSourceConfig};

@@ -9,7 +9,7 @@ use tailwater_api::cells::Cell;
 use tailwater_consensus::Consensus;
 use tailwater_gateway::{Cells, Forwarder};
 use tailwater_model::{MemberId, Slot};
-use tailwater_transport::{Directory, Greeter, Router, RouterConfig, describe};
+use tailwater_transport::{DescribeClient, Directory, Greeter, Router, RouterConfig};
 use tokio::runtime::Handle;
 
 use crate::config::Config;
@@ -50,6 +50,7 @@ pub(crate) async fn listen_to_home(consensus: &Consensus, config: &Config, peers
         return pending().await;
     }
     let home = || tables.borrow().as_ref().map(|table| table.cells()[Slot::HOME.0].clone()).unwrap_or_default();
+    let client = DescribeClient::new(&config.link());
     let follow = async {
         loop {
             let directory = Arc::new(Directory::new(home().cluster_id));
@@ -59,7 +60,7 @@ pub(crate) async fn listen_to_home(consensus: &Consensus, config: &Config, peers
             consensus.set_home(Arc::new(router.clone()));
             // Until the cell has been added, an operator may still name another home.
             while home().cluster_id == directory.cluster_id() {
-                find_members(&home(), &directory, &router, config).await;
+                find_members(&home(), &directory, &router, &client).await;
                 tokio::time::sleep(HOME_INTERVAL).await;
             }
         }
@@ -68,13 +69,12 @@ pub(crate) async fn listen_to_home(consensus: &Consensus, config: &Config, peers
 }
 
 /// Asks the home's members for its members and its leader, and believes the one with the newest term.
-async fn find_members(home: &Cell, directory: &Directory, router: &Router, config: &Config) {
+async fn find_members(home: &Cell, directory: &Directory, router: &Router, client: &DescribeClient) {
     let mut urls: Vec<_> = directory.members().into_iter().flat_map(|member| member.peer_urls).collect();
     urls.extend(home.peer_urls.iter().cloned());
     urls.sort();
     urls.dedup();
-    let link = config.link();
-    let answers = join_all(urls.iter().map(|url| describe(url, home.cluster_id, HOME_INTERVAL, &link))).await;
+    let answers = join_all(urls.iter().map(|url| client.describe(url, home.cluster_id, HOME_INTERVAL))).await;
     if let Some(newest) = answers.into_iter().flatten().max_by_key(|told| (told.term, told.leader.is_some())) {
         directory.set_members(&newest.members);
         newest.leader.into_iter().for_each(|leader| router.set_leader(leader));

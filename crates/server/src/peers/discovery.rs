@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tailwater_gateway::{Forwarder, ReplicaInfo};
 use tailwater_model::Term;
-use tailwater_transport::{Description, LinkConfig, NodeDescription, describe};
+use tailwater_transport::{DescribeClient, Description, NodeDescription};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -32,8 +32,8 @@ pub(crate) async fn keep(
     on_answer: impl Fn(Description),
     on_change: impl Fn(bool),
 ) {
-    let Upstream { urls, link, .. } = upstream.clone();
-    let mut discovery = Discovery { upstream: urls, link, cluster_id, members: BTreeSet::new() };
+    let (upstream, client) = (upstream.urls.clone(), DescribeClient::new(&upstream.link));
+    let mut discovery = Discovery { upstream, client, cluster_id, members: BTreeSet::new() };
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut was_ready = false;
@@ -59,7 +59,7 @@ pub(crate) async fn keep(
 struct Discovery {
     /// The URLs from `--upstream`, queried in every round.
     upstream: Vec<String>,
-    link: LinkConfig,
+    client: DescribeClient,
     /// Peer URLs of the members, so that the cluster can still be found when all upstreams are gone.
     members: BTreeSet<String>,
     /// The expected cluster ID. Nodes of other clusters reject the queries.
@@ -91,9 +91,9 @@ impl Discovery {
             let mut answers = JoinSet::new();
             for url in next.drain(..) {
                 if asked.len() < NODES_MAX && asked.insert(url.clone()) {
-                    let (cluster_id, link) = (self.cluster_id, self.link.clone());
+                    let (cluster_id, client) = (self.cluster_id, self.client.clone());
                     answers.spawn(async move {
-                        let answer = describe(&url, cluster_id, TIMEOUT, &link).await;
+                        let answer = client.describe(&url, cluster_id, TIMEOUT).await;
                         answer.inspect_err(|error| tracing::debug!(url, %error, "a node did not say what it is"))
                     });
                 }

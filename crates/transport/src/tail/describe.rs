@@ -1,14 +1,22 @@
 //! Fetches the description of a node and its readers.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tailwater_api::tail as wire;
+use tokio::time::Instant;
 use tonic::Code;
+use tonic::transport::Channel;
 
 use super::codec::PROTOCOL_VERSION;
 use super::description::Description;
 use super::uplink;
 use crate::{ConnectError, LinkConfig, connect};
+
+/// How long a connection is reused. A name may have come to stand for another node, or a certificate may have changed.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Why a node's description could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -40,15 +48,61 @@ pub async fn describe(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<Description, DescribeFailed> {
-    let asking = async {
-        let mut client = uplink::client(connect(url, link).await?);
+    DescribeClient::new(link).describe(url, cluster_id, timeout).await
+}
+
+/// Fetches descriptions again and again, and keeps its connections in between. Clones share them.
+#[derive(Clone, Debug)]
+pub struct DescribeClient {
+    link: LinkConfig,
+    /// The connection that last answered for each URL, and when it was opened.
+    idle: Arc<Mutex<HashMap<String, (Channel, Instant)>>>,
+}
+
+impl DescribeClient {
+    /// Creates a client without connections.
+    #[must_use]
+    pub fn new(link: &LinkConfig) -> Self {
+        // Each question has a timeout, so pings would only add work.
+        Self { link: LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() }, idle: Arc::default() }
+    }
+
+    /// Like [`describe`]. After a failure, the next question opens a new connection.
+    ///
+    /// # Errors
+    /// See [`DescribeFailed`].
+    pub async fn describe(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<Description, DescribeFailed> {
+        let asking = async {
+            if let Some(kept) = self.take(url)
+                && let Ok(description) = self.ask(url, cluster_id, kept).await
+            {
+                return Ok(description);
+            }
+            self.ask(url, cluster_id, (connect(url, &self.link).await?, Instant::now())).await
+        };
+        tokio::time::timeout(timeout, asking).await.map_err(|_| DescribeFailed::Silent)?
+    }
+
+    /// Takes the connection to `url`, and closes all that are too old.
+    fn take(&self, url: &str) -> Option<(Channel, Instant)> {
+        let (mut idle, now) = (self.idle.lock(), Instant::now());
+        idle.retain(|_, (_, opened)| now - *opened < CONNECTION_AGE_MAX);
+        idle.remove(url)
+    }
+
+    async fn ask(
+        &self,
+        url: &str,
+        cluster_id: u64,
+        (channel, opened): (Channel, Instant),
+    ) -> Result<Description, DescribeFailed> {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id };
-        client.describe(request).await.map_err(|status| match status.code() {
+        let answer = uplink::client(channel.clone()).describe(request).await.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),
             Code::Unimplemented => DescribeFailed::ClientUrl(url.to_owned()),
             _ => DescribeFailed::Failed(status),
-        })
-    };
-    let answer = tokio::time::timeout(timeout, asking).await.map_err(|_| DescribeFailed::Silent)??;
-    Ok(Description::from_wire(answer.into_inner()))
+        })?;
+        self.idle.lock().insert(url.to_owned(), (channel, opened));
+        Ok(Description::from_wire(answer.into_inner()))
+    }
 }
