@@ -1,6 +1,8 @@
 //! Finds the events of a few keys through the key index. If a watcher of one key is a million revisions behind, the
 //! cost depends on the events that it receives, not on the writes to other keys.
 
+use tailwater_model::stride;
+
 use super::Generation;
 use crate::{HistoryPoint, KeyRange, Revision};
 
@@ -35,7 +37,8 @@ pub(super) fn places(log: &Generation, ranges: &[KeyRange], from: HistoryPoint, 
     if ranges.is_empty() || to > newest || log.state().compacted >= from.revision {
         return None;
     }
-    let mut left = usize::try_from((to.0 - from.revision.0) / ROWS_PER_LOOKUP).ok()?;
+    let rows = (to.0 - from.revision.0) / stride(log.has_jumps());
+    let mut left = usize::try_from(rows / ROWS_PER_LOOKUP).ok()?;
     let mut found = Places::default();
     for (key, history, _) in ranges.iter().flat_map(|range| tree.range(range)) {
         let versions = history.between((from.revision, from.sub), to);

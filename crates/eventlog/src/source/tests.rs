@@ -267,6 +267,24 @@ fn history_of_a_few_keys_matches_a_full_scan() {
     );
 }
 
+/// A cell among several uses every 64th revision. If revisions counted as rows, even a watch of all keys would look up
+/// its events one by one, and would list all of them again for each chunk.
+#[test]
+fn a_busy_range_is_scanned_although_revisions_jump() {
+    let mut world = World::new(1);
+    for number in 0..200 {
+        let mut log_state = world.writer.log.state();
+        log_state.applied.0 += 1;
+        log_state.revision.0 += 63;
+        world.writer.log.write(&crate::WriteBatch { log_state, ..Default::default() }).unwrap();
+        world.writer.record(&[(if number == 100 { "rare" } else { "busy" }, Some("v"))], None);
+    }
+    let log = world.writer.log.current();
+    let is_looked_up =
+        |key: &'static str| log.places(&[KeyRange::Key(key.into())], point(1, 0), log.state().revision).is_some();
+    assert!(is_looked_up("rare") && !is_looked_up("busy"));
+}
+
 #[test]
 fn an_older_state_is_read_in_pieces_and_counted() {
     let mut world = World::new(1);
