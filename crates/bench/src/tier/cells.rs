@@ -60,6 +60,9 @@ pub(crate) struct Arguments {
     /// Number of calls per cell in each round.
     #[arg(long, default_value_t = 10_000)]
     writes: u64,
+    /// Measure only the delays of reads and watches.
+    #[arg(long)]
+    only_delays: bool,
 }
 
 /// A name, what the clients send, and where.
@@ -97,11 +100,13 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     let Side { name: largest, ref cells, .. } = *sides.last().expect("there are clusters");
     delays::measure(cells, largest, &mut figures).await?;
-    for scenario in SCENARIOS {
-        turns::measure(&sides, scenario, (arguments.rounds, arguments.writes), &mut figures).await?;
+    if !arguments.only_delays {
+        for scenario in SCENARIOS {
+            turns::measure(&sides, scenario, (arguments.rounds, arguments.writes), &mut figures).await?;
+        }
+        print(&arguments, &figures);
     }
     try_join_all(sides.iter_mut().flat_map(|side| &mut side.cells).map(Running::stop)).await?;
-    print(&arguments, &figures);
     delays::print(&figures, largest);
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Measures what closing a revision adds to a read and to a watch. All calls go through the home, to other cells, one at
-//! a time. A put takes one batch, so its latency is the yardstick.
+//! a time. A put takes one batch, so its latency is the yardstick. The scenarios take turns call by call, because a
+//! shared machine's speed changes within seconds.
 
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use tailwater_api::etcdserverpb as pb;
 
 use super::PREFIXES;
@@ -26,44 +26,45 @@ const P99: &str = "p99 ms";
 pub(super) async fn measure(cells: &[Running], name: &'static str, figures: &mut Figures) -> anyhow::Result<()> {
     let channel = connect(&cells[0].endpoint, 1).await?.remove(0);
     let mut kv = kv(&channel);
-    let mut add = |scenario, latency: Histogram<u64>| {
-        figures.add(name, scenario, P50, millis(latency.value_at_quantile(0.5)));
-        figures.add(name, scenario, P99, millis(latency.value_at_quantile(0.99)));
-    };
-    let mut puts = histogram();
-    for (scenario, slot) in [(READ, 1), (LAGGING_READ, 2)] {
-        let mut reads = histogram();
-        for _ in 0..CALLS {
+    let (busy, idle) = (PREFIXES[1], PREFIXES[2]);
+    let (mut puts, unwatched) = (histogram(), format!("{busy}a"));
+    let mut reads = [(READ, unwatched.clone(), histogram()), (LAGGING_READ, format!("{idle}a"), histogram())];
+    let mut watches = Vec::new();
+    // The second cell is idle, so it must close each revision. That is the worst case.
+    for (scenario, key, end) in
+        [(WATCH, format!("{busy}b"), format!("{busy}c")), (MERGED_WATCH, format!("{busy}k"), format!("{idle}l"))]
+    {
+        let create = pb::WatchCreateRequest { key: key.clone().into(), range_end: end.into(), ..Default::default() };
+        watches.push((scenario, key, watch(&channel, vec![create]).await?, histogram()));
+    }
+    for _ in 0..CALLS {
+        for (_, key, latency) in &mut reads {
             let begun = Instant::now();
-            put(&mut kv).await?;
+            put(&mut kv, &unwatched).await?;
             puts.record(micros(begun))?;
             tokio::time::sleep(PAUSE).await;
             let begun = Instant::now();
-            kv.range(pb::RangeRequest { key: format!("{}k", PREFIXES[slot]).into(), ..Default::default() }).await?;
-            reads.record(micros(begun))?;
+            kv.range(pb::RangeRequest { key: key.clone().into(), ..Default::default() }).await?;
+            latency.record(micros(begun))?;
         }
-        add(scenario, reads);
-    }
-    add(PUT, puts);
-    // The second cell is idle, so it must close each revision. That is the worst case.
-    for (scenario, ranges) in [(WATCH, 1), (MERGED_WATCH, 2)] {
-        let (key, range_end) = (PREFIXES[1].into(), format!("{}l", PREFIXES[ranges]).into());
-        let mut stream = watch(&channel, vec![pb::WatchCreateRequest { key, range_end, ..Default::default() }]).await?;
-        let mut delays = histogram();
-        for _ in 0..CALLS {
+        for (_, key, stream, latency) in &mut watches {
             tokio::time::sleep(PAUSE).await;
             let begun = Instant::now();
             let event = async { stream.message::<pb::WatchResponse>().await.map(|_| micros(begun)) };
-            delays.record(tokio::try_join!(put(&mut kv), event)?.1)?;
+            latency.record(tokio::try_join!(put(&mut kv, key), event)?.1)?;
         }
-        add(scenario, delays);
+    }
+    let reads = reads.map(|(scenario, _, latency)| (scenario, latency));
+    let watches = watches.into_iter().map(|(scenario, .., latency)| (scenario, latency));
+    for (scenario, latency) in [(PUT, puts)].into_iter().chain(reads).chain(watches) {
+        figures.add(name, scenario, P50, millis(latency.value_at_quantile(0.5)));
+        figures.add(name, scenario, P99, millis(latency.value_at_quantile(0.99)));
     }
     Ok(())
 }
 
-async fn put(kv: &mut Kv) -> anyhow::Result<()> {
-    kv.put(pb::PutRequest { key: format!("{}k", PREFIXES[1]).into(), value: value(256, 0), ..Default::default() })
-        .await?;
+async fn put(kv: &mut Kv, key: &str) -> anyhow::Result<()> {
+    kv.put(pb::PutRequest { key: key.to_owned().into(), value: value(256, 0), ..Default::default() }).await?;
     Ok(())
 }
 
