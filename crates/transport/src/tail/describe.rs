@@ -48,7 +48,7 @@ pub async fn describe(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<Description, DescribeFailed> {
-    DescribeClient::new(link).describe(url, cluster_id, timeout).await
+    DescribeClient { link: link.clone(), idle: Arc::default() }.describe(url, cluster_id, timeout).await
 }
 
 /// Fetches descriptions again and again, and keeps its connections in between. Clones share them.
