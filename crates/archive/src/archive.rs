@@ -9,6 +9,7 @@ use prost::Message;
 use tailwater_api::archive::{Base, Kept, Life, Part, Segment};
 use tokio::time::sleep;
 
+use crate::intervals::Intervals;
 use crate::seal::digest_of;
 use crate::{ArchiveError, Damage, Keys, Objects, StoreError};
 
@@ -26,6 +27,7 @@ pub(crate) const NONE_KEPT: u64 = u64::MAX;
 pub struct Archive {
     pub(crate) objects: Arc<dyn Objects>,
     pub(crate) keys: Keys,
+    pub(crate) intervals: Intervals,
 }
 
 /// A message, and the object that it came from.
@@ -91,10 +93,20 @@ pub(crate) async fn persist<T, Request: Future<Output = Result<T, StoreError>>>(
 }
 
 impl Archive {
+    /// How often a cluster without changes shows in its archive that it is alive.
+    pub const HEARTBEAT: Duration = Duration::from_secs(10);
+
     /// Opens an archive without sending a request.
     #[must_use]
     pub fn new(objects: Arc<dyn Objects>, keys: Keys) -> Self {
-        Self { objects, keys }
+        Self { objects, keys, intervals: Intervals::new(Self::HEARTBEAT) }
+    }
+
+    /// Replaces [`Archive::HEARTBEAT`], for tests. All users of one archive need the same value, because a restore takes
+    /// three missed heartbeats to mean that the cluster is lost.
+    #[must_use]
+    pub fn with_heartbeat(self, heartbeat: Duration) -> Self {
+        Self { intervals: Intervals::new(heartbeat), ..self }
     }
 
     /// Whether new objects are encrypted.

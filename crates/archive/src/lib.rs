@@ -28,6 +28,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod inspect;
+mod intervals;
 pub mod metrics;
 mod restore;
 mod seal;

@@ -29,10 +29,6 @@ use crate::{Archive, ArchiveError};
 
 /// Changes are collected this often. A disaster loses about this much, plus the time of one put.
 const PERIOD: Duration = Duration::from_millis(400);
-/// Without changes, an empty segment shows this often that the cluster is alive.
-const ALIVE: Duration = Duration::from_secs(10);
-/// An archive that doesn't grow for this long has no living cluster.
-pub(crate) const QUIET: Duration = Duration::from_secs(30);
 /// The size of a segment or a part before compression, unless one record is larger.
 const OBJECT_BYTES: usize = 8 << 20;
 /// The pause after a failure.

@@ -14,7 +14,6 @@ use super::directory::raised;
 use super::{Directory, Replayed, Target};
 use crate::archive::unless_lost;
 use crate::seal::sha256;
-use crate::writer::QUIET;
 use crate::{Archive, ArchiveError, Point};
 
 /// Clients may have seen revisions that the archive lacks. The new life begins this far above its last one.
@@ -56,7 +55,7 @@ impl Archive {
         let replay = async |point| self.replay(point, &KeyRange::all(), || Directory::new(path)).await;
         let mut early = None;
         if self.life_of(&founders).await?.is_none() {
-            tokio::time::sleep(QUIET).await;
+            tokio::time::sleep(self.intervals.quiet).await;
             self.check_quiet(end, &founders).await?;
         }
         if self.life_of(&founders).await?.is_none() {

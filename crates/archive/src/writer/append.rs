@@ -4,8 +4,8 @@ use prost::Message as _;
 use tailwater_api::archive::Segment;
 use tokio::time::Instant;
 
+use super::Writer;
 use super::collect::Batch;
-use super::{ALIVE, Writer};
 use crate::archive::{Stored, segment_name};
 
 impl Writer {
@@ -19,7 +19,8 @@ impl Writer {
                 continue;
             };
             let round = batch.round;
-            if !batch.is_empty() || written.is_none_or(|written| written.elapsed() >= ALIVE) {
+            if !batch.is_empty() || written.is_none_or(|written| written.elapsed() >= self.archive.intervals.heartbeat)
+            {
                 written = Some(Instant::now());
                 if !self.store(batch).await {
                     return tracing::info!("another node writes the archive; this one stands by");

@@ -1,7 +1,6 @@
 //! Adds bases, so that a restore needn't read all segments and old ones can be deleted.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,8 +17,6 @@ use crate::seal::digest_of;
 /// A new base is made after this many segments or milliseconds at the latest.
 const SEGMENTS_MAX: u64 = 20_000;
 const AGE_MAX_MS: u64 = 24 * 3_600_000;
-/// How often old objects are deleted.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes of keys in one read of the source.
 const READ_BYTES: usize = 1 << 20;
 
@@ -35,7 +32,7 @@ impl Writer {
             }
             let done = if self.is_base_due() {
                 self.write_base().await
-            } else if expired.is_none_or(|(at, _)| at.elapsed() >= EXPIRY_INTERVAL) {
+            } else if expired.is_none_or(|(at, _)| at.elapsed() >= self.archive.intervals.expiry) {
                 let cleared = expired.map_or(0, |(_, cleared)| cleared);
                 self.review(cleared).await.map(|cleared| expired = Some((Instant::now(), cleared)))
             } else {

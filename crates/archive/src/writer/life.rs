@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tailwater_api::archive::{Life, NotesRequest, NotesResponse, Segment, notes_response::Sequel};
 use tokio::time::{Instant, sleep};
 
+use super::Writer;
 use super::collect::other_past;
-use super::{ALIVE, QUIET, Writer};
 use crate::ArchiveError;
 use crate::archive::{LIVES, Stored, folder, numbered, persist, unless_lost};
 use crate::restore::life_digest;
@@ -16,8 +16,6 @@ use crate::restore::life_digest;
 const TAKEOVER: Duration = Duration::from_secs(2);
 /// How often a writer that stands by looks at the archive.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often a writer looks for a later life.
-const LIFE_LOOK: Duration = Duration::from_secs(5);
 /// The object that tests conditional puts.
 const PROBE: &str = "probe";
 
@@ -110,11 +108,11 @@ impl Writer {
                 return refused(format!("the archive belongs to cluster {owner:x}; give this one another --archive"));
             }
             tracing::warn!(
-                seconds = QUIET.as_secs(),
+                seconds = self.archive.intervals.quiet.as_secs(),
                 "the archive ends in another history; waiting to see if that goes on"
             );
             let end = self.archive.end().await?;
-            sleep(QUIET).await;
+            sleep(self.archive.intervals.quiet).await;
             if end.0 != last || self.archive.end().await? != end {
                 return refused("another cluster with this ID writes to the archive".into());
             }
@@ -132,7 +130,7 @@ impl Writer {
     pub(super) async fn await_next_life(&self, life: u64) {
         // The other loops report a store that fails.
         while !self.archive.objects.exists(&numbered(LIVES, life + 1)).await.unwrap_or(false) {
-            sleep(LIFE_LOOK).await;
+            sleep(self.archive.intervals.life_check).await;
         }
     }
 
@@ -153,8 +151,8 @@ impl Writer {
                 awaited = awaited.or(Some(Instant::now()));
             }
             let patience = if self.config.is_member { TAKEOVER * 3 } else { TAKEOVER };
-            let is_late =
-                awaited.is_some_and(|since| since.elapsed() >= patience) || grown.elapsed() >= ALIVE + patience;
+            let is_late = awaited.is_some_and(|since| since.elapsed() >= patience)
+                || grown.elapsed() >= self.archive.intervals.heartbeat + patience;
             if is_late || by_member && !self.config.is_member {
                 return Ok(());
             }

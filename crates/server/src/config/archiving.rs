@@ -1,6 +1,7 @@
 //! Validates the flags of an archive.
 
 use std::fmt;
+use std::time::Duration;
 
 use tailwater_archive::{Archive, Keys, Retention, StoreConfig, WriterConfig, open_store};
 
@@ -10,6 +11,8 @@ use crate::flags::{Flags, StoreFlags};
 
 /// A small cell gets a new base after this many bytes of segments. A restore reads them in a few seconds.
 const BASE_AFTER_BYTES: u64 = 256 << 20;
+/// A writer collects changes less than three times a second, so it can't keep to a shorter heartbeat.
+const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
 
 /// The archive of a node.
 #[derive(Clone)]
@@ -46,6 +49,13 @@ impl Archiving {
         if flags.archive_queue_bytes == 0 {
             return Err("--archive-queue-bytes must be above 0".into());
         }
+        let heartbeat = flags.unsafe_archive_heartbeat.unwrap_or(Archive::HEARTBEAT);
+        if !(HEARTBEAT_MIN..=Archive::HEARTBEAT).contains(&heartbeat) {
+            return Err(format!(
+                "--unsafe-archive-heartbeat must be from {HEARTBEAT_MIN:?} to {:?}",
+                Archive::HEARTBEAT
+            ));
+        }
         let writer = WriterConfig {
             id: rand::random_range(1..=u64::MAX),
             is_member: roles.is_member(),
@@ -60,7 +70,7 @@ impl Archiving {
                 bytes: Some(flags.archive_retention_bytes).filter(|bytes| *bytes > 0),
             },
         };
-        let (url, archive) = (flags.store.archive.clone(), open_archive(&flags.store, true)?);
+        let (url, archive) = (flags.store.archive.clone(), open_archive(&flags.store, true)?.with_heartbeat(heartbeat));
         Ok(Some(Self { url, archive, writer, restores: flags.restore_from_archive }))
     }
 }

@@ -43,6 +43,9 @@ pub(crate) struct ArchivingFlags {
     /// Memory for changes that wait for the archive's store
     #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
     pub(crate) archive_queue_bytes: usize,
+    /// For tests: shortens the archive's intervals. With different values, a restore may take a living cluster for lost
+    #[arg(long, hide = true, value_parser = duration::parse)]
+    pub(crate) unsafe_archive_heartbeat: Option<Duration>,
     /// If all members are empty and the archive has stopped growing, found the cluster with the archive's latest state
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) restore_from_archive: bool,
