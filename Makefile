@@ -1,5 +1,5 @@
-# `make run` starts one node on localhost; `make test` runs every suite in its short form; `make acceptance` runs the
-# full counts. `make help` lists the rest.
+# `make run` starts one node on localhost; `make test` runs the Rust tests; `make test-all` runs every suite in its short
+# form. `make help` lists the rest.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -8,14 +8,14 @@ TARGET ?= $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 DATA_DIR ?= default.tailwater
 PREFIX ?= /usr/local
 export CARGO_TARGET_DIR := $(TARGET)
-# Where rustup puts cargo, and scripts/go.sh Go; scripts/prepare.sh may just have installed them.
-export PATH := $(HOME)/.cache/tailwater/go/bin:$(HOME)/.cargo/bin:$(PATH)
+# Where rustup puts cargo, scripts/go.sh Go, and scripts/tool.sh its tools; they may just have been installed.
+export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HOME)/.cargo/bin:$(PATH)
 # Before a command that compiles: links RocksDB as scripts/prepare.sh has compiled it, once for all builds on a machine.
 # Without it, cargo compiles its own.
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-release prepare-tests build quick run install cluster dist test test-deploy test-kubernetes test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-reference reference sim fuzz
+.PHONY: help prepare prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-kubernetes test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-reference reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -26,17 +26,25 @@ prepare:
 prepare-release:
 	@scripts/prepare.sh release
 
-prepare-tests:
+prepare-lint:
+	@scripts/prepare.sh lint
+
+prepare-rust-tests:
+	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 5 minutes on two cores, and 12 the first time after make run.'))
 	@scripts/prepare.sh test
+
+prepare-tests:
+	@scripts/prepare.sh all
 
 build: prepare-release ## Build the server as a release has it, in target/release.
 	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; the first time takes about 10 minutes on two cores ...'
 	$(RELEASE_ROCKSDB) cargo build --release --locked -p tailwater
 
-# The same server sooner: a little slower, and without `tailwater bench`.
+# The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.
 quick: prepare
 	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 5 to 8 minutes on two cores ...'
-	$(ROCKSDB) cargo build --profile quick --locked -p tailwater --no-default-features
+	$(ROCKSDB) cargo build --locked -p tailwater -p tailwater-features --bins
+	@mkdir -p '$(TARGET)/quick' && ln -sf ../debug/tailwater '$(TARGET)/quick/tailwater'
 
 run: quick ## Build, then serve on 127.0.0.1:2379 with data in $(DATA_DIR).
 	@"$(TARGET)/quick/tailwater" serve --data-dir "$(DATA_DIR)"
@@ -51,11 +59,16 @@ cluster: quick ## Build, then serve three members and two fanouts on localhost w
 dist: prepare-release ## The files of a release, for amd64 and arm64, in target/dist; ARCHITECTURES=amd64 for one of them (needs Debian).
 	@scripts/dist.sh $(ARCHITECTURES)
 
-test: prepare-tests ## Every suite, short form.
-	@$(ROCKSDB) scripts/test.sh
+test: prepare-rust-tests ## The Rust tests, beside a real etcd. CRATE=fanout: one crate; ONLY=cluster::faults: system tests by name.
+	@$(ROCKSDB) scripts/test.sh $(if $(CRATE)$(ONLY),some,rust)
 
-test-deploy: prepare-tests ## What is in deploy/: chart, manifests, rules, dashboards and image, rendered, read and started.
-	$(ROCKSDB) cargo build -p tailwater
+test-all: prepare-tests ## Every suite, short form: also other clients, deploy, the browser, Kubernetes, upgrades, timed tests.
+	@$(ROCKSDB) scripts/test.sh rust rest
+
+test-rest: prepare-tests ## Only what test-all adds to test.
+	@$(ROCKSDB) scripts/test.sh rest
+
+test-deploy: quick prepare-tests ## What is in deploy/: chart, manifests, rules, dashboards and image, rendered, read and started.
 	TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/deploy/run.sh
 
 test-kubernetes: build reference ## A real Kubernetes API server on tailwater and on etcd; FULL=1: 50,000 objects, 20 rounds of faults; OLDER=1: an older minor.
@@ -64,13 +77,11 @@ test-kubernetes: build reference ## A real Kubernetes API server on tailwater an
 test-integrations: build prepare-tests ## Programs that expect an etcd, on tailwater: controllers with envtest, kwok, CoreDNS, Patroni. The first run compiles Kubernetes.
 	TAILWATER_BIN="$(TARGET)/release/tailwater" TARGET_DIR="$(TARGET)" tests/integrations/run.sh
 
-acceptance: prepare-tests ## Every suite with the full counts; hours.
+acceptance: prepare-tests ## Every suite with the full counts and fresh seeds; hours.
 	@$(ROCKSDB) ACCEPTANCE=1 scripts/test.sh
 
-lint: prepare ## Formatting, lints and documentation, warnings denied.
-	cargo fmt --all -- --check
-	$(ROCKSDB) cargo clippy --workspace --all-targets -- -D warnings
-	$(ROCKSDB) RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items
+lint: prepare-lint ## Formatting, lints, documentation and the rules for dependencies, warnings denied.
+	@$(ROCKSDB) scripts/lint.sh
 
 sim: prepare ## Simulated clusters: SEED=7 replays one with a trace, SEEDS=1..1000 runs a range, MIRROR=1, CELLS=1 or ARCHIVE=1 picks another world.
 	$(ROCKSDB) cargo run -q $(if $(DEBUG),,--release) -p tailwater-sim -- $(or $(SEED),$(SEEDS),1..101) $(if $(OPERATIONS),--operations $(OPERATIONS)) \
@@ -79,10 +90,10 @@ sim: prepare ## Simulated clusters: SEED=7 replays one with a trace, SEEDS=1..10
 fuzz: prepare ## Every decoder under libFuzzer: SECONDS=60 for each of them, TARGETS='json rows' for some.
 	@scripts/fuzz.sh $(or $(SECONDS),60) $(TARGETS)
 
-reference: prepare-tests ## The real etcd and etcdctl that the tests compare with.
-	@tests/etcd/build.sh "$(TARGET)/reference"
+reference: prepare-rust-tests ## The real etcd and etcdctl that the tests compare with, and their Go helpers.
+	@scripts/test/reference.sh "$(TARGET)/reference"
 
-bench-reference: prepare-tests ## The newer etcd that the benchmarks compare with.
+bench-reference: prepare-rust-tests ## The newer etcd that the benchmarks compare with.
 	@tests/etcd/build.sh "$(TARGET)/bench-reference" bench
 
 bench: build bench-reference ## Rows with targets beside a real etcd (server on CPU 0, load on CPU 1), tables and plots in target/bench; bench-quick takes a few minutes; bench-long has the rows that take minutes each.

@@ -4,8 +4,9 @@
 # improvement, UPDATE=1 writes the file anew.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/test/common.sh
 if ! command -v valgrind >/dev/null; then
-  echo 'LEFT OUT: counting instructions (valgrind is not installed)'
+  left_out 'counting instructions (valgrind is not installed)'
   exit 0
 fi
 cargo build -q --release -p tailwater-micro

@@ -3,7 +3,9 @@
 # to install it. Quiet when nothing is missing.
 #   scripts/prepare.sh           for the build
 #   scripts/prepare.sh release   for the build of a release
-#   scripts/prepare.sh test      for the build and the tests, which run clients of other languages and a browser
+#   scripts/prepare.sh lint      for the build and `make lint`
+#   scripts/prepare.sh test      for the build and `make test`
+#   scripts/prepare.sh all       also for `make test-all`, which runs clients of other languages and a browser
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -105,22 +107,27 @@ fi
 if [ -z "${ROCKSDB_LIB_DIR:-}" ] && ! scripts/rocksdb.sh "${1:-}"; then
   echo 'cargo compiles RocksDB file by file, which takes 20 to 40 minutes on two cores.' >&2
 fi
-if [ "${1:-}" != test ]; then exit 0; fi
+case ${1:-} in lint | test | all) ;; *) exit 0 ;; esac
 
 # A suite whose tool is missing is left out, and the end of the tests says so.
 tools=()
-has node && has npm || tools+=(nodejs npm)
-python3 -c 'import ensurepip, venv' 2>/dev/null || tools+=(python3-venv)
-has chromium || has google-chrome || tools+=(chromium fonts-dejavu-core)
-has valgrind || tools+=(valgrind)
 go_version() { go env GOVERSION 2>/dev/null | sed 's/^go//'; }
 # Since 1.21 Go gets the version that a module asks for by itself.
 has_go() { at_least "$(go_version)" 1.21; }
 has curl || tools+=(curl ca-certificates)
-# A release's files are tried in a network of their own.
-has ip || tools+=(iproute2)
-# Delays the syncs of an etcd, to which clients of members with a sick disk are compared.
-has strace || tools+=(strace)
+# scripts/go.sh unpacks with it.
+has_go || has python3 || tools+=(python3)
+if [ "$1" = lint ]; then has shellcheck || tools+=(shellcheck); fi
+if [ "$1" != test ]; then python3 -c 'import ensurepip, venv' 2>/dev/null || tools+=(python3-venv); fi
+if [ "$1" = all ]; then
+  has node && has npm || tools+=(nodejs npm)
+  has chromium || has google-chrome || tools+=(chromium fonts-dejavu-core)
+  has valgrind || tools+=(valgrind)
+  # A release's files are tried in a network of their own.
+  has ip || tools+=(iproute2)
+  # Delays the syncs of an etcd, to which clients of members with a sick disk are compared.
+  has strace || tools+=(strace)
+fi
 if [ ${#tools[@]} -gt 0 ]; then
   if installs; then
     as_root apt-get update -qq >/dev/null

@@ -1,75 +1,128 @@
 #!/usr/bin/env bash
-# Every suite: Rust's, then the clients that nobody here wrote. What can't run on this machine is named at the end;
-# with CI=true that is a failure. ACCEPTANCE=1 runs the full counts.
+# Runs the tests, for the Makefile. docs/TESTING.md describes the tiers.
+# Usage: test.sh [PART…]
+#   rust   `make test`: the Rust tests that need at most a real etcd
+#   rest   what `make test-all` adds
+#   some   the tests of the crate CRATE (default: the system tests) whose names contain ONLY
+# The default is `rust rest`. ACCEPTANCE=1 runs the full counts, with fresh seeds.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=${CARGO_TARGET_DIR:-$PWD/target}
-left_out=()
-if [ "${ACCEPTANCE:-}" = 1 ]; then
-  export DIFF_SEEDS=${DIFF_SEEDS:-50} DIFF_OPS=${DIFF_OPS:-2000}
-fi
-output=$(mktemp -t tailwater-test.XXXXXX)
-trap 'rm -f "$output"' EXIT
+source scripts/test/steps.sh
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+reference=$target/reference
+# See crates/features.
+shared=(--locked -p tailwater-features)
 
-if command -v go >/dev/null; then
-  tests/etcd/build.sh "$target/reference"
-  export ETCD=${ETCD:-$target/reference/etcd} ETCDCTL=${ETCDCTL:-$target/reference/etcdctl}
-  export ETCDUTL=${ETCDUTL:-$target/reference/etcdutl}
-else
-  left_out+=("the comparison with a real etcd (Go is not installed)")
-fi
+is_acceptance() { [[ ${ACCEPTANCE:-} == 1 ]]; }
+has_go() { command -v go >/dev/null; }
 
-# Without it, the tests that need it say so.
-if python3 -c 'import ensurepip, venv' 2>/dev/null; then
-  tests/s3/install.sh "$target/s3"
-  export MOTO_SERVER=${MOTO_SERVER:-$target/s3/bin/moto_server}
-fi
-
-# Of all targets, as the tests below want it: another selection would compile RocksDB a second time.
-cargo build --workspace --all-targets
-if [ "${ACCEPTANCE:-}" = 1 ]; then
-  # The full counts measure too, so they take what users run.
-  cargo build --release -p tailwater -p tailwater-bench
-  export TAILWATER=${TAILWATER:-$target/release/tailwater} TAILWATER_BENCH=${TAILWATER_BENCH:-$target/release/tailwater-bench}
-fi
-export TAILWATER=${TAILWATER:-$target/debug/tailwater}
-
-# The test of upgrades runs the first release too. It does nothing where the history isn't there that this is built from.
-if [ -z "${TAILWATER_RELEASED:-}" ]; then
-  TAILWATER_RELEASED=$(tests/upgrade/build.sh "$target/released") || [ $? = 3 ]
-  export TAILWATER_RELEASED
-fi
-
-# Runs a suite, and notes what it says that it left out.
-suite() {
-  "$@" 2>&1 | tee "$output"
-  while IFS= read -r line; do left_out+=("${line#LEFT OUT: }"); done < <(grep -h '^LEFT OUT: ' "$output" | sort -u || true)
+# A test that lacks one of the following programs reports that itself.
+build_reference() { if has_go; then scripts/test/reference.sh "$reference"; fi; }
+install_s3() {
+  python3 -c 'import ensurepip, venv' 2>/dev/null || return 0
+  tests/s3/install.sh "$target/s3" && mkdir -p "$reference" && ln -sf "$target/s3/bin/moto_server" "$reference/"
 }
 
-suite cargo test --workspace --no-fail-fast
-# These leave out by themselves what they have no tools for.
-export TAILWATER_BIN=$TAILWATER ETCD_BIN=${ETCD:-} TARGET_DIR=$target
-suite tests/clients/run.sh
-suite tests/deploy/run.sh
-if [ "${ACCEPTANCE:-}" = 1 ]; then
-  suite cargo test --release -p tailwater --test serve -- --ignored
-  suite cargo test --release -p tailwater-tests --test mirror rounds
-  suite tests/ui/run.sh
-  suite env FULL=1 tests/kubernetes/run.sh
-  suite tests/integrations/run.sh
-  suite scripts/instructions.sh
-else
-  # A second is for a release build on a machine that has time.
-  suite env LOAD_MAX_MS=3000 tests/ui/run.sh
-  suite env SHORT=1 tests/kubernetes/run.sh
-fi
+build() {
+  step 'build: etcd and the Go helpers' 150 build_reference
+  step 'build: Rust' 600 cargo build --locked --workspace --bins --examples --tests
+}
 
-if [ ${#left_out[@]} -gt 0 ]; then
-  printf '\nLeft out on this machine:\n'
-  printf '  - %s\n' "${left_out[@]}"
-  if [ "${CI:-}" = true ]; then
-    echo 'CI=true: nothing may be left out.' >&2
-    exit 1
+build_released() { step 'build: released programs' 900 tests/upgrade/build.sh "$reference"; }
+
+# nextest PROFILE ARGUMENTS…
+nextest() { cargo nextest run --cargo-quiet --profile "$@"; }
+
+# nextest doesn't run the examples in documentation. Crates without a code block aren't read.
+doctests() {
+  local name packages=()
+  for name in crates/* tests; do
+    if grep -rqE '^ *//[/!] +```' "$name/src"; then packages+=(-p "$(package_in "$name")"); fi
+  done
+  cargo test -q --doc "${shared[@]}" "${packages[@]}"
+}
+
+package_in() { sed -n '0,/^name/s/^name = "\(.*\)"/\1/p' "$1/Cargo.toml"; }
+
+run_rust() {
+  build
+  if is_acceptance; then
+    step 'install: S3 server' 0 install_s3
+    build_released
+    check 'test: Rust, full counts' 0 nextest acceptance --workspace
+  else
+    check 'test: Rust' 330 nextest default --workspace
   fi
+  check 'test: examples in the documentation' 30 doctests
+}
+
+run_some() {
+  local folder=crates/${CRATE:-tests} selection
+  if [[ $folder == crates/tests ]]; then folder=tests; fi
+  if [[ ! -f $folder/Cargo.toml ]]; then
+    echo "CRATE=$CRATE is not a folder of crates/" >&2
+    exit 2
+  fi
+  selection=("${shared[@]}" -p "$(package_in "$folder")" --tests)
+  if [[ $folder == tests || $folder == crates/snapshot ]]; then step 'build: etcd and the Go helpers' 150 build_reference; fi
+  if [[ $folder == tests ]]; then
+    step 'build: Rust' 600 cargo build --locked --workspace --bins --examples --test system
+  else
+    step 'build: Rust' 600 cargo build "${selection[@]}"
+  fi
+  local profile=default
+  if is_acceptance; then profile=acceptance; fi
+  check "test: $folder ${ONLY:-}" 330 nextest "$profile" "${selection[@]}" --ignore-default-filter --status-level pass -- ${ONLY:+"$ONLY"}
+}
+
+run_rest() {
+  export TAILWATER_BIN=${TAILWATER:-$target/debug/tailwater} TARGET_DIR=$target
+  if has_go; then export ETCD_BIN=${ETCD:-$reference/etcd} ETCDCTL=${ETCDCTL:-$reference/etcdctl}; fi
+  if is_acceptance; then
+    export FULL=1
+    check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
+    check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
+    check 'test: integrations' 0 tests/integrations/run.sh
+  else
+    # The page's limit of a second is for a release build.
+    export SHORT=1 LOAD_MAX_MS=3000
+    build
+    build_released
+    # These are most of the Go code, and optimising them takes longer than the short forms run.
+    local modules
+    for modules in k8s.io helm.sh sigs.k8s.io; do GOFLAGS+=" '-gcflags=$modules/...=-dwarf=false -N -l'"; done
+    check 'test: upgrades' 30 nextest upgrade --workspace
+  fi
+  # The instruction counts don't depend on the load, so they take whatever time the others leave.
+  beside 'test: instruction counts' 600 nice -n 19 scripts/instructions.sh
+  beside 'install: S3 server' 90 install_s3
+  if has_go; then
+    check 'build: Go suites' 300 go_compile -C tests list -export -test -deps -f '{{""}}' ./...
+  fi
+  beside 'test: clients' 180 tests/clients/run.sh
+  beside 'test: deploy' 180 tests/deploy/run.sh
+  beside 'test: Kubernetes' 180 tests/kubernetes/run.sh
+  join_steps
+  # These two limit wall-clock time, so they run alone.
+  check 'test: browser' 60 tests/ui/run.sh
+  is_acceptance || check 'test: timed' 240 nextest timed --workspace
+}
+
+scripts/tool.sh cargo-nextest
+if [[ -n ${TAILWATER_RELEASED:-} ]]; then export RELEASE_8AD819A=$TAILWATER_RELEASED; fi
+if is_acceptance; then
+  export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-$RANDOM$RANDOM}
+  echo "Property tests ran with PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED" >>"$TEST_REPORT"
+  # The full counts measure too, so they take what users run.
+  step 'build: release' 0 cargo build --release -p tailwater -p tailwater-bench
+  export TAILWATER=${TAILWATER:-$target/release/tailwater} TAILWATER_BENCH=${TAILWATER_BENCH:-$target/release/tailwater-bench}
 fi
-echo 'make test: all suites that ran passed'
+(($#)) || set -- rust rest
+for part; do
+  case $part in
+    rust) run_rust ;;
+    rest) run_rest ;;
+    some) run_some ;;
+    *) echo "$0: $part is not rust, rest or some" >&2 && exit 2 ;;
+  esac
+done

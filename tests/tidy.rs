@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 /// Each crate, and the crates of this project that it may use. Dependencies point one way: server → gateway → fanout →
 /// model, and server → consensus → eventlog → model. Fanout and consensus don't know each other.
 const LAYERS: &[(&str, &[&str])] = &[
+    // Any crate may use it, in tests only.
+    ("testkit", &[]),
+    ("features", &["fuzz", "sim"]),
     ("api", &[]),
     ("http2", &[]),
     ("tls", &[]),
@@ -114,7 +117,9 @@ fn no_crate_reaches_up() {
         let dir = root().join("crates").join(layer);
         let manifest = fs::read_to_string(dir.join("Cargo.toml")).expect("each crate has a manifest");
         let dependencies = manifest.split("[dependencies]").nth(1).unwrap_or_default();
-        for name in mentioned(dependencies, "tailwater-") {
+        // A crate that uses the testkit lists it first among its dev-dependencies.
+        let dependencies = dependencies.replace("[dev-dependencies]\ntailwater-testkit", "");
+        for name in mentioned(&dependencies, "tailwater-") {
             assert!(allowed.contains(&name.as_str()), "crates/{layer}/Cargo.toml depends on {name}");
         }
         let mut files = Vec::new();
@@ -125,7 +130,11 @@ fn no_crate_reaches_up() {
             for name in mentioned(&text, "use tailwater_").into_iter().chain(paths(&text)) {
                 // The program of a crate uses the library beside it.
                 let is_own = name == *layer && file.ends_with("src/main.rs");
-                assert!(is_own || allowed.contains(&name.as_str()), "{} imports {name}", file.display());
+                assert!(
+                    is_own || name == "testkit" || allowed.contains(&name.as_str()),
+                    "{} imports {name}",
+                    file.display()
+                );
             }
         }
     }
@@ -137,6 +146,22 @@ fn every_crate_has_its_place_in_the_layers() {
         let name = entry.expect("a readable entry").file_name();
         assert!(LAYERS.iter().any(|(layer, _)| name == *layer), "add crates/{} to LAYERS", name.display());
     }
+}
+
+/// Returns each package that cargo would compile for `selection`, with its features.
+fn features(selection: &[&str]) -> BTreeSet<String> {
+    let mut tree = std::process::Command::new(env!("CARGO"));
+    tree.args(["tree", "--frozen", "--prefix=none", "--format={p} {f}"]).args(selection).current_dir(root());
+    let output = tree.output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn make_run_and_the_tests_share_their_build() {
+    let (of_run, of_tests) = (features(&["-p", "tailwater-features"]), features(&["--workspace"]));
+    let twice: Vec<_> = of_run.difference(&of_tests).collect();
+    assert!(twice.is_empty(), "tests turn on more features of {twice:?}: add them to crates/features/Cargo.toml");
 }
 
 #[test]

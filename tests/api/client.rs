@@ -8,14 +8,13 @@ use tailwater_api::etcdserverpb::lease_client::LeaseClient;
 use tailwater_api::etcdserverpb::watch_client::WatchClient;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_api::mvccpb::Event;
-use tailwater_tests::{Kind, Options, RawClient, Server, left_out, program};
+use tailwater_testkit::{PATIENCE, left_out};
+use tailwater_tests::{Kind, Options, RawClient, Server, program};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// Timeout for anything that is expected to happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// How long to wait before concluding that nothing arrives.
 pub(crate) const SILENCE: Duration = Duration::from_millis(400);
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
 
-use crate::client::{Api, WatchStream, full, revision_of, watch_prefix};
+use crate::api::client::{Api, WatchStream, full, revision_of, watch_prefix};
 
 /// A watch that starts at the compacted revision still gets a delete at that revision, and the key stays deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

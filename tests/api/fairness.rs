@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{Api, WatchStream, full, watch_prefix};
+use crate::api::client::{Api, WatchStream, full, watch_prefix};
 
 /// Busy watch streams must not starve other calls on the same connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_15402_large_watch_streams_leave_room_for_unary_calls() {
+async fn timed_etcd_15402_large_watch_streams_leave_room_for_unary_calls() {
     let Some(api) = Api::start("etcd_15402", &[]).await else { return };
     let (streams, events) = if full() { (50, 2_000) } else { (10, 200) };
     let first = api.put("w/0", vec![b'x'; 16 << 10]).await;

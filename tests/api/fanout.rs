@@ -7,10 +7,11 @@ use tailwater_api::etcdserverpb::kv_client::KvClient;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tailwater_api::v3lockpb::LockRequest;
 use tailwater_api::v3lockpb::lock_client::LockClient;
+use tailwater_testkit::left_out;
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
-use tailwater_tests::{Kind, left_out, program};
+use tailwater_tests::{Kind, program};
 
-use crate::client::channel;
+use crate::api::client::channel;
 
 /// A fanout that follows a relay forwards a member's snapshot and hash, and serves locks and JSON itself. The test is
 /// multi-threaded because the cluster's proxies run in this process, and waiting for curl must not block them.

@@ -4,9 +4,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
-use tailwater_tests::{Kind, Options, Server, free_port, left_out, program};
+use tailwater_testkit::{PATIENCE, free_port, left_out};
+use tailwater_tests::{Kind, Options, Server, program};
 
-use crate::client::{Api, PATIENCE};
+use crate::api::client::Api;
 
 /// The path and body of each request, in order. Endless streams are read for one second.
 const REQUESTS: &[(&str, &str)] = &[

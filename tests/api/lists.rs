@@ -6,7 +6,7 @@ use std::time::Duration;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 
-use crate::client::{Api, WatchStream, channel, full, prefix_end, revision_of, watch_prefix};
+use crate::api::client::{Api, WatchStream, channel, full, prefix_end, revision_of, watch_prefix};
 
 const WRITERS: usize = 8;
 

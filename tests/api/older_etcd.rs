@@ -5,9 +5,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use tailwater_tests::{Kind, left_out, program, tool};
+use tailwater_testkit::{left_out, tool};
+use tailwater_tests::{Kind, program};
 
-use crate::snapshots::restored;
+use crate::api::snapshots::restored;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_of_older_releases_keep_history_leases_and_users() {

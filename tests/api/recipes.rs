@@ -7,9 +7,10 @@ use tailwater_api::v3electionpb::election_client::ElectionClient;
 use tailwater_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use tailwater_api::v3lockpb::lock_client::LockClient;
 use tailwater_api::v3lockpb::{LockRequest, UnlockRequest};
+use tailwater_testkit::PATIENCE;
 use tonic::Code;
 
-use crate::client::{Api, PATIENCE, SILENCE};
+use crate::api::client::{Api, SILENCE};
 
 fn lock(name: &str, lease: i64) -> LockRequest {
     LockRequest { name: name.as_bytes().to_vec(), lease }

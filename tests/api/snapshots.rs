@@ -15,12 +15,13 @@ use tailwater_api::etcdserverpb::kv_client::KvClient;
 use tailwater_api::etcdserverpb::lease_client::LeaseClient;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tailwater_api::mvccpb::{Event, KeyValue};
+use tailwater_testkit::{PATIENCE, left_out, tool};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
-use tailwater_tests::{Kind, Options, Server, left_out, program, tool};
+use tailwater_tests::{Kind, Options, Server, program};
 use tailwater_transport::{LinkConfig, fetch_text};
 use tonic::transport::Channel;
 
-use crate::client::{PATIENCE, WatchStream, channel, full};
+use crate::api::client::{WatchStream, channel, full};
 
 /// Number of puts per transaction.
 const BATCH: usize = 100;

@@ -3,7 +3,7 @@
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use crate::client::Api;
+use crate::api::client::Api;
 
 /// Status reflects the client's earlier writes, and the applied index never exceeds the committed index.
 #[tokio::test]

@@ -3,7 +3,7 @@
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 
-use crate::client::{Api, WatchStream, full, revision_of, watch_prefix};
+use crate::api::client::{Api, WatchStream, full, revision_of, watch_prefix};
 
 fn progress() -> RequestUnion {
     RequestUnion::ProgressRequest(pb::WatchProgressRequest {})

@@ -6,7 +6,9 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 use tailwater_tests::{Kind, Options, RawClient, Server};
 
-use crate::client::{Verdict, add_user, enable, login, manage, op, password, put, range, servers, verdict, watch};
+use crate::auth::client::{
+    Verdict, add_user, enable, login, manage, op, password, put, range, servers, verdict, watch,
+};
 
 /// CVE-2026-33343: operations in a nested transaction skipped the permission check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,8 +72,8 @@ async fn permission_for_one_key_does_not_cover_later_keys() {
     let (cluster, clients) = servers().await;
     enable(&clients[0]).await;
     let root = login(&clients[0], "root").await;
-    crate::client::add_role(&root, "one", &[("k", "")]).await;
-    manage(&root, "UserGrantRole", crate::client::grant_role("wrong", "one")).await;
+    crate::auth::client::add_role(&root, "one", &[("k", "")]).await;
+    manage(&root, "UserGrantRole", crate::auth::client::grant_role("wrong", "one")).await;
     for client in &clients {
         let user = login(client, "wrong").await;
         for (end, expected) in [("", Verdict::Passes), ("\0", Verdict::Denied), ("k\0\0", Verdict::Denied)] {

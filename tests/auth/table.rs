@@ -6,7 +6,7 @@ use tailwater_api::etcdserverpb::request_op::Request as Op;
 use tailwater_api::{authpb, etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use tailwater_tests::RawClient;
 
-use crate::client::{
+use crate::auth::client::{
     Verdict, ask, enable, grant_role, login, manage, op, put, range, revoke_role, servers, verdict, watch,
 };
 
@@ -219,7 +219,7 @@ async fn every_method_for_every_caller() {
         manage(&root, "UserDelete", pb::AuthUserDeleteRequest { name: "right".into() }).await;
         wrong.extend(check(server, Who::Deleted, &right).await);
         // Recreate the user for the next server.
-        crate::client::add_user(&root, "right").await;
+        crate::auth::client::add_user(&root, "right").await;
         manage(&root, "UserGrantRole", grant_role("right", "right")).await;
         wrong.extend(check(server, Who::Root, &root).await);
         // Auth is now disabled.

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_tests::{Kind, Options, RawClient, Server, left_out, program};
+use tailwater_testkit::left_out;
+use tailwater_tests::{Kind, Options, RawClient, Server, program};
 
-use crate::client::{PATIENCE, Verdict, ask, enable, login, manage, password, put, servers, verdict};
+use crate::auth::client::{PATIENCE, Verdict, ask, enable, login, manage, password, put, servers, verdict};
 
 async fn login_failure(client: &RawClient, name: &str, password: &str) -> (i32, String) {
     let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };

@@ -9,7 +9,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::client::{PATIENCE, add_role, ask, enable, grant_role, login, manage, put, revoke_role, servers, watch};
+use crate::auth::client::{
+    PATIENCE, add_role, ask, enable, grant_role, login, manage, put, revoke_role, servers, watch,
+};
 
 /// Opens a stream and creates `watches` on it.
 async fn open(client: &RawClient, watches: Vec<pb::WatchRequest>) -> (mpsc::Sender<Bytes>, Streaming<Bytes>) {

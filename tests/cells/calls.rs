@@ -8,7 +8,7 @@ use tailwater_tests::RawClient;
 use tailwater_tests::cluster::connect;
 use tonic::Code;
 
-use crate::support::{events, everything, keys, kv, list, put, three_cells, try_put, watch};
+use crate::cells::support::{events, everything, keys, kv, list, put, three_cells, try_put, watch};
 
 #[tokio::test]
 async fn the_writes_through_one_node_keep_their_order_in_lists_and_watches_on_any_node() {

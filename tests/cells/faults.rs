@@ -1,10 +1,11 @@
 //! Cells that lose a leader, stay away or restart.
 
+use tailwater_testkit::eventually;
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tonic::Code;
 
-use crate::support::{add, events, eventually, keys, list, put, three_cells, try_put, watch};
+use crate::cells::support::{add, events, keys, list, put, three_cells, try_put, watch};
 
 #[tokio::test]
 async fn a_dead_home_stops_only_its_own_keys() {
@@ -12,8 +13,10 @@ async fn a_dead_home_stops_only_its_own_keys() {
     put(cells[1].url(), "c").await;
     cells[0].kill().unwrap();
     let url = cells[1].url();
-    let refusal =
-        eventually(async || try_put(url, "a", 0).await.err().filter(|it| it.message().contains("home"))).await;
+    let refusal = eventually("a put is refused", async || {
+        try_put(url, "a", 0).await.err().filter(|it| it.message().contains("home"))
+    })
+    .await;
     assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, "tailwater: the cell home doesn't answer"));
     assert!(try_put(url, "b", 0).await.unwrap() < try_put(url, "c", 0).await.unwrap());
 }

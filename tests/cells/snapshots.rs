@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use tailwater_api::etcdserverpb::{self as pb, lease_client::LeaseClient};
+use tailwater_testkit::{eventually, left_out, tool};
 use tailwater_tests::cluster::connect;
-use tailwater_tests::{Kind, Options, Server, left_out, program, tool};
+use tailwater_tests::{Kind, Options, Server, program};
 
-use crate::support::{add, eventually, keys, list, put, three_cells, try_put};
+use crate::cells::support::{add, keys, list, put, three_cells, try_put};
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
     let output = command.output()?;
@@ -53,6 +54,9 @@ async fn a_snapshot_of_three_cells_is_restored_into_one_into_two_and_into_etcd()
         assert_eq!(list(url).await, saved);
         assert!(put(url, "b3").await > last);
         LeaseClient::new(connect(url).unwrap()).lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.unwrap();
-        eventually(async || (keys(&list(url).await) == ["a", "b1", "b3", "c", "z"]).then_some(())).await;
+        eventually("all keys are restored", async || {
+            (keys(&list(url).await) == ["a", "b1", "b3", "c", "z"]).then_some(())
+        })
+        .await;
     }
 }

@@ -1,17 +1,14 @@
 //! Clusters and calls that the tests share.
 
-use std::time::Duration;
-
 use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient};
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_testkit::{PATIENCE, eventually};
 use tailwater_tests::cells::steer;
 use tailwater_tests::cluster::connect;
 use tailwater_tests::{Options, Server};
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) async fn server() -> Server {
     Server::tailwater(&Options { flags: vec!["--bcrypt-cost=4".into()], ..Options::default() }).await.unwrap()
@@ -43,19 +40,7 @@ pub(crate) async fn try_put(url: &str, key: &str, lease: i64) -> Result<i64, Sta
 
 /// Like [`try_put`], but waits for elections and for nodes that haven't found a cell yet.
 pub(crate) async fn put(url: &str, key: &str) -> i64 {
-    eventually(async || try_put(url, key, 0).await.ok()).await
-}
-
-pub(crate) async fn eventually<T>(probe: impl AsyncFn() -> Option<T>) -> T {
-    let search = async {
-        loop {
-            if let Some(found) = probe().await {
-                return found;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, search).await.expect("it never happens")
+    eventually("a put succeeds", async || try_put(url, key, 0).await.ok()).await
 }
 
 pub(crate) fn everything() -> pb::RangeRequest {
@@ -63,7 +48,7 @@ pub(crate) fn everything() -> pb::RangeRequest {
 }
 
 pub(crate) async fn list(url: &str) -> Vec<KeyValue> {
-    eventually(async || kv(url).range(everything()).await.ok()).await.into_inner().kvs
+    eventually("a list succeeds", async || kv(url).range(everything()).await.ok()).await.into_inner().kvs
 }
 
 pub(crate) fn keys(kvs: &[KeyValue]) -> Vec<&str> {

@@ -2,7 +2,7 @@
 
 use tailwater_tests::cells::steer;
 
-use crate::support::{add, keys, list, put, server, three_cells};
+use crate::cells::support::{add, keys, list, put, server, three_cells};
 
 #[tokio::test]
 async fn a_cluster_in_use_gets_a_cell_for_an_empty_range() {

@@ -13,6 +13,7 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
+source "$root/scripts/test/common.sh"
 build=${TARGET_DIR:-$root/target}/clients
 mkdir -p "$build"
 build=$(cd "$build" && pwd)
@@ -162,13 +163,6 @@ suite() {
     stop_server
 }
 
-left_out() {
-    summary+=("LEFT OUT: $1")
-    if [[ ${CI:-} == true ]]; then
-        failed=1
-    fi
-}
-
 # The conditions of `if` switch off `set -e` inside a function, hence the && chains.
 run_go() {
     local interval=
@@ -179,19 +173,19 @@ run_go() {
     # The suite of TLS starts servers of its own.
     local binary=${TAILWATER_BIN:+$(realpath "$TAILWATER_BIN")}
     cd "$here/go" && TAILWATER_BIN=$binary ETCDCTL=$etcdctl TAILWATER_WATCH_PROGRESS_INTERVAL=$interval \
-        go test -count=1 ${MIRROR:+-skip ^TestAuth} . ./tls &&
+        go test -vet=off -count=1 ${MIRROR:+-skip ^TestAuth} . ./tls &&
         # The rules of HTTP/2 are for the server, not for a proxy in front of it.
-        TAILWATER_ENDPOINTS=${unproxied:-$TAILWATER_ENDPOINTS} go test -count=1 ./http2 &&
+        TAILWATER_ENDPOINTS=${unproxied:-$TAILWATER_ENDPOINTS} go test -vet=off -count=1 ./http2 &&
         # After the others, which turn auth on and off on the same server.
-        go test -count=1 ./informer
+        go test -vet=off -count=1 ./informer ../../tier/watchers
 }
 # It starts members of its own, so it needs a server of ours or a real one, and the mixin of etcd's release.
 run_metrics() {
     local binary=${TAILWATER_BIN:+$(realpath "$TAILWATER_BIN")}
-    cd "$here/../metrics" && TAILWATER_BIN=$binary go test -count=1 ./...
+    cd "$here/../metrics" && TAILWATER_BIN=$binary go test -vet=off -count=1 ./...
 }
 # run_etcdctl PROGRAM
-run_etcdctl() { cd "$here/etcdctl" && ETCDCTL=$1 go test -count=1 -timeout 10m ./...; }
+run_etcdctl() { cd "$here/etcdctl" && ETCDCTL=$1 go test -vet=off -count=1 -timeout 10m ./...; }
 run_python() {
     # Once installed, nothing is downloaded again; another Python gets a place of its own.
     local venv
@@ -217,12 +211,12 @@ in_subshell() { ("$@"); }
 
 # The transcript goes first: it needs an empty store even when all suites share one server.
 if ! command -v go >/dev/null; then
-    left_out "etcdctl and go (Go is not installed)"
+    left_out "etcdctl and go (Go is not installed)" || failed=1
 else
     if [[ -n $etcdctl ]]; then
         suite etcdctl in_subshell run_etcdctl "$etcdctl"
     else
-        left_out "etcdctl (no etcdctl; set ETCDCTL, or build one with tests/etcd/build.sh)"
+        left_out "etcdctl (no etcdctl; set ETCDCTL, or build one with tests/etcd/build.sh)" || failed=1
     fi
     # Tailwater's program by the name etcdctl. It needs an empty store too.
     if [[ -n ${TAILWATER_BIN:-} && -z ${TAILWATER_ENDPOINTS:-} ]]; then
@@ -234,12 +228,12 @@ fi
 if python3 -c 'import ensurepip, venv' 2>/dev/null; then
     suite python in_subshell run_python
 else
-    left_out "python (python3 with its venv module is not installed)"
+    left_out "python (python3 with its venv module is not installed)" || failed=1
 fi
 if node --version >/dev/null 2>&1 && npm --version >/dev/null 2>&1; then
     suite node in_subshell run_node
 else
-    left_out "node (Node or npm is not installed)"
+    left_out "node (Node or npm is not installed)" || failed=1
 fi
 
 printf '\n'

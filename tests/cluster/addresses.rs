@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::Context;
 use tailwater_tests::cluster::{Cluster, Setup};
 
-use crate::membership;
-use crate::run::{Run, amount, turn};
-use crate::workload::Amount;
+use crate::cluster::membership;
+use crate::cluster::run::{Run, amount, turn};
+use crate::cluster::workload::Amount;
 
 /// Maximum time for writes to resume once a quorum is running again.
 const RESUME_MAX: Duration = Duration::from_secs(20);

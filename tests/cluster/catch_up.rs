@@ -8,14 +8,15 @@ use anyhow::Context;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{scaled, seed};
 use tailwater_tests::cluster::Cluster;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::history::Action;
-use crate::run::{same_from, scaled, seed, turn};
-use crate::watchers::Stream;
-use crate::workload::ask;
+use crate::cluster::history::Action;
+use crate::cluster::run::{same_from, turn};
+use crate::cluster::watchers::Stream;
+use crate::cluster::workload::ask;
 
 /// Size of each value.
 const VALUE_BYTES: usize = 1 << 10;

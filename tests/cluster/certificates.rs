@@ -9,10 +9,10 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_tests::cluster::{Cluster, Setup};
 use tailwater_tests::{Kind, WallClock};
 
-use crate::history::Action;
-use crate::membership;
-use crate::run::turn_alone;
-use crate::workload::ask;
+use crate::cluster::history::Action;
+use crate::cluster::membership;
+use crate::cluster::run::turn_alone;
+use crate::cluster::workload::ask;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// How long a write through one member may be refused.
@@ -119,7 +119,7 @@ async fn scenario(mut setup: Setup) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_survive_a_leader_change_after_peer_certificates_expire() {
+async fn timed_writes_survive_a_leader_change_after_peer_certificates_expire() {
     // Run alone: handshakes time out after a second, which can happen while another cluster is running.
     let Some((_turn, setup)) = turn_alone("expired certificates", 3).await else { return };
     if setup.kind == Kind::Etcd {

@@ -20,8 +20,8 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::history::{is_put, kv, text};
-use crate::run::turn;
+use crate::cluster::history::{is_put, kv, text};
+use crate::cluster::run::turn;
 
 /// How far each member's clock is ahead, in seconds. A token lives for 300 s.
 const AHEAD: [i64; 3] = [0, 420, -660];

@@ -4,15 +4,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb::{self as pb, kv_client::KvClient};
+use tailwater_testkit::{left_out, scaled, seed, tool};
 use tailwater_tests::cluster::{Cluster, Fanout};
 use tailwater_tests::s3::{BUCKET, S3};
-use tailwater_tests::{Kind, left_out, metric, tool};
+use tailwater_tests::{Kind, metric};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 use tonic::transport::Channel;
 
-use crate::run::{scaled, turn_alone};
+use crate::cluster::run::turn_alone;
 
 const LAG: &str = "tailwater_archive_lag_seconds";
 /// The most that may be lost while the store answers promptly.
@@ -99,7 +102,7 @@ async fn check_keys(cluster: &Cluster, written: &[Written], last: i64, round: us
 }
 
 #[expect(clippy::print_stdout, reason = "the figures tell more than the pass")]
-async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<()> {
+async fn round(cluster: &mut Cluster, s3: &S3, round: usize, random: &mut StdRng) -> anyhow::Result<()> {
     let (leader, is_faulty) = (cluster.leader().await?, round.is_multiple_of(2));
     let mark = pb::PutRequest { key: format!("round/{round}").into(), ..Default::default() };
     let marked = KvClient::new(cluster.channel(leader)?).put(mark).await?.into_inner().header.context("a header")?;
@@ -114,10 +117,10 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<(
     for (writer, channel) in (0..WRITERS).zip(channels.iter().cycle()) {
         writers.spawn(write(channel.clone(), writer, scaled(250, 5000)));
     }
-    sleep(Duration::from_millis(rand::random_range(4000..7000))).await;
+    sleep(Duration::from_millis(random.random_range(4000..7000))).await;
     if round.is_multiple_of(4) {
         s3.set_down(true);
-        sleep(Duration::from_millis(rand::random_range(1000..4000))).await;
+        sleep(Duration::from_millis(random.random_range(1000..4000))).await;
     }
     let asked = Instant::now();
     let lags = try_join_all((0..SLOTS).map(|slot| metric(cluster.url(slot), LAG))).await?;
@@ -149,7 +152,7 @@ async fn round(cluster: &mut Cluster, s3: &S3, round: usize) -> anyhow::Result<(
 /// In every fourth, it also fails completely for the last seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::print_stdout, reason = "the figures tell more than the pass")]
-async fn a_cluster_that_loses_all_disks_starts_from_its_archive() {
+async fn timed_a_cluster_that_loses_all_disks_starts_from_its_archive() {
     let Ok(moto) = tool("moto_server") else { return left_out("disaster", "no moto_server: see tests/s3/install.sh") };
     let Some((_turn, mut setup)) = turn_alone("disaster", 3).await else { return };
     if setup.kind == Kind::Etcd {
@@ -157,14 +160,19 @@ async fn a_cluster_that_loses_all_disks_starts_from_its_archive() {
     }
     let (s3, key) = (S3::start(&moto).await.expect("an S3 server"), tempfile::NamedTempFile::new().expect("a file"));
     std::fs::write(&key, "5a".repeat(32)).expect("a key");
-    let flags = [format!("--archive=s3://{BUCKET}/cluster"), format!("--archive-key-file={}", key.path().display())];
+    let flags = [
+        format!("--archive=s3://{BUCKET}/cluster"),
+        format!("--archive-key-file={}", key.path().display()),
+        format!("--unsafe-archive-heartbeat={}s", scaled(3, 10)),
+    ];
     setup.tailwater_flags = [&flags[..], &["--restore-from-archive".into(), "--log-format=json".into()]].concat();
     let mut cluster = Cluster::new(setup).await.expect("a cluster");
     cluster.add_fanout(Fanout { flags: flags.into(), ..Fanout::following(0..3) }).await.expect("a fanout");
     (0..SLOTS).for_each(|slot| cluster.set_environment(slot, s3.environment()));
     start(&mut cluster).await.expect("the first start");
+    let mut random = StdRng::seed_from_u64(seed());
     for number in 0..scaled(1, 20) {
-        round(&mut cluster, &s3, number).await.unwrap_or_else(|error| panic!("round {number}: {error:?}"));
+        round(&mut cluster, &s3, number, &mut random).await.unwrap_or_else(|error| panic!("round {number}: {error:?}"));
     }
     println!("{:?}", s3.faults());
     cluster.finish();

@@ -7,11 +7,12 @@ use std::time::Duration;
 use anyhow::Context;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tailwater_testkit::{left_out, scaled, seed};
 use tailwater_tests::cluster::{Cluster, Setup};
-use tailwater_tests::{Cut, Kind, SyncedDisk, left_out};
+use tailwater_tests::{Cut, Kind, SyncedDisk};
 
-use crate::run::{Rounds, Run, amount, scaled, seed, turn};
-use crate::workload::Amount;
+use crate::cluster::run::{Rounds, Run, amount, turn};
+use crate::cluster::workload::Amount;
 
 /// Size of the small disk in MiB, for the short and the full run. It must fit the two 64 MB write-ahead files that etcd
 /// preallocates and, in the full run, ten minutes of writes.

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tailwater_testkit::{acceptance, scaled, seed};
 use tailwater_tests::cluster::{Cluster, Link};
 
-use crate::history::Action;
-use crate::membership;
-use crate::run::{Rounds, Run, amount, scaled, seed, turn};
-use crate::workload::ask;
+use crate::cluster::history::Action;
+use crate::cluster::membership;
+use crate::cluster::run::{Rounds, Run, amount, turn};
+use crate::cluster::workload::ask;
 
 /// Maximum time for writes to resume while a majority is connected. With default timeouts, an election takes one to two
 /// seconds, or two to three after a split vote. The rest allows for a busy machine.
@@ -18,7 +19,11 @@ pub(crate) const RESUME_MAX: Duration = Duration::from_secs(10);
 
 /// Runs `faults` on `members` members under load.
 async fn under(test: &str, members: usize, faults: impl AsyncFnOnce(&mut Run) -> anyhow::Result<()>) {
-    let Some((_turn, setup)) = turn(test, members).await else { return };
+    let Some((_turn, mut setup)) = turn(test, members).await else { return };
+    // These tests mostly wait for elections. The full run keeps the default timeouts.
+    if !acceptance() {
+        setup.flags.extend(["--heartbeat-interval=50", "--election-timeout=500"].map(String::from));
+    }
     let amount = amount();
     let outcome = async {
         let mut run = Run::start(Cluster::start(setup).await?, &amount).await?;

@@ -8,13 +8,14 @@ use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb::{self as pb, cluster_client::ClusterClient, kv_client::KvClient};
+use tailwater_testkit::{scaled, seed};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::Cluster;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::membership::id;
-use crate::run::{same_from, scaled, seed, turn_alone};
+use crate::cluster::membership::id;
+use crate::cluster::run::{same_from, turn_alone};
 
 /// The store is filled with values of this size that don't compress.
 const VALUE_BYTES: usize = 4 << 10;
@@ -141,7 +142,7 @@ async fn rounds(cluster: &mut Cluster, random: &mut StdRng) -> anyhow::Result<()
 
 /// Two rounds with 2 MiB. The full run has 20 rounds with 1 GiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_loses_its_disk_replaces_itself() {
+async fn timed_a_member_that_loses_its_disk_replaces_itself() {
     let Some((_turn, mut setup)) = turn_alone("healing", 3).await else { return };
     if setup.kind == Kind::Etcd {
         // etcd needs an operator for this.

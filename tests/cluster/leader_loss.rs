@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::scaled;
 use tailwater_tests::cluster::{Cluster, connect};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::transport::Channel;
 
-use crate::history::{Action, Clock};
-use crate::run::{scaled, turn_alone};
-use crate::watchers::Stream;
-use crate::workload::ask;
+use crate::cluster::history::{Action, Clock};
+use crate::cluster::run::turn_alone;
+use crate::cluster::watchers::Stream;
+use crate::cluster::workload::ask;
 
 const WRITERS: usize = 200;
 /// Timeout for a write. After it, the writer switches to another member.
@@ -222,7 +223,7 @@ fn report(line: &str) {
 /// Writes must resume within a median of 5 s (full run: 2 s). Serializable reads and watches on the other members may
 /// wait at most 0.8 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_resume_soon_and_readers_notice_nothing() {
+async fn timed_writes_resume_soon_and_readers_notice_nothing() {
     let Some((_turn, setup)) = turn_alone("leader loss", 3).await else { return };
     let mut cluster = Cluster::start(setup).await.expect("a cluster");
     if let Err(error) = rounds(&mut cluster).await {

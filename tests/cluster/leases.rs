@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{acceptance, scaled};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::Cluster;
 use tokio::sync::mpsc;
@@ -15,10 +16,10 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use crate::history::{Action, Clock, is_put, kv, text};
-use crate::run::{acceptance, scaled, turn};
-use crate::watchers::Stream;
-use crate::workload::ask;
+use crate::cluster::history::{Action, Clock, is_put, kv, text};
+use crate::cluster::run::turn;
+use crate::cluster::watchers::Stream;
+use crate::cluster::workload::ask;
 
 const TTL: Duration = Duration::from_secs(5);
 /// Interval between keepalives for a lease, the same as in etcd's client.
@@ -362,7 +363,7 @@ async fn pause_all(cluster: &Cluster, pause: Duration) -> anyhow::Result<()> {
 /// 500 leases of 5 s (full run: 10,000) must survive a killed leader, a paused leader and a pause of all members.
 /// Unrenewed leases must expire within TTL + election + 2 s, but never early. Keepalives must add no raft entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_expire_only_when_keepalives_stop() {
+async fn timed_leases_expire_only_when_keepalives_stop() {
     let Some((_turn, setup)) = turn("leases", 3).await else { return };
     let mut cluster = Cluster::start(setup).await.expect("a cluster");
     if let Err(error) = scenario(&mut cluster).await {

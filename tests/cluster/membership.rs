@@ -8,7 +8,7 @@ use tailwater_tests::cluster::Cluster;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::run::Run;
+use crate::cluster::run::Run;
 
 /// How long to retry a rejected membership change. etcd requires members to have been connected for five seconds.
 const REFUSED_MAX: Duration = Duration::from_secs(40);

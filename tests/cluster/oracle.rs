@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tailwater_api::mvccpb::Event;
 
-use crate::history::{Record, States, Version, is_put, kv, text};
+use crate::cluster::history::{Record, States, Version, is_put, kv, text};
 
 pub(crate) use operations::{claimed, operations};
 pub(crate) use watch::watched;

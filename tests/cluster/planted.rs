@@ -5,9 +5,9 @@ use std::time::Duration;
 use tailwater_tests::cluster::{Cluster, Link};
 use tailwater_tests::copy_tree;
 
-use crate::history::Action;
-use crate::oracle;
-use crate::run::{Run, amount, turn};
+use crate::cluster::history::Action;
+use crate::cluster::oracle;
+use crate::cluster::run::{Run, amount, turn};
 
 async fn pause(milliseconds: u64) {
     tokio::time::sleep(Duration::from_millis(milliseconds)).await;

@@ -2,24 +2,21 @@
 //!
 //! The log resolves writes with an unknown outcome. If such a write is in the log, it happened between its call and the
 //! first time that any client saw its revision or a later one. Otherwise it never happened. This keeps the search small
-//! without weakening the check, because the log is complete and the [oracles](crate::oracle) compare it with the
+//! without weakening the check, because the log is complete and the [oracles](crate::cluster::oracle) compare it with the
 //! acknowledged operations.
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 
 use anyhow::Context;
 use serde::Serialize;
+use tailwater_testkit::{left_out, tool};
 
-use crate::history::{Action, Answer, Operation, Outcome, Record, is_put, kv, text};
-use crate::oracle::claimed;
-use crate::workload::PREFIX;
-
-/// Whether the checker has been built.
-static BUILT: Mutex<bool> = Mutex::new(false);
+use crate::cluster::history::{Action, Answer, Operation, Outcome, Record, is_put, kv, text};
+use crate::cluster::oracle::claimed;
+use crate::cluster::workload::PREFIX;
 
 /// One operation on one key, as the checker reads it.
 #[derive(Clone, Debug, Serialize)]
@@ -48,29 +45,10 @@ struct Found {
 pub(crate) struct Checker(PathBuf);
 
 impl Checker {
-    /// Builds the checker. Returns `None` if Go isn't installed.
-    ///
-    /// # Errors
-    /// When the build fails.
-    pub(crate) fn build() -> anyhow::Result<Option<Self>> {
-        if Command::new("go").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
-            return Ok(None);
-        }
-        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("linearizability-checker");
-        // Build only once per process, because other tests may already be running the checker.
-        let mut is_built = BUILT.lock().expect("nobody panics with the lock");
-        if *is_built {
-            return Ok(Some(Self(program)));
-        }
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/checker");
-        let built = Command::new("go").args(["build", "-o"]).arg(&program).arg(".").current_dir(source).output()?;
-        anyhow::ensure!(
-            built.status.success(),
-            "the checker does not build: {}",
-            String::from_utf8_lossy(&built.stderr)
-        );
-        *is_built = true;
-        Ok(Some(Self(program)))
+    /// Finds the checker. If it is missing, reports the check as skipped and returns `None`.
+    pub(crate) fn find() -> Option<Self> {
+        let found = tool("linearizability-checker");
+        found.inspect_err(|error| left_out("linearizability by porcupine", &error.to_string())).ok().map(Self)
     }
 
     /// Checks `record`.

@@ -6,34 +6,26 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::Event;
+use tailwater_testkit::{acceptance, left_out, seed};
 use tailwater_tests::cluster::{Cluster, Setup};
-use tailwater_tests::{Kind, left_out, program};
+use tailwater_tests::{Kind, program};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Code;
 
-use crate::history::{Clock, Record};
-use crate::oracle;
-use crate::porcupine::Checker;
-use crate::watchers::{Watchers, read_log};
-use crate::workload::{Amount, Workload};
+use crate::cluster::history::{Clock, Record};
+use crate::cluster::oracle;
+use crate::cluster::porcupine::Checker;
+use crate::cluster::watchers::{Watchers, read_log};
+use crate::cluster::workload::{Amount, Workload};
 
-/// Number of clusters that run concurrently. They are mostly idle, but an overloaded machine causes spurious elections.
+/// Number of clusters that `cargo test` runs at once. They are mostly idle, but an
+/// overloaded machine causes spurious elections.
 const CLUSTERS: u32 = 2;
 static TURNS: Semaphore = Semaphore::const_new(CLUSTERS as usize);
 /// If the revision doesn't change for this long, no writes are assumed to be in flight.
 const SILENCE: Duration = Duration::from_millis(300);
 /// Maximum time for a watcher to reach the end of the log after the last fault.
 const WATCHERS_SECONDS_MAX: u64 = 30;
-
-/// Whether this is a full run (`ACCEPTANCE=1`).
-pub(crate) fn acceptance() -> bool {
-    std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
-}
-
-/// The seed of this run.
-pub(crate) fn seed() -> u64 {
-    std::env::var("SEED").ok().and_then(|value| value.parse().ok()).unwrap_or_else(rand::random)
-}
 
 /// The server program that the clusters run.
 pub(crate) fn kind() -> Kind {
@@ -92,11 +84,6 @@ impl Iterator for Rounds {
     }
 }
 
-/// Returns `full` with `ACCEPTANCE=1`, and `short` otherwise.
-pub(crate) fn scaled<T>(short: T, full: T) -> T {
-    if acceptance() { full } else { short }
-}
-
 /// The default workload settings.
 pub(crate) fn amount() -> Amount {
     Amount {
@@ -120,7 +107,7 @@ pub(crate) struct Run {
 impl Run {
     /// Starts the workload and the watchers on `cluster`.
     pub(crate) async fn start(cluster: Cluster, amount: &Amount) -> anyhow::Result<Self> {
-        let checker = Checker::build()?;
+        let checker = Checker::find();
         let clock = Clock::start();
         let watchers = Watchers::start(&cluster, clock)?;
         let load = Workload::start(&cluster, amount, clock)?;

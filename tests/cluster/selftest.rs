@@ -7,11 +7,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::mvccpb::event::EventType;
 use tailwater_api::mvccpb::{Event, KeyValue};
-use tailwater_tests::left_out;
 
-use crate::history::{Action, Answer, Operation, Outcome, Record, Reply, Session, Version, Watched, is_put, kv, text};
-use crate::oracle;
-use crate::porcupine::Checker;
+use crate::cluster::history::{
+    Action, Answer, Operation, Outcome, Record, Reply, Session, Version, Watched, is_put, kv, text,
+};
+use crate::cluster::oracle;
+use crate::cluster::porcupine::Checker;
 
 /// Number of operations in a generated history.
 const OPERATIONS: u64 = 400;
@@ -276,10 +277,7 @@ fn planted_faults_of_a_watch_are_found() {
 
 #[test]
 fn porcupine_finds_a_stale_read() {
-    let Some(checker) = Checker::build().expect("the checker builds") else {
-        left_out("cluster: linearizability by porcupine", "Go is not installed");
-        return;
-    };
+    let Some(checker) = Checker::find() else { return };
     for seed in 0..5 {
         let mut record = flawless(seed);
         checker.check(&record).expect("what is right passes");

@@ -7,12 +7,13 @@ use anyhow::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::kv_client::KvClient;
+use tailwater_testkit::{left_out, scaled, tool};
+use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Setup, Sickness};
-use tailwater_tests::{Kind, left_out, tool};
 
-use crate::faults::{RESUME_MAX, another_leads};
-use crate::run::{Rounds, Run, amount, scaled, turn};
-use crate::workload::Amount;
+use crate::cluster::faults::{RESUME_MAX, another_leads};
+use crate::cluster::run::{Rounds, Run, amount, turn};
+use crate::cluster::workload::Amount;
 
 /// How long all disks stay slow in each round. A leader that wrongly stepped down would do so within a few seconds.
 const ALL_SLOW: Duration = Duration::from_secs(12);

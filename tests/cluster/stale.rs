@@ -6,15 +6,16 @@ use std::time::Duration;
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::Event;
+use tailwater_testkit::scaled;
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Link};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::history::{Action, kv};
-use crate::run::{same_everywhere, scaled, turn};
-use crate::watchers::Stream;
-use crate::workload::ask;
+use crate::cluster::history::{Action, kv};
+use crate::cluster::run::{same_everywhere, turn};
+use crate::cluster::watchers::Stream;
+use crate::cluster::workload::ask;
 
 /// Retries a put until it is acknowledged, and returns its revision.
 async fn put(channel: &Channel, key: &str, value: &str) -> anyhow::Result<i64> {

@@ -2,15 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use tailwater_testkit::{left_out, scaled};
 use tailwater_tests::cluster::{Cluster, Setup, Sickness};
-use tailwater_tests::{Kind, left_out, program};
+use tailwater_tests::{Kind, program};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::history::Action;
-use crate::run::{scaled, turn_alone};
-use crate::sick_disk::with_sick_disks;
-use crate::workload::ask;
+use crate::cluster::history::Action;
+use crate::cluster::run::turn_alone;
+use crate::cluster::sick_disk::with_sick_disks;
+use crate::cluster::workload::ask;
 
 /// Number of writers per healthy member. There are equally many readers.
 const CLIENTS: usize = 5;
@@ -125,7 +126,7 @@ fn report(line: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hung_leader_disk_only_briefly_delays_clients_of_healthy_members() {
+async fn timed_a_hung_leader_disk_only_briefly_delays_clients_of_healthy_members() {
     const TEST: &str = "waits for a hanging disk";
     let Some((_turn, _)) = turn_alone(TEST, 3).await else { return };
     for kind in [Kind::Tailwater, Kind::Etcd] {

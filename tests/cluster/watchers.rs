@@ -15,8 +15,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::history::{Clock, Reply, Session, Watched};
-use crate::workload::{PREFIX, PREFIX_END};
+use crate::cluster::history::{Clock, Reply, Session, Watched};
+use crate::cluster::workload::{PREFIX, PREFIX_END};
 
 /// How often a watcher asks for progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(200);
@@ -145,7 +145,7 @@ impl Watcher {
             events: answer.events,
         };
         let complete = match reply.events.last() {
-            Some(event) => crate::history::kv(event).mod_revision,
+            Some(event) => crate::cluster::history::kv(event).mod_revision,
             None => reply.revision,
         };
         // Progress notifications also advance the cursor.

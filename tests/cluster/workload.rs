@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::history::{Action, Answer, Clock, Operation, Outcome, Version};
+use crate::cluster::history::{Action, Answer, Clock, Operation, Outcome, Version};
 
 /// Prefix of all keys in the workload.
 pub(crate) const PREFIX: &str = "kv/";

@@ -11,7 +11,7 @@ use tailwater_tests::Node;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use crate::load::{connect, kv, open_watch_of};
+use crate::crash::load::{connect, kv, open_watch_of};
 
 const KEYS: u64 = 1000;
 /// Number of concurrent writers. They are as fast as batching puts in transactions, but create one revision per put.

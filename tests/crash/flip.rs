@@ -10,7 +10,7 @@ use anyhow::Context;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::load::Load;
+use crate::crash::load::Load;
 use tailwater_tests::{Node, copy_tree, written_end};
 
 /// Classifies a file by its directory and its name without digits.

@@ -1,27 +1,12 @@
 //! Members and clients that connect through Unix sockets.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tailwater_tests::{Kind, left_out, program, tool};
+use tailwater_testkit::{PATIENCE, Process, left_out, tool};
+use tailwater_tests::{Kind, program};
 use tempfile::TempDir;
-
-/// Much longer than startup takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Processes that are killed when this is dropped.
-struct Members(Vec<Child>);
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        for member in &mut self.0 {
-            // Both fail only when the process has ended already.
-            drop(member.kill());
-            drop(member.wait());
-        }
-    }
-}
 
 /// Retries a command until it succeeds, and returns its output.
 fn output(command: impl Fn() -> Command) -> String {
@@ -47,7 +32,6 @@ fn members_and_etcdctl_reach_each_other_through_sockets() {
     let names = ["a", "b", "c"];
     let cluster = names.map(|name| format!("{name}={}", url(name, "peers"))).join(",");
     let start = |name: &str| {
-        let log = std::fs::File::create(dir.path().join(format!("{name}.log"))).unwrap();
         let mut command = Command::new(&tailwater);
         command.args(["serve", &format!("--name={name}"), &format!("--initial-cluster={cluster}")]);
         command.arg(format!("--data-dir={}", dir.path().join(name).display()));
@@ -59,9 +43,9 @@ fn members_and_etcdctl_reach_each_other_through_sockets() {
         ] {
             command.arg(format!("--{flag}={}", url(name, side)));
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap()
+        Process::logged(&mut command, &dir.path().join(format!("{name}.log"))).unwrap()
     };
-    let _members = Members(names.map(start).into());
+    let _members = names.map(start);
     let call = |client: &Path, name: &str, arguments: &[&str]| {
         output(|| {
             let mut command = Command::new(client);

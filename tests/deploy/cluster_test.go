@@ -23,6 +23,8 @@ import (
 	core "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
+
+	"tailwater/tests/testkit"
 )
 
 const (
@@ -47,7 +49,7 @@ type cluster struct {
 func begin(t *testing.T, objects []runtime.Object) *cluster {
 	t.Helper()
 	if os.Getenv(hostsVariable) == "" {
-		t.Skip("no network of its own")
+		testkit.LeftOut(t, "no network of its own")
 	}
 	c := &cluster{t: t, program: program(t), dir: t.TempDir(), pods: podsOf(objects), processes: map[string]*exec.Cmd{}}
 	c.writeHosts(of[*core.Service](objects))

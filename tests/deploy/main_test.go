@@ -22,6 +22,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"tailwater/tests/testkit"
 )
 
 // hostsVariable is set inside the new namespaces. It names the file that is mounted over /etc/hosts.
@@ -117,7 +119,7 @@ func program(t testing.TB) string {
 	t.Helper()
 	named := os.Getenv("TAILWATER_BIN")
 	if named == "" {
-		t.Skip("TAILWATER_BIN names no program to start")
+		testkit.LeftOut(t, "TAILWATER_BIN names no program to start")
 	}
 	found, err := exec.LookPath(named)
 	check(t, err)

@@ -7,6 +7,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
+source "$root/scripts/test/common.sh"
 binary=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 build=${TARGET_DIR:-$root/target}/deploy
 mkdir -p "$build"
@@ -14,10 +15,6 @@ build=$(cd "$build" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 failed=0
-left_out() {
-  echo "LEFT OUT: $1"
-  [ "${CI:-}" != true ] || failed=1
-}
 
 echo '== the root filesystem'
 if [ "$(id -u)" = 0 ] || unshare --user --map-root-user true 2>/dev/null; then
@@ -26,7 +23,7 @@ if [ "$(id -u)" = 0 ] || unshare --user --map-root-user true 2>/dev/null; then
   "$root/deploy/rootfs.sh" make "$work/tailwater" "$work/rootfs"
   "$root/deploy/rootfs.sh" try "$work/rootfs"
 else
-  left_out "the image's root filesystem (it takes root or user namespaces)"
+  left_out "the image's root filesystem (it takes root or user namespaces)" || failed=1
 fi
 
 echo '== the files of a release'
@@ -39,18 +36,15 @@ if command -v dpkg-deb >/dev/null && [ "$(id -u)" = 0 ]; then
   (cd "$work/dist" && sha256sum -- * >SHA256SUMS)
   "$root/scripts/dist-try.sh" "$work/dist"
 else
-  left_out 'the files of a release (they are packed on Debian, and tried by root)'
+  left_out 'the files of a release (they are packed on Debian, and tried by root)' || failed=1
 fi
 
 echo '== deploy'
 if command -v go >/dev/null; then
   cd "$here"
-  go test -c -o "$build/deploy.test" .
-  TAILWATER_BIN=$binary "$build/deploy.test" -test.timeout 10m | tee "$work/output" || failed=1
-  if grep -q '^LEFT OUT: ' "$work/output" && [ "${CI:-}" = true ]; then
-    failed=1
-  fi
+  go_compile test -vet=off -c -o "$build/deploy.test" .
+  TAILWATER_BIN=$binary "$build/deploy.test" -test.timeout 10m || failed=1
 else
-  left_out "deploy (Go is not installed)"
+  left_out "deploy (Go is not installed)" || failed=1
 fi
 exit "$failed"

@@ -9,7 +9,7 @@ use tailwater_api::mvccpb::KeyValue;
 use tailwater_tests::Failure;
 use tailwater_tests::cluster::Mirrored;
 
-use crate::operation::Operation;
+use crate::differential::operation::Operation;
 
 /// Placeholder for a server's cluster ID and member ID.
 const COMMON_ID: u64 = 1;

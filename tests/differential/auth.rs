@@ -14,7 +14,7 @@ use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_tests::cells::{self, TWO_CELLS};
 use tailwater_tests::{Failure, RawClient};
 
-use crate::run::Difference;
+use crate::differential::run::Difference;
 
 const USERS: [&str; 5] = ["root", "u", "v", "n", "stranger"];
 const ROLES: [&str; 4] = ["root", "r", "s", "nowhere"];

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use tailwater_api::etcdserverpb as pb;
 
-use crate::operation::Operation;
-use crate::run::Run;
+use crate::differential::operation::Operation;
+use crate::differential::run::Run;
 
 /// (id, TTL in seconds) of the leases; far enough apart that they expire one after the other on both servers.
 const LEASES: [(i64, i64); 3] = [(1, 2), (2, 4), (3, 60)];
@@ -15,7 +15,7 @@ const PUTS: [(&str, i64); 7] = [("w", 1), ("b", 1), ("k", 2), ("g", 1), ("k", 1)
 /// Lets leases expire on both endpoints and compares everything.
 ///
 /// # Errors
-/// A [`crate::run::Difference`], or the error that aborted the run.
+/// A [`crate::differential::run::Difference`], or the error that aborted the run.
 pub(crate) async fn run(reference: &str, subject: &str) -> anyhow::Result<()> {
     let mut run = Run::start(reference, subject).await?;
     for (id, ttl) in LEASES {

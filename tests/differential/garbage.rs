@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tailwater_tests::{Failure, RawClient};
 
-use crate::run::{ANSWER, Difference};
+use crate::differential::run::{ANSWER, Difference};
 
 const PATHS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
 const BODIES: [&[u8]; 3] = [b"\x0a\xff", b"\x0a\x05ab", b"\x0b\x0c\x0f"];

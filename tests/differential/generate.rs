@@ -10,7 +10,7 @@ use tailwater_api::etcdserverpb::request_op::Request as Op;
 
 use tailwater_tests::cells;
 
-use crate::operation::{ASSIGNED_LEASES, Operation};
+use crate::differential::operation::{ASSIGNED_LEASES, Operation};
 
 /// A small set, so that operations collide. It includes the lowest and highest bytes, and keys that are prefixes of
 /// others.

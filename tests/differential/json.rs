@@ -12,10 +12,10 @@ use serde_json::Value;
 use tailwater_tests::cells::TWO_CELLS;
 use tailwater_tests::cluster::Mirrored;
 
-use crate::http::{self, Answer};
-use crate::json_requests::{Generator, Request};
-use crate::json_text::{Node, Writer};
-use crate::run::{ANSWER, Difference, Run};
+use crate::differential::http::{self, Answer};
+use crate::differential::json_requests::{Generator, Request};
+use crate::differential::json_text::{Node, Writer};
+use crate::differential::run::{ANSWER, Difference, Run};
 
 /// Sentinel key that is written after all other events that a watch expects.
 const LAST_KEY: &[u8] = b"zz";

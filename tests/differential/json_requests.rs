@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_tests::cells::cell_of;
 
-use crate::json_text::{Node, Writer};
+use crate::differential::json_text::{Node, Writer};
 
 /// Some of these keys encode differently in standard and URL-safe base64.
 const KEYS: [&[u8]; 8] = [b"a", b"b", b"c", b"\0", b"", b"\xfb\xff", b"a\xff\xfe", b"abcd"];

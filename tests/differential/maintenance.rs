@@ -16,10 +16,11 @@ use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
-use tailwater_tests::{Failure, RawClient, cells, tool};
+use tailwater_testkit::tool;
+use tailwater_tests::{Failure, RawClient, cells};
 
-use crate::answer::Names;
-use crate::run::{ANSWER, Difference, Run};
+use crate::differential::answer::Names;
+use crate::differential::run::{ANSWER, Difference, Run};
 
 /// Placeholder for the server's own member ID, in requests and responses.
 const OWN: u64 = 1;

@@ -1,25 +1,38 @@
 //! Plants deviations in a proxy in front of a second etcd. Each kind of run must detect the deviations in its area.
 
+use std::ops::Range;
+
+use tailwater_testkit::acceptance;
 use tailwater_tests::Kind;
 use tailwater_tests::proxy::{Deviation, Proxy};
 
-use crate::run::Difference;
-use crate::{auth, endpoint, http, is_full, json, maintenance, missing, operations, recipes, run};
+use crate::differential::run::Difference;
+use crate::differential::{auth, endpoint, http, json, maintenance, missing, operations, recipes, run};
 
 /// Each deviation must be detected within this many seeds.
 const SEEDS_MAX: u64 = 50;
 
-/// Runs seeds against `subject` until one finds a difference. Returns the number of seeds and the difference.
+/// Returns the first seed that finds `deviation`. The search starts there, and goes on if the timing hides it.
+fn stored_seed(deviation: Deviation) -> u64 {
+    match deviation {
+        Deviation::TombstoneMissing => 1,
+        Deviation::KeysOnlyWithoutLease => 2,
+        Deviation::RightWithoutEnd => 3,
+        _ => 0,
+    }
+}
+
+/// Runs seeds against `subject` until one finds a difference. Returns that seed and the difference.
 async fn seeds_until_found(
     reference: &str,
     subject: &str,
-    seeds_max: u64,
+    seeds: Range<u64>,
     run: impl AsyncFn(&str, &str, u64, usize) -> anyhow::Result<()>,
 ) -> Option<(u64, Difference)> {
-    for seed in 0..seeds_max {
+    for seed in seeds {
         let Err(error) = run(reference, subject, seed, operations()).await else { continue };
         match error.downcast::<Difference>() {
-            Ok(difference) => return Some((seed + 1, difference)),
+            Ok(difference) => return Some((seed, difference)),
             Err(error) => panic!("{error:#}"),
         }
     }
@@ -37,11 +50,11 @@ async fn each_is_found(
     let (reference, _a) = endpoint("planted", "DIFF_REFERENCE", Kind::Etcd).await.unwrap();
     let (upstream, _b) = endpoint("planted", "DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
     let proxy = Proxy::start(&upstream, Deviation::Nothing).await.unwrap();
-    let untouched = seeds_until_found(&reference, proxy.url(), if is_full() { 5 } else { 1 }, run).await;
+    let untouched = seeds_until_found(&reference, proxy.url(), 0..if acceptance() { 5 } else { 1 }, run).await;
     nothing_is_found(untouched);
     for deviation in deviations {
         let proxy = Proxy::start(&upstream, *deviation).await.unwrap();
-        let found = seeds_until_found(&reference, proxy.url(), SEEDS_MAX, run).await;
+        let found = seeds_until_found(&reference, proxy.url(), stored_seed(*deviation)..SEEDS_MAX, run).await;
         tell(&format!("{deviation:?}"), found);
     }
 }
@@ -54,8 +67,8 @@ fn nothing_is_found(found: Option<(u64, Difference)>) {
 
 #[expect(clippy::print_stdout, reason = "how soon each is found tells how strong the test is")]
 fn tell(deviation: &str, found: Option<(u64, Difference)>) {
-    let found = found.map(|(seeds, _)| seeds);
-    println!("{deviation} found after {found:?} seeds");
+    let found = found.map(|(seed, _)| seed);
+    println!("{deviation} found by seed {found:?}");
     assert!(found.is_some(), "{deviation} was not found within {SEEDS_MAX} seeds");
 }
 
@@ -94,15 +107,15 @@ async fn planted_deviations_of_json_are_found() {
     }
     let (reference, _a) = endpoint("planted", "DIFF_REFERENCE", Kind::Etcd).await.unwrap();
     let (upstream, _b) = endpoint("planted", "DIFF_UPSTREAM", Kind::Etcd).await.unwrap();
-    let run = async |through: &str, seeds_max: u64| {
+    let run = async |through: &str, seeds: Range<u64>| {
         // Setup uses gRPC, which this proxy doesn't support, so it goes directly to the server.
         let run = async |reference: &str, _: &str, seed: u64, steps: usize| {
             json::run_through(reference, &upstream, through, seed, steps).await
         };
-        seeds_until_found(&reference, &upstream, seeds_max, run).await
+        seeds_until_found(&reference, &upstream, seeds, run).await
     };
     let untouched = http::proxy(&upstream, |body| body).await.unwrap();
-    nothing_is_found(run(&untouched.url, 1).await);
+    nothing_is_found(run(&untouched.url, 0..1).await);
     let planted = http::proxy(&upstream, json::count_as_number).await.unwrap();
-    tell("a count that is a number", run(&planted.url, SEEDS_MAX).await);
+    tell("a count that is a number", run(&planted.url, 0..SEEDS_MAX).await);
 }

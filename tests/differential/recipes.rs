@@ -19,8 +19,8 @@ use tailwater_api::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRe
 use tailwater_tests::cells::cell_of;
 use tailwater_tests::{Failure, RawClient};
 
-use crate::run::{ANSWER, Difference, Run};
-use crate::waiting::{Observer, Waiting, rest};
+use crate::differential::run::{ANSWER, Difference, Run};
+use crate::differential::waiting::{Observer, Waiting, rest};
 
 /// Includes a name nested under another name, and the empty name.
 const NAMES: [&str; 4] = ["l", "m", "l/", ""];

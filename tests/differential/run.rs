@@ -13,11 +13,11 @@ use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_tests::cells::{self, TWO_CELLS};
 use tailwater_tests::{Failure, RawClient};
 
-use crate::answer::{Answer, Names, same};
-use crate::generate::{Generator, Revisions, STREAMS};
-use crate::operation::Operation;
-use crate::stream::WatchStream;
-use crate::watchers::{History, Watcher};
+use crate::differential::answer::{Answer, Names, same};
+use crate::differential::generate::{Generator, Revisions, STREAMS};
+use crate::differential::operation::Operation;
+use crate::differential::stream::WatchStream;
+use crate::differential::watchers::{History, Watcher};
 
 /// Timeout for an expected response.
 pub(crate) const ANSWER: Duration = Duration::from_secs(5);

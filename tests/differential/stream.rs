@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::answer::Names;
+use crate::differential::answer::Names;
 
 /// Messages that have arrived but haven't been consumed.
 #[derive(Debug, Default)]

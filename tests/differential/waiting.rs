@@ -12,7 +12,7 @@ use tailwater_api::v3electionpb::{LeaderRequest, LeaderResponse};
 use tailwater_tests::{Failure, RawClient};
 use tokio::task::JoinHandle;
 
-use crate::recipes::{Side, own_key};
+use crate::differential::recipes::{Side, own_key};
 
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -73,7 +73,7 @@ impl Waiting {
         drop((&mut self.task).await);
         let begin = Instant::now();
         while self.has_key(&side.keys().await?) {
-            if begin.elapsed() > crate::run::ANSWER {
+            if begin.elapsed() > crate::differential::run::ANSWER {
                 bail!("the key of a call that was given up stays");
             }
             tokio::time::sleep(PAUSE).await;

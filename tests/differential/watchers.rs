@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::Event;
 
-use crate::run::{ANSWER, Difference, Run, Side};
+use crate::differential::run::{ANSWER, Difference, Run, Side};
 
 /// The id of the watcher that sees every event, alone on its stream.
 const ALL: i64 = 0;
@@ -95,7 +95,7 @@ impl Run {
             let expected = if watcher.compacted { 0 } else { expected.count() };
             let mut delivered: Vec<Vec<Event>> = Vec::new();
             for stream in [a, b] {
-                let enough = |arrived: &mut crate::stream::Arrived| {
+                let enough = |arrived: &mut crate::differential::stream::Arrived| {
                     let here = arrived.events.get(&id).map_or(0, Vec::len);
                     (here >= expected || arrived.ended.is_some()).then_some(())
                 };

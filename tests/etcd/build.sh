@@ -14,6 +14,7 @@ if ! command -v go >/dev/null; then
     exit 1
 fi
 
+source "$(dirname "${BASH_SOURCE[0]}")/../../scripts/test/common.sh"
 mkdir -p "$1"
 out=$(cd "$1" && pwd)
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -33,10 +34,9 @@ fi
 
 # The stamp goes first, so that a build that is cut short is not taken for a whole one.
 rm -f "$out/etcd.stamp"
-export CGO_ENABLED=0
 for program in "${programs[@]}"; do
     module=$program
     [[ $program != etcd ]] || module=server
-    go build -trimpath -o "$out/$program" "go.etcd.io/etcd/$module/v3"
+    go_compile build -o "$out/$program" "go.etcd.io/etcd/$module/v3"
 done
 echo "$stamp" >"$out/etcd.stamp"

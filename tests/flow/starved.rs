@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::acceptance;
 use tailwater_tests::Node;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 
-use crate::{ALONE, acceptance, connect, kv};
+use crate::flow::{ALONE, connect, kv};
 
 const WATCHERS: usize = 720;
 const VALUE_BYTES: usize = 512;

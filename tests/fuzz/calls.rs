@@ -9,10 +9,10 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use crate::guard::is_harmless;
-use crate::messages;
-use crate::random::Random;
-use crate::run::World;
+use crate::fuzz::guard::is_harmless;
+use crate::fuzz::messages;
+use crate::fuzz::random::Random;
+use crate::fuzz::run::World;
 
 /// Timeout for calls that never block, allowing for a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(45);

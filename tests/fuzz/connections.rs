@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::guard::is_harmless;
-use crate::messages;
-use crate::random::Random;
-use crate::run::World;
+use crate::fuzz::guard::is_harmless;
+use crate::fuzz::messages;
+use crate::fuzz::random::Random;
+use crate::fuzz::run::World;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::messages;
-use crate::random::Random;
-use crate::run::World;
+use crate::fuzz::messages;
+use crate::fuzz::random::Random;
+use crate::fuzz::run::World;
 
 /// Paths under `/v3/` and their gRPC methods. Methods for which a mutated body could be harmful are only called over
 /// gRPC.

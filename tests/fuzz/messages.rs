@@ -3,7 +3,7 @@
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions, Value};
 
-use crate::random::Random;
+use crate::fuzz::random::Random;
 
 /// Maximum nesting depth of messages.
 const DEPTH_MAX: usize = 6;

@@ -10,11 +10,11 @@ use prost::Message;
 use tailwater_api::{authpb, etcdserverpb as pb};
 use tailwater_tests::{Method, RawClient, Server, methods};
 
-use crate::gauges::{Gauges, settled};
-use crate::guard::KEPT;
-use crate::random::Random;
-use crate::witness::{Served, Witness};
-use crate::{calls, connections, http};
+use crate::fuzz::gauges::{Gauges, settled};
+use crate::fuzz::guard::KEPT;
+use crate::fuzz::random::Random;
+use crate::fuzz::witness::{Served, Witness};
+use crate::fuzz::{calls, connections, http};
 
 const WORKERS: u64 = 6;
 const ROUND_MIN: Duration = Duration::from_secs(3);

@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::authpb::{self, permission};
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Setup, connect};
 
-use crate::kinds;
-use crate::support::{ALLOW_PINGS, PATIENCE, PREFIX, builder, put, texts, until};
+use crate::informer::kinds;
+use crate::informer::support::{ALLOW_PINGS, PREFIX, builder, put, texts, until};
 
 /// Lifetime of the server's tokens.
 const TOKEN_SECONDS: u64 = 2;

@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use tailwater_client::{Change, Error, KeyRange, Phase, RelistCause};
+use tailwater_testkit::PATIENCE;
 use tailwater_tests::proxy::{Deviation, Proxy};
 use tailwater_tests::{Kind, Options, Server};
 
-use crate::kinds;
-use crate::support::{PATIENCE, cached, client, listed, put, texts, until};
+use crate::informer::kinds;
+use crate::informer::support::{cached, client, listed, put, texts, until};
 
 /// Tailwater streams the list. etcd before 3.7 lacks that method, so the client falls back to pages.
 #[tokio::test]
@@ -32,7 +33,7 @@ async fn streamed_and_paged_lists_are_complete() {
 }
 
 #[tokio::test]
-async fn a_consistent_read_sees_earlier_writes_without_waiting_for_changes() {
+async fn timed_a_consistent_read_sees_earlier_writes_without_waiting_for_changes() {
     for kind in kinds("consistent reads of the client on etcd") {
         let server = Server::start(kind, &Options::default()).await.unwrap();
         let client = client(server.url());
@@ -139,12 +140,12 @@ async fn an_unsent_request_is_retried_on_another_endpoint() {
     };
     // Endpoints are tried in random order, so some of these clients start with the dead one.
     for number in 0..20 {
-        let client = crate::support::builder([server.url().to_owned(), gone.clone()]).build().unwrap();
+        let client = crate::informer::support::builder([server.url().to_owned(), gone.clone()]).build().unwrap();
         put(&client, &format!("/c/{number:02}"), "written").await;
         assert_eq!(texts(&client).synced().await.unwrap().len(), number + 1);
     }
     server.kill().unwrap();
-    let client = crate::support::builder([server.url().to_owned(), gone]).build().unwrap();
+    let client = crate::informer::support::builder([server.url().to_owned(), gone]).build().unwrap();
     let begin = Instant::now();
     assert!(client.put(Default::default()).await.is_err());
     assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
@@ -157,7 +158,7 @@ async fn a_dropped_event_is_detected_and_repaired() {
         let server = Server::start(Kind::Tailwater, &Options::default()).await.unwrap();
         let proxy = Proxy::start(server.url(), deviation).await.unwrap();
         let client = client(server.url());
-        let informer = texts(&crate::support::client(proxy.url()));
+        let informer = texts(&crate::informer::support::client(proxy.url()));
         informer.synced().await.unwrap();
         let mut changes = informer.subscribe();
         for number in 0..60 {

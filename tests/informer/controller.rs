@@ -1,35 +1,19 @@
 //! Runs the client crate's `controller` example as a separate process.
 
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use tailwater_client::Client;
 use tailwater_client::api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use tailwater_testkit::{PATIENCE, Process, built};
 use tailwater_tests::{Options, Server};
 
-use crate::kinds;
-use crate::support::{PATIENCE, client, put};
+use crate::informer::kinds;
+use crate::informer::support::{client, put};
 
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-/// Finds `target/<profile>/examples/controller` relative to `target/<profile>/deps/<this test>`.
-fn built() -> PathBuf {
-    let test = std::env::current_exe().expect("a test has a file");
-    let path = test.ancestors().nth(2).expect("two folders").join("examples/controller");
-    assert!(path.is_file(), "no example beside this test: run `cargo build -p tailwater-client --examples`");
-    path
-}
-
-fn start(url: &str) -> Running {
-    Running(Command::new(built()).arg(url).stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts"))
+fn start(url: &str) -> Process {
+    let mut command = Command::new(built("examples/controller").unwrap());
+    Process::spawn(command.arg(url).stdin(Stdio::null()).stderr(Stdio::null())).unwrap()
 }
 
 async fn value(client: &Client, key: &str) -> Option<String> {

@@ -13,7 +13,7 @@ use tailwater_tests::cluster::connect;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::support::PREFIX;
+use crate::informer::support::PREFIX;
 
 /// One version of a key: its place in history, and a hash of its value.
 pub(crate) type Held = (Stamp, u64);

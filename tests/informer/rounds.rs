@@ -10,12 +10,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_client::{Change, Client, Informer, Phase, Snapshot, Subscription};
+use tailwater_testkit::{PATIENCE, acceptance, seed};
 use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Fanout, Gate, Link, Setup, connect};
 use tokio::task::JoinHandle;
 
-use crate::history::{History, State, hash, held, range};
-use crate::support::{ALLOW_PINGS, PATIENCE, PREFIX, builder};
+use crate::informer::history::{History, State, hash, held, range};
+use crate::informer::support::{ALLOW_PINGS, PREFIX, builder};
 
 /// The key that is written last.
 const END: &str = "/c/end";
@@ -73,11 +74,11 @@ struct Writer {
 
 fn rounds() -> usize {
     let asked = std::env::var("ROUNDS").ok().map(|rounds| rounds.parse().expect("ROUNDS is a number"));
-    asked.unwrap_or(if std::env::var("ACCEPTANCE").as_deref() == Ok("1") { 100 } else { 5 })
+    asked.unwrap_or(if acceptance() { 100 } else { 5 })
 }
 
 pub(crate) async fn run(kind: Kind) -> anyhow::Result<()> {
-    let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("SEED is a number"));
+    let seed = seed();
     let (rounds, begin) = (rounds(), Instant::now());
     eprintln!("{kind:?}: {rounds} rounds, SEED={seed}");
     let mut world = World::start(kind, seed).await?;
@@ -218,7 +219,7 @@ impl World {
             }
             Fault::Compacted => {
                 self.gates.iter().for_each(|gate| gate.set(Link::Cut));
-                crate::support::until(informer, |status| status.phase == Phase::Connecting).await;
+                crate::informer::support::until(informer, |status| status.phase == Phase::Connecting).await;
                 self.compact().await?;
             }
             Fault::HeldAndCompacted => {

@@ -1,15 +1,16 @@
 //! Mutual TLS.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tailwater_client::{Client, Phase, TlsFiles};
-use tailwater_tests::{Kind, free_port, program};
+use tailwater_testkit::{Process, free_port};
+use tailwater_tests::{Kind, program};
 use tempfile::TempDir;
 
-use crate::kinds;
-use crate::support::{ALLOW_PINGS, builder, cached, put, texts, until};
+use crate::informer::kinds;
+use crate::informer::support::{ALLOW_PINGS, builder, cached, put, texts, until};
 
 /// Creates a certificate authority and one certificate that is valid for both the client and the server on loopback.
 fn certificates(dir: &Path, name: &str) -> anyhow::Result<TlsFiles> {
@@ -32,17 +33,9 @@ fn certificates(dir: &Path, name: &str) -> anyhow::Result<TlsFiles> {
 
 /// A server that requires client certificates. Dropping it kills the process.
 struct Secure {
-    child: Child,
+    _child: Process,
     url: String,
     _data: TempDir,
-}
-
-impl Drop for Secure {
-    fn drop(&mut self) {
-        // Both fail only if the process has already exited.
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
 }
 
 impl Secure {
@@ -69,8 +62,8 @@ impl Secure {
         ] {
             command.arg(format!("--{flag}={url}"));
         }
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { child, url, _data: data })
+        let child = Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))?;
+        Ok(Self { _child: child, url, _data: data })
     }
 }
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 use anyhow::Context;
 use tailwater_client::api::{PutRequest, RangeRequest};
 use tailwater_client::{Builder, Client, Informer, KeyRange, Status};
+use tailwater_testkit::PATIENCE;
 
-/// Much longer than any operation takes on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// The range that the informers of these tests cache.
 pub(crate) const PREFIX: &str = "/c/";
 

@@ -8,6 +8,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
+source "$root/scripts/test/common.sh"
 export TAILWATER_BIN
 TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 mkdir -p "${TARGET_DIR:-$root/target}/integrations"
@@ -15,11 +16,6 @@ build=$(cd "${TARGET_DIR:-$root/target}/integrations" && pwd)
 coredns=v1.15.0
 kwok=v0.8.0
 patroni='patroni[etcd3,psycopg3]==4.1.5'
-
-left_out() {
-  echo "LEFT OUT: $1"
-  if [ "${CI:-}" = true ]; then exit 1; fi
-}
 
 if ! command -v go >/dev/null; then
   left_out 'controllers, CoreDNS and Patroni (Go is not installed)'

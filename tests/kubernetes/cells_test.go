@@ -13,6 +13,8 @@ import (
 
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"tailwater/tests/testkit"
 )
 
 // cell is one cell of a cluster, with the writers of its keys and the informer that watches them.
@@ -31,8 +33,11 @@ type cell struct {
 //
 // While the home is down, no lease can be granted. Events go on because the API server uses one lease for a minute.
 func TestCells(t *testing.T) {
-	if short() || onEtcd() || os.Getenv("MIRROR") != "" {
-		t.Skip("only on tailwater's own cells, and not in the shortest form")
+	if onEtcd() || os.Getenv("MIRROR") != "" {
+		t.Skip("only on tailwater's own cells")
+	}
+	if short() {
+		testkit.LongFormOnly(t, "not in the shortest form")
 	}
 	cells := []*cell{
 		{name: "home", resource: leases},
@@ -86,7 +91,7 @@ func startCells(t *testing.T, cells []*cell) *node {
 			t.Fatalf("%v: %v\n%s", words, err, output)
 		}
 	}
-	url := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	url := fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 	gateway := &node{url: url, process: process{name: "gateway", program: storeProgram(t),
 		log: filepath.Join(directory(t), "gateway.log"),
 		args: []string{"serve", "--name=gateway", "--roles=gateway", "--upstream=" + cells[0].store.peers[0],

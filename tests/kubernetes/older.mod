@@ -1,5 +1,5 @@
-// The older minor, for OLDER=1 of run.sh. newest_test.go needs a package that it does not have: tidy it without that file.
-module tailwater/tests/kubernetes
+// The older minor, for OLDER=1 of run.sh. It only covers this folder, so change it with `go get -modfile`, and don't tidy it.
+module tailwater/tests
 
 go 1.26.0
 

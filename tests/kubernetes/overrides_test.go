@@ -8,6 +8,8 @@ import (
 	"time"
 
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"tailwater/tests/testkit"
 )
 
 // down is the minimum downtime of a cell.
@@ -21,7 +23,7 @@ const down = 4 * time.Second
 // for example with /readyz?exclude=etcd-override-readiness-0.
 func TestOverrides(t *testing.T) {
 	if short() {
-		t.Skip("not in the shortest form")
+		testkit.LongFormOnly(t, "not in the shortest form")
 	}
 	home, cell := startStore(t, 1, 1), startStore(t, 1, 1)
 	servers := strings.Join(cell.endpoints(), ";")

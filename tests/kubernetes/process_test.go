@@ -1,16 +1,13 @@
 package kubernetes
 
 import (
-	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -115,24 +112,6 @@ func directory(t testing.TB) string {
 		os.RemoveAll(path)
 	})
 	return path
-}
-
-// lastPort counts the ports tried so far. They are below the ephemeral range, so they stay free while a server
-// restarts.
-var lastPort atomic.Int32
-
-func freePort(t testing.TB) int {
-	t.Helper()
-	for range 900 {
-		port := 21000 + int(lastPort.Add(1)-1+int32(os.Getpid()))%1000
-		listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err == nil {
-			listener.Close()
-			return port
-		}
-	}
-	t.Fatal("no free port between 21000 and 21999")
-	return 0
 }
 
 // node is a member or a fanout of a store.

@@ -13,9 +13,9 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
+source "$root/scripts/test/common.sh"
 if ! command -v go >/dev/null; then
-    echo 'LEFT OUT: Kubernetes (Go is not installed)'
-    [[ ${CI:-} != true ]]
+    left_out 'Kubernetes (Go is not installed)'
     exit
 fi
 tailwater=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
@@ -27,16 +27,16 @@ if [[ ${FULL:-} == 1 ]]; then
 fi
 timeout=$((10 + 2 * ${ROUNDS:-1} + ${OBJECTS:-2000} / 500))m
 
-mod=go.mod
+mod=$root/tests/go.mod
 tags=
 if [[ ${OLDER:-} == 1 ]]; then
-    mod=older.mod
+    mod=$here/older.mod
     tags=older
 fi
 cd "$here"
 printf 'Kubernetes: the API server of %s\n' "$(grep -oE 'k8s.io/apiserver v[0-9.]+' "$mod")"
 started=$SECONDS
-go test -c -modfile="$mod" -tags="$tags" -o "$build/kubernetes.test" .
+go_compile test -vet=off -c -modfile="$mod" -tags="$tags" -o "$build/kubernetes.test" .
 echo "compiled in $((SECONDS - started)) s"
 
 stores=(tailwater)

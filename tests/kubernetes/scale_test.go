@@ -8,6 +8,8 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"tailwater/tests/testkit"
 )
 
 // TestScale stores OBJECTS objects of 1 to 15 KiB, then runs writers, informers and consistent lists for
@@ -18,7 +20,7 @@ import (
 // informer must end up matching the store.
 func TestScale(t *testing.T) {
 	if short() {
-		t.Skip("not in the shortest form")
+		testkit.LongFormOnly(t, "not in the shortest form")
 	}
 	objects := number("OBJECTS", 2000)
 	seconds := time.Duration(number("SECONDS_OF_LOAD", 15)) * time.Second

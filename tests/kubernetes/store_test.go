@@ -12,6 +12,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"tailwater/tests/testkit"
 )
 
 // store is one cell and the fanouts that follow it. On etcd, the members take the place of the fanouts.
@@ -29,11 +31,11 @@ func startStore(t testing.TB, members, fanouts int) *store {
 	s := &store{}
 	var peers, initial []string
 	for i := range members {
-		peers = append(peers, fmt.Sprintf("http://127.0.0.1:%d", freePort(t)))
+		peers = append(peers, fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t)))
 		initial = append(initial, fmt.Sprintf("m%d=%s", i, peers[i]))
 	}
 	add := func(name string, args ...string) *node {
-		url := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+		url := fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 		args = append([]string{"--name=" + name, "--listen-client-urls=" + url, "--advertise-client-urls=" + url,
 			// The value that kubeadm sets.
 			"--watch-progress-notify-interval=5s"}, args...)
@@ -78,7 +80,7 @@ func startStore(t testing.TB, members, fanouts int) *store {
 // startSource starts the etcd that a store mirrors, and returns its client URL.
 func startSource(t testing.TB, program, place string) string {
 	t.Helper()
-	url, peer := fmt.Sprintf("http://127.0.0.1:%d", freePort(t)), fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	url, peer := fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t)), fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 	source := &process{name: "source", program: program, log: filepath.Join(place, "source.log"), args: []string{
 		"--data-dir=" + filepath.Join(place, "source"), "--quota-backend-bytes=8589934592",
 		"--listen-client-urls=" + url, "--advertise-client-urls=" + url,

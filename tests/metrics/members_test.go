@@ -7,7 +7,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -16,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"tailwater/tests/testkit"
 )
 
 const (
@@ -46,7 +47,7 @@ func program(t testing.TB) []string {
 		variable, arguments = "ETCD", nil
 	}
 	if os.Getenv(variable) == "" {
-		t.Skipf("%s names no server to start", variable)
+		testkit.LeftOut(t, "%s names no server to start", variable)
 	}
 	found, err := exec.LookPath(os.Getenv(variable))
 	check(t, err)
@@ -57,11 +58,7 @@ func freeURLs(t testing.TB, count int) []string {
 	t.Helper()
 	urls := make([]string, count)
 	for i := range urls {
-		// Held together, so that they differ.
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		check(t, err)
-		defer listener.Close()
-		urls[i] = "http://" + listener.Addr().String()
+		urls[i] = fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 	}
 	return urls
 }

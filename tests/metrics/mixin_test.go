@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
 	"tailwater/tests/metrics/prometheus"
+	"tailwater/tests/testkit"
 )
 
 // The release of etcd whose mixin is evaluated, unless MIXIN names a directory with another one.
@@ -37,7 +38,7 @@ func mixinRules(t *testing.T) []rule {
 	if dir == "" {
 		output, err := exec.Command("go", "mod", "download", "-json", mixinModule).Output()
 		if err != nil {
-			t.Skipf("%s can't be had: %v", mixinModule, err)
+			testkit.LeftOut(t, "%s can't be had: %v", mixinModule, err)
 		}
 		var module struct{ Dir string }
 		check(t, json.Unmarshal(output, &module))

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_client::Client;
+use tailwater_testkit::until;
 use tailwater_tests::cluster::Mirrored;
 
-use crate::support::*;
+use crate::mirror::support::*;
 
 async fn is_readable_at(client: &Client, revision: i64) -> bool {
     client.range(pb::RangeRequest { revision, count_only: true, ..everything() }).await.is_ok()

@@ -12,10 +12,11 @@ use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::{Event, event::EventType};
 use tailwater_client::{Client, Error};
+use tailwater_testkit::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::support::*;
+use crate::mirror::support::*;
 
 const CLIENTS: usize = 4;
 const RESOURCES: usize = 50;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::until;
 
-use crate::support::*;
+use crate::mirror::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_write_moves_over_and_back() {

@@ -2,10 +2,11 @@
 
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_client::Client;
+use tailwater_testkit::until;
 use tailwater_tests::cluster::{Cluster, Mirrored, Setup, printed};
 use tailwater_tests::{Kind, Node, program};
 
-use crate::support::*;
+use crate::mirror::support::*;
 
 async fn set_alarm(client: &Client, action: AlarmAction, alarm: pb::AlarmMember) {
     client

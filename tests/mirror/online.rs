@@ -9,8 +9,8 @@ use tailwater_tests::{Kind, Options, Server, program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::obstacles::enable_auth;
-use crate::support::*;
+use crate::mirror::obstacles::enable_auth;
+use crate::mirror::support::*;
 
 fn restore(from: &str, data: &Path) -> Command {
     let mut command = Command::new(program(Kind::Tailwater).unwrap());
@@ -30,7 +30,7 @@ async fn the_copy_has_the_writes_after_its_snapshot_even_if_they_are_compacted()
     let (direct, home) = (client(etcd.urls()), tempfile::tempdir().unwrap());
     let first = write_every_kind(&direct, "before").await;
     let data = home.path().join("data");
-    let endpoints = format!("http://127.0.0.1:{},{}", tailwater_tests::free_port(), etcd.url(0));
+    let endpoints = format!("http://127.0.0.1:{},{}", tailwater_testkit::free_port(), etcd.url(0));
     let mut child = restore(&endpoints, &data).arg("--until-quiet=4s").stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
     while !log.next_line().await.unwrap().expect("it catches up").contains("stop the writers now") {}

@@ -5,11 +5,12 @@ use std::process::Stdio;
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tailwater_client::{Client, TlsFiles};
+use tailwater_testkit::{free_port, until};
 use tailwater_tests::cluster::Mirrored;
-use tailwater_tests::{Kind, free_port, program};
+use tailwater_tests::{Kind, program};
 use tokio::process::{Child, Command};
 
-use crate::support::*;
+use crate::mirror::support::*;
 
 /// Starts a proxy in `home`, and returns it with its address.
 fn start(home: &Path, arguments: &[&str]) -> (Child, String) {

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use tailwater_testkit::{acceptance, number, seed};
 use tailwater_tests::cluster::{Cluster, Mirrored, printed};
 use tokio::time::{Instant, sleep};
 
-use crate::load::{Load, Period};
-use crate::support::*;
+use crate::mirror::load::{Load, Period};
+use crate::mirror::support::*;
 
 const RATE: u64 = 2000;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -22,11 +23,7 @@ const AROUND: Duration = Duration::from_secs(2);
 
 /// A debug build of the clients can't send at the full rate.
 fn is_full() -> bool {
-    !cfg!(debug_assertions) && std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
-}
-
-fn number(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|text| text.parse().unwrap())
+    !cfg!(debug_assertions) && acceptance()
 }
 
 fn scaled(rate: u64) -> u64 {
@@ -176,7 +173,7 @@ async fn writes_move_over_and_back_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_kill_in_any_phase_loses_nothing() {
     let Some(_turn) = turn("a move with kills").await else { return };
-    let first = number("SEED").unwrap_or_else(|| rand::random_range(0..1 << 32));
+    let first = seed();
     for seed in first..first + number("MOVE_KILL_ROUNDS").unwrap_or(if is_full() { 10 } else { 1 }) {
         eprintln!("SEED={seed}");
         Box::pin(round(Some(seed))).await;

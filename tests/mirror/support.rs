@@ -7,17 +7,16 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::request_op::Request;
 use tailwater_api::mvccpb::{Event, KeyValue};
 use tailwater_client::Client;
+use tailwater_testkit::{PATIENCE, left_out, tool};
 use tailwater_tests::cluster::{Cluster, Mirrored};
-use tailwater_tests::{Kind, left_out, program, tool};
+use tailwater_tests::{Kind, program};
 use tokio::sync::{Mutex, MutexGuard};
-use tokio::time::{Instant, sleep};
 
-/// How long something may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Flags for an etcd that no test kills.
 pub(crate) const QUICK: &[&str] = &["--unsafe-no-fsync"];
 
-/// Waits for this test's turn, because each test runs many processes. Returns `None` if a program is missing.
+/// Waits for this test's turn under `cargo test`, because each test runs many processes.
+/// Returns `None` if a program is missing.
 pub(crate) async fn turn(test: &str) -> Option<MutexGuard<'static, ()>> {
     static TURN: Mutex<()> = Mutex::const_new(());
     for missing in [program(Kind::Tailwater), program(Kind::Etcd), tool("etcdutl")] {
@@ -147,15 +146,6 @@ pub(crate) async fn history(client: &Client, from: i64, to: i64) -> Vec<Event> {
     }
     events.retain(|event| event.revision() <= to);
     events
-}
-
-/// Waits until `holds` returns true.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// Returns the output of a command that must fail.

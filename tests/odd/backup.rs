@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
+use tailwater_testkit::tool;
 use tailwater_tests::cluster::connect;
-use tailwater_tests::{Kind, Options, Server, program, tool};
+use tailwater_tests::{Kind, Options, Server, program};
 
-use crate::state::{self, State};
+use crate::odd::state::{self, State};
 
 /// Saves a snapshot of the server at `url`, restores it into a new server, and compares the restored data with
 /// `wanted`.

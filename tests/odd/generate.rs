@@ -8,9 +8,9 @@ mod many;
 
 use tailwater_api::etcdserverpb as pb;
 
-use crate::draw::Draw;
-use crate::known::Known;
-use crate::request::Request;
+use crate::odd::draw::Draw;
+use crate::odd::known::Known;
+use crate::odd::request::Request;
 
 /// Above this much stored data, a batch first deletes everything, because the checks read all data several times.
 const STORED_BYTES_MAX: usize = 64 << 20;

@@ -5,16 +5,17 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use tailwater_tests::{Kind, tool};
+use tailwater_testkit::tool;
+use tailwater_tests::Kind;
 
-use crate::backup;
-use crate::draw::Draw;
-use crate::generate::Generator;
-use crate::known::Known;
-use crate::request::Request;
-use crate::send::{Outcome, Sender, Tally};
-use crate::shrink::shrunk;
-use crate::world::{Shape, World};
+use crate::odd::backup;
+use crate::odd::draw::Draw;
+use crate::odd::generate::Generator;
+use crate::odd::known::Known;
+use crate::odd::request::Request;
+use crate::odd::send::{Outcome, Sender, Tally};
+use crate::odd::shrink::shrunk;
+use crate::odd::world::{Shape, World};
 
 /// The default of `--max-request-bytes`.
 const REQUEST_BYTES_MAX: usize = 1_572_864;

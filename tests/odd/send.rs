@@ -14,7 +14,7 @@ use tailwater_tests::{Failure, RawClient};
 use tokio::task::JoinSet;
 use tower::ServiceExt;
 
-use crate::request::Request;
+use crate::odd::request::Request;
 
 /// Timeout for a response. No request blocks on another client, so this is enough even on a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(60);

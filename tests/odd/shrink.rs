@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::request::Request;
-use crate::run::one_batch;
-use crate::send::Tally;
-use crate::world::{Shape, World};
+use crate::odd::request::Request;
+use crate::odd::run::one_batch;
+use crate::odd::send::Tally;
+use crate::odd::world::{Shape, World};
 
 const SECONDS_MAX: u64 = 900;
 

@@ -15,7 +15,7 @@ use tailwater_api::etcdserverpb::watch_client::WatchClient;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use crate::known::Known;
+use crate::odd::known::Known;
 
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Timeout for each watch response while reading a node's history.

@@ -13,8 +13,8 @@ use tailwater_tests::Kind;
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tonic::Status;
 
-use crate::known::Known;
-use crate::state::{self, State};
+use crate::odd::known::Known;
+use crate::odd::state::{self, State};
 
 /// Limit for waits and retries after a restart or a leader change, allowing for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);

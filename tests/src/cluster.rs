@@ -15,14 +15,14 @@ mod moving;
 mod owner;
 mod sick_disk;
 
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{PATIENCE, Process, free_port};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint};
@@ -37,8 +37,6 @@ pub use sick_disk::Sickness;
 
 use crate::{Kind, program};
 
-/// Maximum time for a member to start serving, allowing for a busy machine.
-const START_SECONDS_MAX: u64 = 60;
 /// Number of lines of each member's log that a failing test prints.
 const LOG_LINES: usize = 40;
 
@@ -107,7 +105,7 @@ struct Member {
     disk: Option<SickDisk>,
     /// Program to run instead of the one under test.
     program: Option<PathBuf>,
-    child: Option<Child>,
+    child: Option<Process>,
     lives: usize,
 }
 
@@ -279,7 +277,7 @@ impl Cluster {
     /// When a signal can't be sent.
     pub fn kill_all(&mut self) -> anyhow::Result<()> {
         for member in &mut self.members {
-            member.child.as_mut().map_or(Ok(()), Child::kill)?;
+            member.child.as_deref_mut().map_or(Ok(()), Child::kill)?;
         }
         (0..self.slots()).try_for_each(|slot| self.kill(slot))
     }
@@ -321,10 +319,7 @@ impl Cluster {
     }
 
     fn signal(&self, slot: usize, signal: &str) -> anyhow::Result<()> {
-        let child = self.members[slot].child.as_ref().context("the member does not run")?;
-        let sent = Command::new("kill").args([&format!("-{signal}"), &child.id().to_string()]).status()?;
-        anyhow::ensure!(sent.success(), "member {slot} cannot be sent SIG{signal}");
-        Ok(())
+        self.members[slot].child.as_ref().context("the member does not run")?.signal(signal)
     }
 
     /// Starts a new process in `slot` without waiting for it to serve.
@@ -334,7 +329,7 @@ impl Cluster {
     pub fn launch(&mut self, slot: usize) -> anyhow::Result<()> {
         self.kill(slot)?;
         let mut command = self.command(slot)?;
-        let child = command.spawn().with_context(|| format!("starting {command:?}"))?;
+        let child = Process::logged(&mut command, &self.members[slot].log(self.dir.path()))?;
         self.links.runs(slot, Some(child.id()));
         self.members[slot].child = Some(child);
         Ok(())
@@ -377,7 +372,6 @@ impl Cluster {
         }
         command.args(&self.setup.flags).args(extra).envs(member.environment.iter().cloned());
         command.envs(member.disk.iter().flat_map(SickDisk::environment));
-        write_log(&mut command, &member.log(self.dir.path()))?;
         Ok(command)
     }
 
@@ -397,7 +391,7 @@ impl Cluster {
             return Ok(());
         }
         let mut kv = pb::kv_client::KvClient::new(self.channel(slot)?);
-        let deadline = Instant::now() + Duration::from_secs(START_SECONDS_MAX);
+        let deadline = Instant::now() + PATIENCE;
         loop {
             anyhow::ensure!(self.is_running(slot), "member {slot} ended before it served");
             let key = self.key_within(slot);
@@ -405,7 +399,7 @@ impl Cluster {
             if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(2), kv.range(read)).await {
                 return Ok(());
             }
-            anyhow::ensure!(Instant::now() < deadline, "member {slot} did not serve within {START_SECONDS_MAX} s");
+            anyhow::ensure!(Instant::now() < deadline, "member {slot} did not serve within {PATIENCE:?}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -413,7 +407,7 @@ impl Cluster {
     /// The process ID of `slot`, if it has been started.
     #[must_use]
     pub fn process(&self, slot: usize) -> Option<u32> {
-        self.members[slot].child.as_ref().map(Child::id)
+        self.members[slot].child.as_deref().map(Child::id)
     }
 
     /// Returns the status of `slot`, if it responds within a second.
@@ -585,13 +579,6 @@ async fn peer_side(slot: usize, links: &Links) -> anyhow::Result<(SocketAddr, Pe
     Ok((peer, PeerProxy::start(listener, slot, peer, links.clone())?))
 }
 
-/// Redirects the output of `command` to a new file.
-fn write_log(command: &mut Command, file: &Path) -> anyhow::Result<()> {
-    let log = File::create(file)?;
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    Ok(())
-}
-
 /// Returns a lazily connecting client for `url` with a connect timeout of one second.
 ///
 /// # Errors
@@ -602,5 +589,5 @@ pub fn connect(url: &str) -> anyhow::Result<Channel> {
 }
 
 fn free_address() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], crate::process::free_port()))
+    SocketAddr::from(([127, 0, 0, 1], free_port()))
 }

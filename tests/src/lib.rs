@@ -28,6 +28,6 @@ pub use disk::{Cut, SyncedDisk, written_end};
 pub use methods::{Method, methods};
 pub use metrics::metric;
 pub use node::{Node, copy_tree};
-pub use process::{Kind, Options, Server, free_port, left_out, program, tool};
+pub use process::{Kind, Options, Server, program};
 pub use raw::{BytesCodec, Failure, RawClient};
 pub use wall_clock::WallClock;

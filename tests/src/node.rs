@@ -1,10 +1,9 @@
 //! A single server whose data directory survives restarts.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use tailwater_testkit::{Process, READY, until};
 use tempfile::TempDir;
 
 use crate::Kind;
@@ -12,11 +11,12 @@ use crate::process::{command, free_urls};
 
 /// A server that can be killed and restarted with the same data and ports.
 pub struct Node {
+    /// Declared first, so that the server is killed before its directory is removed.
+    child: Option<Process>,
     dir: TempDir,
     client: String,
     peer: String,
     arguments: Vec<String>,
-    child: Option<Child>,
 }
 
 impl Node {
@@ -40,11 +40,7 @@ impl Node {
     /// # Errors
     /// When the server isn't running.
     pub fn memory_bytes(&self, name: &str) -> anyhow::Result<u64> {
-        let id = self.child.as_ref().context("the server does not run")?.id();
-        let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
-        let line = status.lines().find(|line| line.starts_with(name)).context("no such figure")?;
-        let kib: u64 = line.split_whitespace().nth(1).context("a value")?.parse()?;
-        Ok(kib * 1024)
+        self.child.as_ref().context("the server does not run")?.memory_bytes(name)
     }
 
     /// The directory that holds the data directory and nothing else.
@@ -76,20 +72,13 @@ impl Node {
     /// Like [`Node::start`], but returns `false` if the server refuses to start.
     pub async fn try_start(&mut self, environment: Vec<(String, String)>) -> anyhow::Result<bool> {
         let log = self.dir.path().join("log");
-        let mut command = command(Kind::Tailwater, &self.data(), &self.client, &self.peer, &log)?;
+        let mut command = command(Kind::Tailwater, &self.data(), &self.client, &self.peer)?;
         command.args(&self.arguments).envs(environment);
-        let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;
-        let begin = Instant::now();
-        while !self.log().contains("ready to serve client requests") {
-            if child.try_wait()?.is_some() {
-                return Ok(false);
-            }
-            if begin.elapsed() > Duration::from_secs(60) {
-                child.kill()?;
-                child.wait()?;
-                anyhow::bail!("not ready after 60 s:\n{}", self.log());
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+        let mut child = Process::logged(&mut command, &log)?;
+        until("the server starts or exits", async || child.exit_status().is_some() || child.log().contains(READY))
+            .await;
+        if !child.log().contains(READY) {
+            return Ok(false);
         }
         self.child = Some(child);
         Ok(true)
@@ -107,17 +96,10 @@ impl Node {
     /// Sends SIGTERM and waits for the server to exit.
     pub fn terminate(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
-            Command::new("kill").args(["-TERM", &child.id().to_string()]).status()?;
+            child.signal("TERM")?;
             child.wait()?;
         }
         Ok(())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let ended = self.kill();
-        debug_assert!(ended.is_ok(), "a child can be killed: {ended:?}");
     }
 }
 

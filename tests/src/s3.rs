@@ -2,7 +2,7 @@
 //! tests/s3/install.sh installs.
 
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tailwater_testkit::{Process, free_port, seed};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
-
-use crate::free_port;
 
 /// The one bucket of the server.
 pub const BUCKET: &str = "history";
@@ -30,7 +30,7 @@ const EMPTY_PAGE: &str = "<ListBucketResult><IsTruncated>true</IsTruncated>\
 pub struct S3 {
     url: String,
     faults: Arc<Faults>,
-    _server: Child,
+    _server: Process,
     _proxy: JoinSet<()>,
 }
 
@@ -39,6 +39,8 @@ pub struct S3 {
 pub struct Faults {
     is_on: AtomicBool,
     is_down: AtomicBool,
+    /// The seed of the next request.
+    seed: AtomicU64,
     errors: AtomicU64,
     slow_answers: AtomicU64,
     lost_answers: AtomicU64,
@@ -54,13 +56,14 @@ impl S3 {
         let (port, begun) = (free_port(), Instant::now());
         let mut command = Command::new(program);
         command.args(["-H", "127.0.0.1", "-p", &port.to_string()]).stdout(Stdio::null()).stderr(Stdio::null());
-        let server = command.kill_on_drop(true).spawn()?;
+        let server = Process::spawn(&mut command)?;
         let create = || Request::put(format!("/{BUCKET}")).header("host", "127.0.0.1").body(Full::default());
         while !forward(port, create()?).await.is_ok_and(|answer| answer.status().is_success()) {
             ensure!(begun.elapsed() < Duration::from_secs(60), "{command:?} doesn't answer");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let (listener, faults) = (TcpListener::bind("127.0.0.1:0").await?, Arc::new(Faults::default()));
+        let (listener, faults) =
+            (TcpListener::bind("127.0.0.1:0").await?, Arc::new(Faults { seed: seed().into(), ..Faults::default() }));
         let (url, mut proxy) = (format!("http://{}", listener.local_addr()?), JoinSet::new());
         proxy.spawn(accept(listener, port, faults.clone()));
         Ok(Self { url, faults, _server: server, _proxy: proxy })
@@ -103,8 +106,10 @@ async fn accept(listener: TcpListener, port: u16, faults: Arc<Faults>) {
 
 /// An error closes the connection without an answer.
 async fn serve(request: Request<Incoming>, port: u16, faults: Arc<Faults>) -> anyhow::Result<Response<Full<Bytes>>> {
-    let strikes = |count: &AtomicU64, chance| {
-        let strikes = faults.is_on.load(Ordering::Relaxed) && rand::random_bool(chance);
+    let mut random = StdRng::seed_from_u64(faults.seed.fetch_add(1, Ordering::Relaxed));
+    let (slow_ms, is_request_slow) = (random.random_range(500..2500), random.random());
+    let mut strikes = |count: &AtomicU64, chance| {
+        let strikes = faults.is_on.load(Ordering::Relaxed) && random.random_bool(chance);
         count.fetch_add(u64::from(strikes), Ordering::Relaxed);
         strikes
     };
@@ -119,9 +124,8 @@ async fn serve(request: Request<Incoming>, port: u16, faults: Arc<Faults>) -> an
     }
     head.uri = target.replace("continuation-token=from-the-start&", "").parse()?;
     // Either the request or its answer is slow.
-    let delay =
-        Duration::from_millis(if strikes(&faults.slow_answers, 0.05) { rand::random_range(500..2500) } else { 0 });
-    let before = if rand::random() { delay } else { Duration::ZERO };
+    let delay = Duration::from_millis(if strikes(&faults.slow_answers, 0.05) { slow_ms } else { 0 });
+    let before = if is_request_slow { delay } else { Duration::ZERO };
     tokio::time::sleep(before).await;
     let answer = forward(port, Request::from_parts(head, body)).await?;
     tokio::time::sleep(delay.saturating_sub(before)).await;

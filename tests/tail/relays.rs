@@ -8,11 +8,12 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tailwater_fanout::{Fanout, FanoutConfig};
 use tailwater_model::{KeyRange, MemberId, Position};
+use tailwater_testkit::wait_until;
 use tailwater_transport::{CoreWord, Description, NodeDescription, RemoteSource};
 use tokio::runtime::Builder;
 
 use super::support::worlds::{Reader, part, run};
-use super::support::{World, config, wait_until};
+use super::support::{World, config};
 use super::{Node, READER, core_word, remote, remote_config};
 
 /// A fanout, and the server through which others follow it.
@@ -26,7 +27,7 @@ struct Relay {
 
 /// Returns a free loopback address.
 fn port() -> SocketAddr {
-    ([127, 0, 0, 1], tailwater_tests::free_port()).into()
+    ([127, 0, 0, 1], tailwater_testkit::free_port()).into()
 }
 
 fn url(address: SocketAddr) -> String {

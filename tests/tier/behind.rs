@@ -4,12 +4,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
 use tailwater_api::mvccpb::Event;
+use tailwater_testkit::{acceptance, left_out, scaled};
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
-use tailwater_tests::{Kind, left_out, program};
+use tailwater_tests::{Kind, program};
 
-use crate::client::{Watch, prefix};
-use crate::load::{Puts, Shape, channels, fill, greatest_rate};
-use crate::run::{Plan, acceptance, number, say, scaled};
+use crate::tier::client::{Watch, prefix};
+use crate::tier::load::{Puts, Shape, channels, fill, greatest_rate};
+use crate::tier::run::{Plan, number, say};
 
 const LIVE_MAX: Duration = Duration::from_secs(60);
 /// A watch counts as live once it receives an event younger than this.
@@ -76,8 +77,8 @@ fn row(name: &str, caught_up: &CaughtUp) {
 ///
 /// It starts 5,000 revisions back (full run: 200,000; or `TIER_REVISIONS=n`). The full run also prints etcd's rate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_far_back_is_soon_live() -> anyhow::Result<()> {
-    let plan = Plan::new("a_watch_far_back_is_soon_live").alone();
+async fn timed_a_watch_far_back_is_soon_live() -> anyhow::Result<()> {
+    let plan = Plan::new("timed_a_watch_far_back_is_soon_live").alone();
     let plan = plan.fanout(Fanout::following([1, 2, 0]).with(&["--window-bytes=1048576"]));
     let Some(tier) = plan.start().await? else { return Ok(()) };
     let ours = catch_up(&tier.urls(&tier.members), tier.cluster.url(tier.fanouts[0])).await?;
@@ -98,7 +99,7 @@ async fn a_watch_far_back_is_soon_live() -> anyhow::Result<()> {
 
 async fn beside_etcd() -> anyhow::Result<()> {
     if let Err(error) = program(Kind::Etcd) {
-        left_out("the rate of etcd beside a_watch_far_back_is_soon_live", &format!("{error:#}"));
+        left_out("the rate of etcd beside timed_a_watch_far_back_is_soon_live", &format!("{error:#}"));
         return Ok(());
     }
     let cluster = Cluster::start(Setup::new(Kind::Etcd, 3)).await?;

@@ -8,9 +8,9 @@ use tailwater_tests::cluster::Fanout;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 
-use crate::client::{Watch, kv, list, prefix, put};
-use crate::load::channels;
-use crate::run::Plan;
+use crate::tier::client::{Watch, kv, list, prefix, put};
+use crate::tier::load::channels;
+use crate::tier::run::Plan;
 
 /// The members run with `--roles=consensus`. Two fanouts must serve reads, writes, watches, leases, the member list and
 /// status, with correct IDs in the headers.
@@ -57,7 +57,7 @@ async fn lease(here: &Channel, there: &Channel, watch: &mut Watch) -> anyhow::Re
 }
 
 /// Checks what the fanouts report about themselves and the members.
-async fn describe(tier: &crate::run::Tier, fanouts: &[Channel]) -> anyhow::Result<()> {
+async fn describe(tier: &crate::tier::run::Tier, fanouts: &[Channel]) -> anyhow::Result<()> {
     let mut ids = Vec::new();
     for (slot, channel) in tier.fanouts.iter().zip(fanouts) {
         let mut cluster = pb::cluster_client::ClusterClient::new(channel.clone());

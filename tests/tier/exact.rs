@@ -8,14 +8,15 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_testkit::{scaled, seed};
 use tailwater_tests::cluster::Fanout;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::client::{Watch, kv, list, prefix, put};
-use crate::load::{Puts, Shape, channels};
-use crate::run::{Plan, Tier, say, scaled, seed};
+use crate::tier::client::{Watch, kv, list, prefix, put};
+use crate::tier::load::{Puts, Shape, channels};
+use crate::tier::run::{Plan, Tier, say};
 
 const PREFIX: &str = "/e/";
 
@@ -199,7 +200,7 @@ async fn progress_reaches_every_replica() -> anyhow::Result<()> {
             watch.ask_for_progress()?;
             let answer = watch.next().await?;
             anyhow::ensure!(answer.events.is_empty() && !answer.canceled, "nothing matches: {answer:?}");
-            if crate::client::revision(answer.header.as_ref())? >= newest {
+            if crate::tier::client::revision(answer.header.as_ref())? >= newest {
                 break;
             }
             anyhow::ensure!(begin.elapsed() < Duration::from_secs(10), "replica {index} does not reach {newest}");

@@ -1,30 +1,19 @@
 //! Runs small versions of the load generator's tier experiments, and checks the results that don't depend on machine
 //! load.
 
-use std::path::PathBuf;
-
 use anyhow::Context;
-use tailwater_tests::{Kind, left_out, program};
+use tailwater_testkit::{built, left_out};
+use tailwater_tests::{Kind, program};
 use tokio::process::Command;
 
-use crate::run::{Plan, Standing, say, standing};
-
-/// Finds `$TAILWATER_BENCH`, or else this build's `tailwater-bench`.
-fn bench() -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os("TAILWATER_BENCH").filter(|path| !path.is_empty()) {
-        return Some(path.into());
-    }
-    let test = std::env::current_exe().ok()?;
-    let path = test.parent()?.parent()?.join("tailwater-bench");
-    path.is_file().then_some(path)
-}
+use crate::tier::run::{Plan, Standing, say, standing};
 
 /// Runs an experiment and returns its output, or `None` if it is skipped.
 async fn run(experiment: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
     if standing() != Standing::Fanouts {
         return Ok(None);
     }
-    let (Some(bench), Ok(server)) = (bench(), program(Kind::Tailwater)) else {
+    let (Ok(bench), Ok(server)) = (built("tailwater-bench"), program(Kind::Tailwater)) else {
         left_out(
             experiment,
             "no tailwater-bench beside this test: run `cargo build --workspace`, or set TAILWATER_BENCH",

@@ -6,13 +6,13 @@ use anyhow::Context;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use tailwater_testkit::{acceptance, left_out, scaled, seed, tool};
 use tailwater_tests::cluster::Fanout;
-use tailwater_tests::left_out;
 
-use crate::client::put;
-use crate::load::{Puts, Shape, channels, next_write};
-use crate::run::{Plan, Tier, acceptance, number, say, scaled, seed};
-use crate::watchers::{Amount, Interruption, Watchers, build};
+use crate::tier::client::put;
+use crate::tier::load::{Puts, Shape, channels, next_write};
+use crate::tier::run::{Plan, Tier, number, say};
+use crate::tier::watchers::{Amount, Interruption, Watchers};
 
 const PREFIX: &str = "/w/";
 /// Minimum downtime of a killed or stopped node.
@@ -51,7 +51,7 @@ const FAULTS: [Fault; 7] = [
 fn plan() -> Plan {
     let patience = scaled("--election-timeout=2000", "--election-timeout=1000");
     let fanout = |upstream: &[usize]| Fanout::following(upstream.iter().copied()).with(&[patience]);
-    Plan::new("watchers_of_killed_fanouts_lose_nothing")
+    Plan::new("timed_watchers_of_killed_fanouts_lose_nothing")
         .members(|setup| setup.flags.push(patience.to_owned()))
         .fanout(fanout(&[1, 2, 0]).as_relay())
         .fanout(fanout(&[3, 1, 2, 0]))
@@ -164,9 +164,9 @@ fn report(interruptions: &[Interruption]) -> Option<u64> {
 ///
 /// Runs 7 rounds with 50 watchers (full run: 100 rounds with 1,000). `TIER_ROUNDS=n` sets the number of rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_of_killed_fanouts_lose_nothing() -> anyhow::Result<()> {
-    let Some(program) = build()? else {
-        left_out("watchers_of_killed_fanouts_lose_nothing", "Go is not installed");
+async fn timed_watchers_of_killed_fanouts_lose_nothing() -> anyhow::Result<()> {
+    let Ok(program) = tool("tier-watchers") else {
+        left_out("timed_watchers_of_killed_fanouts_lose_nothing", "no tier-watchers: run `make reference`");
         return Ok(());
     };
     let Some(tier) = plan().start().await? else { return Ok(()) };

@@ -11,7 +11,7 @@ use tailwater_api::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::client::{kv, revision};
+use crate::tier::client::{kv, revision};
 
 /// How long a request may take.
 const REQUEST_MAX: Duration = Duration::from_secs(10);

@@ -4,11 +4,12 @@
 use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::scaled;
 use tailwater_tests::cluster::{Fanout, Link};
 use tonic::transport::Channel;
 
-use crate::client::{Watch, kv, list, prefix, put};
-use crate::run::{Plan, Tier, say, scaled};
+use crate::tier::client::{Watch, kv, list, prefix, put};
+use crate::tier::run::{Plan, Tier, say};
 
 /// Round-trip time to the region, split evenly between the directions.
 const ROUND_TRIP: Duration = Duration::from_millis(80);
@@ -83,10 +84,11 @@ async fn events(writer: &Channel, reader: &Channel, count: usize) -> anyhow::Res
 /// their events need one round trip, and must take less than 2 (full run: 1.5). Local reads must continue while the
 /// link is held for a second. Each time is the fastest of 11 samples (full run: the median of 101).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_region_reads_and_watches_locally() -> anyhow::Result<()> {
+async fn timed_a_region_reads_and_watches_locally() -> anyhow::Result<()> {
     // If members replace the fanouts, clients connect directly to the one remote member.
-    let plan = Plan::new("a_region_reads_and_watches_locally").alone().fanout(Fanout::following([1, 2, 0]).as_relay());
-    let plan = if crate::run::standing() == crate::run::Standing::Fanouts {
+    let plan =
+        Plan::new("timed_a_region_reads_and_watches_locally").alone().fanout(Fanout::following([1, 2, 0]).as_relay());
+    let plan = if crate::tier::run::standing() == crate::tier::run::Standing::Fanouts {
         plan.fanout(Fanout::following([3]))
     } else {
         plan

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use tailwater_testkit::left_out;
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
-use tailwater_tests::{Kind, left_out, program};
+use tailwater_tests::{Kind, program};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Number of tiers that run concurrently. Tests that don't measure are mostly idle.
+/// Number of tiers that `cargo test` runs at once. Tests that don't measure are mostly idle.
 const TIERS: u32 = 2;
 static TURNS: Semaphore = Semaphore::const_new(TIERS as usize);
 
@@ -28,24 +29,9 @@ pub(crate) fn standing() -> Standing {
     }
 }
 
-/// Whether this is a full run (`ACCEPTANCE=1`).
-pub(crate) fn acceptance() -> bool {
-    std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
-}
-
-/// Returns `full` with `ACCEPTANCE=1`, and `short` otherwise.
-pub(crate) fn scaled<T>(short: T, full: T) -> T {
-    if acceptance() { full } else { short }
-}
-
 /// The number in the environment variable `name`, or `otherwise`.
 pub(crate) fn number(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
-}
-
-/// The seed of this run.
-pub(crate) fn seed() -> u64 {
-    number("SEED", rand::random())
+    tailwater_testkit::number(name).unwrap_or(otherwise)
 }
 
 /// Prints measurements, which show how much a passing run covered.

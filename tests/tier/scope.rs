@@ -3,12 +3,13 @@
 use anyhow::Context;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mvccpb::Event;
+use tailwater_testkit::scaled;
 use tailwater_tests::cluster::Fanout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::client::{Watch, delete, kv, list, prefix, put};
-use crate::run::{Plan, say, scaled};
+use crate::tier::client::{Watch, delete, kv, list, prefix, put};
+use crate::tier::run::{Plan, say};
 
 /// The error from a fanout that knows of no replica for the range.
 const NOBODY: &str = "no replica here covers the range";
@@ -95,7 +96,7 @@ async fn inside(core: &Channel, fanout: &Channel, first: i64, last: i64) -> anyh
         watch.ask_for_progress()?;
         let answer = watch.next().await?;
         anyhow::ensure!(answer.events.is_empty() && !answer.canceled, "nothing was written here: {answer:?}");
-        if crate::client::revision(answer.header.as_ref())? >= newest {
+        if crate::tier::client::revision(answer.header.as_ref())? >= newest {
             return Ok(());
         }
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::scaled;
 use tailwater_tests::cluster::Fanout;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-use crate::client::{kv, list, prefix};
-use crate::load::{Puts, Shape, channels, greatest_rate, value};
-use crate::run::{Plan, Standing, number, say, scaled, standing};
+use crate::tier::client::{kv, list, prefix};
+use crate::tier::load::{Puts, Shape, channels, greatest_rate, value};
+use crate::tier::run::{Plan, Standing, number, say, standing};
 
 const VALUE_BYTES: usize = 512;
 /// Keys per transaction. The number of keys matters here, not the number of revisions.
@@ -72,8 +73,8 @@ async fn same(a: &Channel, b: &Channel, keys: u64) -> anyhow::Result<()> {
 /// Uses 20,000 keys of 512 bytes with 3 uncompacted updates each. The full run uses 1,000,000 keys with 10 updates, and
 /// needs 20 GB of disk. `TIER_KEYS=n` sets the number of keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fanout_starts_under_writes() -> anyhow::Result<()> {
-    let plan = Plan::new("a_fanout_starts_under_writes").alone().only_fanouts();
+async fn timed_a_fanout_starts_under_writes() -> anyhow::Result<()> {
+    let plan = Plan::new("timed_a_fanout_starts_under_writes").alone().only_fanouts();
     // Allow at least twice the written data. etcd's default quota is too low.
     let plan = plan.members(|setup| setup.flags.push(format!("--quota-backend-bytes={}", 24u64 << 30)));
     let Some(mut tier) = plan.start().await? else { return Ok(()) };

@@ -1,9 +1,7 @@
-//! Builds and controls the Go program in `watchers/`, which runs resuming watchers with etcd's official client. Run `go
-//! test ./...` there to test only its checker.
+//! Controls the Go program in `watchers/`, which runs resuming watchers with etcd's official client.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,35 +12,6 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 /// Timeout for the program's replies. Its internal timeouts are shorter.
 const ANSWER_SECONDS_MAX: u64 = 300;
-
-/// Whether the program has been built.
-static BUILT: Mutex<bool> = Mutex::new(false);
-
-/// Runs the program's tests, then builds it. Returns `None` if Go isn't installed.
-///
-/// # Errors
-/// When the tests or the build fail.
-pub(crate) fn build() -> anyhow::Result<Option<PathBuf>> {
-    let go = |arguments: &[&str]| {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tier/watchers");
-        std::process::Command::new("go").args(arguments).current_dir(source).stdin(Stdio::null()).output()
-    };
-    if go(&["version"]).is_err() {
-        return Ok(None);
-    }
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("tier-watchers");
-    let mut is_built = BUILT.lock().expect("nobody panics with the lock");
-    if !*is_built {
-        let target = program.to_str().context("the target directory has a name in UTF-8")?;
-        for step in [&["test", "./..."][..], &["build", "-o", target, "."]] {
-            let output = go(step)?;
-            let said = [output.stdout, output.stderr].concat();
-            anyhow::ensure!(output.status.success(), "go {step:?}: {}", String::from_utf8_lossy(&said));
-        }
-        *is_built = true;
-    }
-    Ok(Some(program))
-}
 
 /// The result of comparing all watchers' events with the log.
 #[derive(Clone, Debug, Deserialize)]

@@ -13,20 +13,15 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
+source "$root/scripts/test/common.sh"
 pictures=${TARGET_DIR:-$root/target}/ui
 mkdir -p "$pictures"
 
-left_out() {
-    echo "LEFT OUT: the page /ui in a browser ($1)"
-    if [[ ${CI:-} == true ]]; then exit 1; fi
-    exit 0
-}
-
-node --version >/dev/null 2>&1 || left_out 'Node is not installed'
+node --version >/dev/null 2>&1 || { left_out 'the page /ui in a browser (Node is not installed)'; exit; }
 for name in "${CHROMIUM:-}" chromium chromium-browser google-chrome; do
     if [[ -n $name ]] && chromium=$(command -v "$name"); then break; fi
 done
-[[ -n ${chromium:-} ]] || left_out 'Chromium is not installed; set CHROMIUM, or install the package chromium'
+[[ -n ${chromium:-} ]] || { left_out 'the page /ui in a browser (Chromium is not installed; set CHROMIUM, or install the package chromium)'; exit; }
 
 TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 PICTURES=$(realpath "$pictures")

@@ -1,34 +1,31 @@
 #!/usr/bin/env bash
-# Builds the program of the first release from this repository's history, and prints its path. This takes minutes. The program
-# is kept, so the next run does nothing.
-# Usage: build.sh OUTDIR. Ends with status 3 and a reason if the history isn't there.
+# Builds each released program that OUTDIR lacks from this repository's history, as OUTDIR/release-COMMIT. A release whose
+# commit isn't there is not built, and its test reports that it was skipped.
+# Usage: build.sh OUTDIR
 set -euo pipefail
-release=8ad819afc510c6436ac601020bf85ca42af26983
+releases=(8ad819afc510c6436ac601020bf85ca42af26983 685be28bd334bcfa66522bed9052feef39d8fa0b)
 
-mkdir -p "$1"
-out=$(cd "$1" && pwd)
-program=$out/tailwater-${release::12}
-if [[ -x $program ]]; then
-    echo "$program"
-    exit
-fi
+out=$(realpath -m "${1:?usage: build.sh OUTDIR}")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-if ! git cat-file -e "$release^{commit}" 2>/dev/null; then
-    echo "the first release can't be built: its commit ${release::12} isn't here (a shallow clone, or sources without .git)" >&2
-    exit 3
-fi
+# The first release has no profile of this name.
+profile=('inherits="release"' opt-level=1 debug=false 'lto="off"')
 
-echo "building the first release, once: about 8 minutes on two cores ..." >&2
-rm -rf "$out/source"
-mkdir "$out/source"
-git archive "$release" | tar -x -C "$out/source"
-# That release has no profile of this name. A build that was cut short goes on where it was.
-profile=(inherits='"release"' opt-level=1 debug=false lto='"off"')
-(
-    cd "$out/source"
-    CARGO_TARGET_DIR=$out/target cargo build --locked --profile quick "${profile[@]/#/--config=profile.quick.}" -p tailwater-server >&2
-)
-cp "$out/target/quick/tailwater" "$program.new"
-mv "$program.new" "$program"
+for release in "${releases[@]}"; do
+    program=$out/release-${release::7}
+    if [[ -x $program ]]; then continue; fi
+    if ! git cat-file -e "$release^{commit}" 2>/dev/null; then
+        echo "the release ${release::7} can't be built: its commit isn't here (a shallow clone, or sources without .git)" >&2
+        continue
+    fi
+    echo "building the release ${release::7}, once: up to 8 minutes on two cores ..." >&2
+    rm -rf "$out/source"
+    mkdir -p "$out/source"
+    # The releases share their compiled dependencies. New file times tell cargo that the rest has changed.
+    git archive "$release" | tar -x --touch -C "$out/source"
+    (
+        cd "$out/source/crates/server"
+        CARGO_TARGET_DIR=$out/target cargo build --locked --profile quick "${profile[@]/#/--config=profile.quick.}"
+    )
+    mv "$out/target/quick/tailwater" "$program"
+done
 rm -rf "$out/source" "$out/target"
-echo "$program"

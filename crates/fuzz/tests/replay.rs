@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_fuzz::{TARGETS, Target};
+use tailwater_testkit::{number, seed};
 
 /// Maximum total size of the committed seeds.
 const SEED_BYTES_MAX: u64 = 64 << 10;
@@ -90,8 +91,7 @@ fn garbage_input_causes_no_panic() {
 /// sets the total time for all targets, and `SEED=n` replays a run.
 #[test]
 fn mutated_seeds_cause_no_panic() {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = number("SEED").unwrap_or_else(rand::random);
+    let seed = seed();
     let each = Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(3)) / u32::try_from(TARGETS.len()).expect("few");
     for target in TARGETS {
         let mut random = StdRng::seed_from_u64(seed);

@@ -12,6 +12,7 @@ use tailwater_api::tail;
 use tailwater_api::write::{self, command::Command};
 use tailwater_consensus::{Answer, Applied, Consensus, ConsensusConfig, ProposeError, WritePlane};
 use tailwater_model::{LeaseId, Member, MemberId};
+use tailwater_testkit::{PATIENCE, free_port};
 use tailwater_transport::{
     Directory, LinkConfig, PeerPort, Peers, PeersConfig, PortInfo, PortServer, Router, RouterConfig, WriteService,
     WriteServiceConfig, fetch_members,
@@ -19,7 +20,6 @@ use tailwater_transport::{
 use tokio::runtime::Handle;
 
 const CLUSTER: u64 = 0xc1;
-const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Node {
     id: MemberId,
@@ -75,7 +75,7 @@ impl Node {
 }
 
 fn free_listener() -> TcpListener {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let listener = TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
     listener
 }

@@ -26,6 +26,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"tailwater/tests/testkit"
 )
 
 // commandTimeout bounds one command, save the performance check, which takes a minute by itself.
@@ -81,7 +83,7 @@ func TestTranscripts(t *testing.T) {
 		}
 		passed := t.Run(name, func(t *testing.T) {
 			if strings.Contains(name, "perf") && os.Getenv("ACCEPTANCE") != "1" {
-				t.Skip("takes a minute; set ACCEPTANCE=1")
+				testkit.LongFormOnly(t, "takes a minute; set ACCEPTANCE=1")
 			}
 			replay(t, file, environment)
 		})

@@ -10,6 +10,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"tailwater/tests/testkit"
 )
 
 // progressVariable says at which interval the server under test was told to notify idle watchers.
@@ -189,7 +191,7 @@ func TestRequestedProgress(t *testing.T) {
 func TestPeriodicProgress(t *testing.T) {
 	text := os.Getenv(progressVariable)
 	if text == "" {
-		t.Skipf("%s is not set; start the server with --watch-progress-notify-interval and set it to the same", progressVariable)
+		testkit.LeftOut(t, "%s is not set; start the server with --watch-progress-notify-interval and set it to the same", progressVariable)
 	}
 	interval, err := time.ParseDuration(text)
 	check(t, err)

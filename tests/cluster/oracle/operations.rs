@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Action, Answer, Operation, Outcome, Record, States, is_put, kv, text};
-use crate::workload::PREFIX;
+use crate::cluster::history::{Action, Answer, Operation, Outcome, Record, States, is_put, kv, text};
+use crate::cluster::workload::PREFIX;
 
 use super::state;
 

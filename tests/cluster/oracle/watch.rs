@@ -2,8 +2,8 @@
 
 use tailwater_api::mvccpb::Event;
 
-use crate::history::{Record, Session, Watched, kv};
-use crate::workload::PREFIX;
+use crate::cluster::history::{Record, Session, Watched, kv};
+use crate::cluster::workload::PREFIX;
 
 /// Checks all streams of one watcher, which must have received every event since revision 1.
 ///

@@ -3,9 +3,9 @@
 use tailwater_api::{authpb, etcdserverpb as pb};
 
 use super::Generator;
-use crate::draw::Draw;
-use crate::known::note;
-use crate::request::Request;
+use crate::odd::draw::Draw;
+use crate::odd::known::note;
+use crate::odd::request::Request;
 
 impl Generator {
     pub(super) fn auth(&mut self) -> Request {

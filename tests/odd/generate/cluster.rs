@@ -4,7 +4,7 @@
 use tailwater_api::etcdserverpb as pb;
 
 use super::Generator;
-use crate::request::Request;
+use crate::odd::request::Request;
 
 /// Loopback in several spellings. Nothing listens on these ports.
 const URLS: [&str; 6] = [

@@ -7,7 +7,7 @@ use tailwater_api::etcdserverpb::compare::TargetUnion;
 use tailwater_api::etcdserverpb::request_op::Request as Op;
 
 use super::Generator;
-use crate::request::Request;
+use crate::odd::request::Request;
 
 /// Possible lengths of a list in a transaction. 128 is the default of `--max-txn-ops`.
 const OPERATIONS: [usize; 12] = [0, 1, 1, 2, 2, 3, 5, 10, 63, 64, 127, 128];

@@ -3,8 +3,8 @@
 use tailwater_api::{etcdserverpb as pb, v3electionpb, v3lockpb};
 
 use super::Generator;
-use crate::known::note;
-use crate::request::Request;
+use crate::odd::known::note;
+use crate::odd::request::Request;
 
 /// TTLs up to the maximum. The server raises the lowest ones to its minimum TTL.
 const TTLS: [i64; 9] = [i64::MIN, -1, 0, 5000, 5000, 1 << 31, 1 << 32, 8_999_999_999, 9_000_000_000];

@@ -4,8 +4,8 @@
 use tailwater_api::{authpb, etcdserverpb as pb};
 
 use super::Generator;
-use crate::known::note;
-use crate::request::Request;
+use crate::odd::known::note;
+use crate::odd::request::Request;
 
 /// Size of a request without its name or key.
 const REST_BYTES: usize = 300;

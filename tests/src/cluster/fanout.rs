@@ -1,11 +1,10 @@
 //! The fanouts of a test cluster: stateless processes that follow members or other fanouts.
 
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context;
 
-use super::{Cluster, Member, free_address, write_log};
+use super::{Cluster, Member, free_address};
 use crate::Kind;
 
 /// Settings of a fanout.
@@ -99,7 +98,6 @@ impl Cluster {
 
     /// The command that starts the fanout in `slot`.
     pub(super) fn fanout_command(&mut self, slot: usize, arguments: &[String]) -> anyhow::Result<Command> {
-        let dir = self.dir.path().to_owned();
         let mut command = self.program(slot)?;
         let member = &mut self.members[slot];
         member.lives += 1;
@@ -108,7 +106,6 @@ impl Cluster {
             command.arg(format!("--{flag}={}", member.client));
         }
         command.envs(member.environment.iter().cloned());
-        write_log(&mut command, &member.log(Path::new(&dir)))?;
         Ok(command)
     }
 }

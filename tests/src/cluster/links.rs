@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::owner::{self, Resolver};
+use super::owner;
 
 /// Maximum size of one read.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -46,7 +46,6 @@ pub enum Link {
 #[derive(Clone, Debug, Default)]
 pub struct Links {
     state: Arc<Mutex<State>>,
-    resolver: Resolver,
     /// Whether peer connections use TLS.
     is_secure: bool,
 }
@@ -105,10 +104,12 @@ impl Links {
 
     /// The slot whose process holds the other end of an accepted connection.
     async fn slot_of(&self, source: SocketAddr, accepted_at: SocketAddr) -> Option<usize> {
-        let socket = self.resolver.socket_of(source, accepted_at).await?;
         let processes: Vec<(usize, u32)> =
             self.lock().processes.iter().map(|(&slot, &process)| (slot, process)).collect();
-        let holder = move || processes.into_iter().find(|(_, process)| owner::holds(*process, socket));
+        let holder = move || {
+            let socket = owner::socket_of(source, accepted_at)?;
+            processes.into_iter().find(|(_, process)| owner::holds(*process, socket))
+        };
         let (slot, _) = tokio::task::spawn_blocking(holder).await.ok()??;
         Some(slot)
     }

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use anyhow::ensure;
+use tailwater_testkit::tool;
 use tokio::process::Command;
 
 use super::{Cluster, Fanout, Setup};
-use crate::{Kind, program, tool};
+use crate::{Kind, program};
 
 /// An etcd, and three mirroring members with two fanouts in front of it.
 #[derive(Debug)]

@@ -1,80 +1,45 @@
-//! Uses /proc to find the process that owns a local socket.
+//! Finds the process that owns a local socket.
 
-use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::io::{self, Read as _};
+use std::net::{SocketAddr, SocketAddrV4};
 
-use tokio::sync::oneshot;
+use socket2::{Domain, Socket, Type};
 
-/// Two ends of a connection, as the kernel prints them.
-type Ends = (String, String);
-
-/// Looks up sockets in the kernel's connection table. Each read scans the whole table and takes milliseconds. So
-/// lookups that arrive during a read share the next one, and reads never block a thread that forwards bytes. Cheap to
-/// clone.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Resolver {
-    waiting: Arc<Mutex<Waiting>>,
+/// Returns the inode of the TCP socket at `local` that is connected to `remote`; both IPv4.
+pub(super) fn socket_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
+    look_up(local, remote).ok().or_else(|| scan(local, remote))
 }
 
-#[derive(Debug, Default)]
-struct Waiting {
-    asked: Vec<(Ends, oneshot::Sender<Option<u64>>)>,
-    /// Whether a task is reading the table. That task also handles lookups that arrive in the meantime.
-    is_read: bool,
-}
-
-impl Resolver {
-    /// The inode of the TCP socket at `local` that is connected to `remote`; both IPv4.
-    pub(super) async fn socket_of(&self, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-        let ends = (in_proc(local)?, in_proc(remote)?);
-        let (answer, answered) = oneshot::channel();
-        let is_first = {
-            let mut waiting = self.waiting.lock().expect("nobody panics with the lock");
-            waiting.asked.push((ends, answer));
-            !std::mem::replace(&mut waiting.is_read, true)
-        };
-        if is_first {
-            let waiting = Arc::clone(&self.waiting);
-            tokio::task::spawn_blocking(move || answer_all(&waiting));
-        }
-        answered.await.ok()?
+/// Asks the kernel for one socket. sock_diag(7) describes the messages.
+fn look_up(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<u64> {
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
+    const NLM_F_REQUEST: [u8; 2] = 1_u16.to_ne_bytes();
+    const AF_INET: u8 = 2;
+    const IPPROTO_TCP: u8 = 6;
+    const AF_NETLINK: i32 = 16;
+    const NETLINK_SOCK_DIAG: i32 = 4;
+    // `nlmsghdr`, then `inet_diag_req_v2` for any state, any interface and no cookie.
+    let header = [&72_u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &NLM_F_REQUEST, &[0; 8]].concat();
+    let ports = [local, remote].map(|end| end.port().to_be_bytes()).concat();
+    let addresses = [local, remote].map(|end| [&end.ip().octets()[..], &[0; 12]].concat()).concat();
+    let request = [&header[..], &[AF_INET, IPPROTO_TCP, 0, 0], &[0xff; 4], &ports, &addresses, &[0; 4], &[0xff; 8]];
+    let mut kernel = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(NETLINK_SOCK_DIAG.into()))?;
+    kernel.send(&request.concat())?;
+    // `nlmsghdr`, then `inet_diag_msg`, which ends with the inode.
+    let mut answer = [0; 88];
+    if kernel.read(&mut answer)? < answer.len() || answer[4..6] != SOCK_DIAG_BY_FAMILY {
+        return Err(io::ErrorKind::NotFound.into());
     }
+    Ok(u32::from_ne_bytes(*answer.last_chunk().expect("88 bytes")).into())
 }
 
-/// Rereads the table until no lookups are pending.
-fn answer_all(waiting: &Mutex<Waiting>) {
-    loop {
-        let asked = {
-            let mut waiting = waiting.lock().expect("nobody panics with the lock");
-            waiting.is_read = !waiting.asked.is_empty();
-            std::mem::take(&mut waiting.asked)
-        };
-        if asked.is_empty() {
-            return;
-        }
-        let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-        // The table lists thousands of closed connections, so parse only the requested rows.
-        let wanted: HashSet<String> = asked.iter().map(|((local, remote), _)| format!("{local} {remote}")).collect();
-        let row = |line| ends(line).filter(|ends| wanted.contains(*ends)).and_then(|ends| Some((ends, inode(line)?)));
-        let sockets: HashMap<&str, u64> = table.lines().skip(1).filter_map(row).collect();
-        for ((local, remote), answer) in asked {
-            // The caller may have stopped waiting.
-            answer.send(sockets.get(&*format!("{local} {remote}")).copied()).ok();
-        }
-    }
-}
-
-/// Returns the two addresses that follow a row's number: `12: 0100007F:5DC1 0100007F:D3F2 01 …`.
-fn ends(line: &str) -> Option<&str> {
-    let begin = line.find(':')? + 2;
-    line.get(begin..begin + 27)
-}
-
-/// The inode of a line of the table.
-fn inode(line: &str) -> Option<u64> {
-    // The preceding columns are: number, two addresses, state, queues, timer, retransmits, uid, timeout.
-    line.split_whitespace().nth(9)?.parse().ok()
+/// Reads the table of all connections, for kernels without sock_diag. That takes milliseconds.
+fn scan(local: SocketAddrV4, remote: SocketAddrV4) -> Option<u64> {
+    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let (_, rest) = table.split_once(&format!(": {} {} ", in_proc(local), in_proc(remote)))?;
+    // The preceding columns are: state, queues, timer, retransmits, uid, timeout.
+    rest.split_whitespace().nth(6)?.parse().ok()
 }
 
 /// Whether `process` has the socket open.
@@ -87,7 +52,28 @@ pub(super) fn holds(process: u32, socket: u64) -> bool {
 }
 
 /// The kernel prints the four bytes as one number in the machine's byte order.
-fn in_proc(address: SocketAddr) -> Option<String> {
-    let IpAddr::V4(ip) = address.ip() else { return None };
-    Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port()))
+fn in_proc(address: SocketAddrV4) -> String {
+    format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener, TcpStream};
+    use std::os::fd::AsRawFd as _;
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn both_ways_find_the_inode_of_a_socket() -> io::Result<()> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let stream = TcpStream::connect(listener.local_addr()?)?;
+        let inode = std::fs::metadata(format!("/proc/self/fd/{}", stream.as_raw_fd()))?.ino();
+        let ends = [stream.local_addr()?, stream.peer_addr()?];
+        assert_eq!(socket_of(ends[0], ends[1]), Some(inode));
+        let [local, remote] = ends.map(|end| SocketAddrV4::new(Ipv4Addr::LOCALHOST, end.port()));
+        // A scan can miss a row while other connections close.
+        tailwater_testkit::wait_until("the table shows it", || scan(local, remote) == Some(inode));
+        Ok(())
+    }
 }

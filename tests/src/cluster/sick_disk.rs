@@ -7,10 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use tailwater_testkit::tool;
 use tempfile::TempDir;
 
 use super::Cluster;
-use crate::{Kind, preload, tool};
+use crate::{Kind, preload};
 
 /// EIO, the kernel's error for an unreadable sector.
 const READ_ERROR: u32 = 5;

@@ -9,6 +9,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Cursor, Fact, LeaseId, Member, MemberId, Revision, Source, Term};
+use tailwater_testkit::PATIENCE;
 
 use super::apply::ApplyJob;
 use crate::{AUTH_BYTES_MAX, Answer, Applied, Consensus, ConsensusConfig, NoPeers, ProposeError};
@@ -191,7 +192,7 @@ fn compaction_is_folded_even_after_a_restart() {
     let (consensus, source) = start(config(dir.path()));
     let began = Instant::now();
     while source.log.state().fold_point < Revision(39) {
-        assert!(began.elapsed() < Duration::from_secs(10), "not folded");
+        assert!(began.elapsed() < PATIENCE, "not folded");
         std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(source.log.state().compacted, Revision(40));
@@ -286,7 +287,7 @@ fn while_apply_lags_ticks_continue_and_nothing_is_proposed() {
     let ticks = shared.ticks.load(Ordering::Relaxed);
     let began = Instant::now();
     while shared.ticks.load(Ordering::Relaxed) < ticks + 10 {
-        assert!(began.elapsed() < Duration::from_secs(10), "no ticks");
+        assert!(began.elapsed() < PATIENCE, "no ticks");
         std::thread::sleep(Duration::from_millis(10));
     }
     assert!(!waiting.is_finished());

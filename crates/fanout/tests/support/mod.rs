@@ -20,6 +20,7 @@ use tailwater_model::{
     HistoryPoint, KeyRange, LeaseId, LiveChunk, Position, Revision, Source, SourceError, StateChunk, StateQuery, Tail,
     TailConfig, TailError, Term,
 };
+use tailwater_testkit::{PATIENCE, wait_until};
 
 /// A key and its new value. `None` deletes the key.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -30,6 +31,8 @@ pub struct State {
     pub live: BTreeMap<Vec<u8>, Arc<Event>>,
     pub revision: i64,
     pub compacted: i64,
+    /// The events of each key, oldest first.
+    versions: BTreeMap<Vec<u8>, Vec<Arc<Event>>>,
     position: u64,
     term: u64,
 }
@@ -62,6 +65,7 @@ impl State {
             events.push(Arc::new(event));
         }
         for event in &events {
+            self.versions.entry(event.key().to_vec()).or_default().push(event.clone());
             match event.kind() {
                 EventKind::Put => self.live.insert(event.key().to_vec(), event.clone()),
                 EventKind::Delete => self.live.remove(event.key()),
@@ -184,14 +188,6 @@ impl World {
     }
 }
 
-pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < Duration::from_secs(20), "waited too long until {what}");
-        std::thread::sleep(Duration::from_micros(50));
-    }
-}
-
 impl History for World {
     fn read(
         &self,
@@ -236,25 +232,23 @@ impl History for World {
         if query.at.0 > state.revision {
             return Err(HistoryError::Unavailable("not reached yet".into()));
         }
-        let events = &state.events;
-        let mut live = BTreeMap::new();
-        for event in events.iter().filter(|e| e.revision() <= query.at && query.range.contains(e.key())) {
-            match event.kind() {
-                EventKind::Put => live.insert(event.key().to_vec(), event.clone()),
-                EventKind::Delete => live.remove(event.key()),
-            };
-        }
-        live.retain(|key, _| query.after.as_ref().is_none_or(|after| after.as_ref() < key.as_slice()));
+        let is_after = |key: &&Vec<u8>| query.after.as_ref().is_none_or(|after| after.as_ref() < key.as_slice());
+        let versions = state.versions.iter().skip_while(|(key, _)| !is_after(key));
+        let mut live = versions
+            .filter(|(key, _)| query.range.contains(key))
+            .filter_map(|(_, events)| events.iter().rfind(|event| event.revision() <= query.at).cloned())
+            .filter(|event| event.kind() == EventKind::Put)
+            .peekable();
         let mut chunk = StateChunk::default();
         let mut bytes = 0;
         while chunk.events.len() < query.keys_max && bytes < query.bytes_max {
-            let Some((_, event)) = live.pop_first() else { break };
+            let Some(event) = live.next() else { break };
             bytes += event.bytes().len();
             chunk.events.push(event);
         }
         let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
-        chunk.resume_after = last.or(query.after.clone()).filter(|_| !live.is_empty());
-        chunk.rest = if query.count { live.len() } else { 0 };
+        chunk.resume_after = last.or(query.after.clone()).filter(|_| live.peek().is_some());
+        chunk.rest = if query.count { live.count() } else { 0 };
         Ok(chunk)
     }
 }
@@ -430,7 +424,7 @@ impl Client {
         let begin = Instant::now();
         while !done(self) {
             if !self.poll() {
-                assert!(begin.elapsed() < Duration::from_secs(20), "waited too long until {what}");
+                assert!(begin.elapsed() < PATIENCE, "waited too long until {what}");
                 std::thread::sleep(Duration::from_micros(20));
             }
         }

@@ -8,8 +8,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_fanout::{CreateWatch, Fanout, FanoutConfig, WatchFilter};
 use tailwater_model::{KeyRange, Revision, Scope};
+use tailwater_testkit::wait_until;
 
-use super::{Change, Client, World, config, wait_until};
+use super::{Change, Client, World, config};
 
 const STEPS: usize = 60;
 

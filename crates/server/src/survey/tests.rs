@@ -92,7 +92,7 @@ fn asking(prefers_peers: bool) -> Asking {
 }
 
 #[tokio::test]
-async fn unresponsive_node_times_out() {
+async fn timed_unresponsive_node_times_out() {
     // This listener accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", silent.local_addr().expect("bound"));

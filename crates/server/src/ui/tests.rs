@@ -5,14 +5,13 @@ use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
 use sha2::{Digest as _, Sha256};
 use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
+use tailwater_testkit::{PATIENCE, until};
 
 use super::*;
 use crate::status::{Node, Range};
 use crate::survey::Surveyed;
 
 const FAST: Duration = Duration::from_millis(20);
-/// A timeout that is generous even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A single-node cluster with sensitive keys and client addresses.
 fn survey() -> Survey {
@@ -57,14 +56,6 @@ async fn next(response: &mut Response<Body>) -> Option<String> {
 async fn first_frame(response: &mut Response<Body>) -> String {
     assert_eq!(next(response).await.as_deref(), Some(RETRY));
     next(response).await.expect("a frame")
-}
-
-async fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "never: {what}");
-        tokio::time::sleep(FAST / 4).await;
-    }
 }
 
 #[tokio::test]
@@ -144,7 +135,7 @@ async fn sampler_is_shared_and_stops_after_the_last_viewer() {
     assert!((1..=most).contains(&(made as u128)), "{made} surveys where {most} were due");
     assert!(ui.shared.viewers.lock().sampler.is_some());
     drop(viewers);
-    eventually("nobody is asked any more", || ui.shared.viewers.lock().sampler.is_none()).await;
+    until("nobody is asked any more", async || ui.shared.viewers.lock().sampler.is_none()).await;
     let at_rest = surveys.load(Ordering::SeqCst);
     tokio::time::sleep(FAST * 5).await;
     assert_eq!(surveys.load(Ordering::SeqCst), at_rest);

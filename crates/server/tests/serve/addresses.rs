@@ -1,7 +1,9 @@
 //! Tests members whose peer address has changed.
 
+use tailwater_testkit::free_port;
+
 use crate::cluster::{Cluster, kill, run_commands};
-use crate::support::{Server, free_port};
+use crate::support::Server;
 
 /// Returns the log line that suggests a `member update` command.
 fn advice(member: &mut Server) -> String {

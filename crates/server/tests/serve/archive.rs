@@ -5,9 +5,13 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::free_port;
 use tempfile::TempDir;
 
-use crate::support::{Server, free_port, outcome, serve_flags, tailwater};
+use crate::support::{Server, outcome, serve_flags, tailwater};
+
+/// Makes a restore wait 9 s for a sign of life, and a writer look for its base every 18 s.
+const SHORT_CLOCK: &str = "--unsafe-archive-heartbeat=3s";
 
 /// Runs a command, and returns what it has printed: its output if it succeeds, and else its errors.
 fn run(arguments: &[&str]) -> Result<String, String> {
@@ -30,9 +34,13 @@ struct Archived {
 
 impl Archived {
     fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    fn start_with(flags: &[&str]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let flag = format!("--archive=file://{}", home.path().join("the archive").display());
-        let archived = Self { server: Server::start_in(home.path(), &[&flag]), home, flag };
+        let archived = Self { server: Server::start_in(home.path(), &[flags, &[&flag]].concat()), home, flag };
         archived.await_revision(1);
         archived
     }
@@ -195,10 +203,10 @@ fn a_bad_segment_is_named_and_everything_before_it_is_restored() {
     }
 }
 
-/// The writer looks for its base once a minute. After a restart, it must know its life without that life's record.
+/// The writer looks for its base from time to time. After a restart, it must know its life without that life's record.
 #[test]
 fn an_archive_that_is_deleted_under_its_writer_fills_again() {
-    let mut archived = Archived::start();
+    let mut archived = Archived::start_with(&[SHORT_CLOCK]);
     archived.write(2, "put early 1");
     for folder in ["lives", "life-1"] {
         std::fs::rename(archived.path("the archive").join(folder), archived.path(folder)).unwrap();
@@ -216,6 +224,7 @@ fn an_archive_that_is_deleted_under_its_writer_fills_again() {
     assert_eq!(ask(&archived.restore("copy", "--latest"), "get a z"), "early\n1\nlate\n2\n");
 }
 
+/// This test keeps the default intervals.
 #[test]
 fn no_second_cluster_begins_while_the_first_is_alive() {
     let archived = Archived::start();
@@ -230,20 +239,19 @@ fn no_second_cluster_begins_while_the_first_is_alive() {
     assert_eq!(empty.wait().code(), Some(1));
     let mut restoring = second(&["--restore-from-archive"]);
     restoring.wait_for("restoring the archive unless it grows");
-    std::thread::sleep(Duration::from_secs(25));
     restoring.wait_for("the archive still grows, so its cluster is alive");
     assert_eq!(restoring.wait().code(), Some(1));
 }
 
 #[test]
 fn a_cluster_that_comes_back_after_its_restore_takes_no_writes() {
-    let archived = Archived::start();
+    let archived = Archived::start_with(&[SHORT_CLOCK]);
     archived.write(2, "put key kept");
     archived.server.signal("STOP");
-    let (port, mut arguments) = (free_port(), vec![archived.flag.clone(), "--restore-from-archive".into()]);
+    let (port, mut arguments) =
+        (free_port(), vec![archived.flag.clone(), "--restore-from-archive".into(), SHORT_CLOCK.into()]);
     arguments.splice(..0, serve_flags(port, &archived.path("second")));
     let mut second = Server::spawn(port, archived.path("second.log"), &arguments);
-    std::thread::sleep(Duration::from_secs(25));
     second.wait_ready();
     assert_eq!(ask(&second, "get key"), "key\nkept\n");
     let mut first = archived.server;
@@ -264,6 +272,7 @@ fn wrong_flags_are_named() {
         (&["serve", "--restore-from-archive"], "needs --archive"),
         (&["serve", &archive, &key], "--archive-key-file"),
         (&["serve", &archive, "--roles=gateway", "--upstream=http://127.0.0.1:1"], "needs a node with all keys"),
+        (&["serve", &archive, "--unsafe-archive-heartbeat=0s"], "must be from 1s to 10s"),
         (&["archive", "list"], "name the archive with --archive"),
         (&["archive", "list", &archive], "no cluster has written to"),
         (&["archive", "restore", "--time=noon", &archive], "such as 2026-01-02T03:04:05Z"),

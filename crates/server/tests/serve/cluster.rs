@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use tailwater_testkit::free_port;
 use tempfile::TempDir;
 
-use crate::support::{Server, free_port, outcome, tailwater};
+use crate::support::{Server, outcome, tailwater};
 
 /// A cluster of three members, each of which can be started individually.
 pub(crate) struct Cluster {

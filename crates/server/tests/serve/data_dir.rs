@@ -3,7 +3,9 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::support::{Server, free_port, limited, outcome, serve_flags, tailwater};
+use tailwater_testkit::free_port;
+
+use crate::support::{Server, limited, outcome, serve_flags, tailwater};
 
 /// Adds `path` and everything under it to `found` if other users have access.
 fn open_to_others(path: &Path, found: &mut Vec<String>) {

@@ -2,15 +2,17 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::support::{get, tailwater, wait};
+use tailwater_testkit::Process;
+
+use crate::support::{get, tailwater};
 
 #[test]
 fn dev_runs_members_and_fanouts_until_it_is_interrupted() {
     let temporary = tempfile::tempdir().unwrap();
     let mut command = tailwater(&["dev"]);
-    let mut child = command.env("TMPDIR", temporary.path()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = Process::spawn(command.env("TMPDIR", temporary.path()).stdout(Stdio::piped())).unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     let mut ports = Vec::new();
     for line in lines.by_ref().take_while(|line| !line.starts_with("All are ready")) {
@@ -21,9 +23,9 @@ fn dev_runs_members_and_fanouts_until_it_is_interrupted() {
     }
     assert_eq!(ports.len(), 5);
     assert!(ports.iter().all(|port| get(*port, "/readyz").status == 200));
-    assert!(Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap().success());
+    child.signal("INT").unwrap();
     assert_eq!(lines.last().as_deref(), Some("stopping ..."));
-    assert_eq!(wait(&mut child).code(), Some(0));
+    assert_eq!(child.wait_for_exit().unwrap().code(), Some(0));
     assert!(ports.iter().all(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()));
     assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0, "the data is removed");
 }

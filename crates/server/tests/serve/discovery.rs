@@ -1,6 +1,8 @@
 //! Tests members that start without `--initial-cluster` and find each other through a registry in another cluster.
 
-use crate::support::{Server, free_port, outcome, tailwater};
+use tailwater_testkit::free_port;
+
+use crate::support::{Server, outcome, tailwater};
 
 /// Runs a command that must succeed.
 fn run(arguments: &[&str]) {

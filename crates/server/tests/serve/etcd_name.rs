@@ -4,11 +4,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::symlink;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::{Command, Stdio};
 
-use crate::support::{free_port, get, outcome, tailwater, wait};
+use tailwater_testkit::{Process, READY, free_port};
+
+use crate::support::{get, outcome, tailwater};
 
 /// Builds an `etcd` command that runs in `dir` and inherits no configuration from the environment.
 fn etcd(dir: &Path, arguments: &[&str]) -> Command {
@@ -24,35 +25,11 @@ fn etcd(dir: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// A running `etcd`; killed when dropped.
-struct Running {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Running {
-    fn start(dir: &Path, mut command: Command) -> Self {
-        let log = dir.join("log");
-        command.stderr(std::fs::File::create(&log).unwrap());
-        let running = Self { child: command.spawn().unwrap(), log };
-        let begun = Instant::now();
-        while !running.log().contains("ready to serve client requests") {
-            assert!(begun.elapsed() < Duration::from_secs(60), "{}", running.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        running
-    }
-
-    fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
+/// Starts `command`, and waits until it serves.
+fn start(dir: &Path, mut command: Command) -> Process {
+    let mut running = Process::logged(&mut command, &dir.join("log")).unwrap();
+    running.wait_for_log(READY).unwrap();
+    running
 }
 
 #[test]
@@ -111,7 +88,7 @@ fn serves_from_flags_variables_or_a_file_and_exits_by_signal() {
             command.env("ETCD_NAME", "m").env("ETCD_INITIAL_CLUSTER", format!("m={peer}")).env("ETCD_PORT", "x");
             command.env("ETCD_INITIAL_ADVERTISE_PEER_URLS", &peer);
         }
-        let mut running = Running::start(dir.path(), command);
+        let mut running = start(dir.path(), command);
         assert_eq!(get(port, "/health").body, "{\"health\":\"true\",\"reason\":\"\"}");
         assert!(dir.path().join("m.etcd").is_dir(), "etcd's default directory");
         let log = running.log();
@@ -121,9 +98,9 @@ fn serves_from_flags_variables_or_a_file_and_exits_by_signal() {
         }
         let told = if by_file { "\"key\":\"whatever\"" } else { "\"environment-variable\":\"ETCD_PORT\"" };
         assert!(log.contains(told), "{log}");
-        let sent = Command::new("kill").args(["-TERM", &running.child.id().to_string()]).status().unwrap();
+        let sent = Command::new("kill").args(["-TERM", &running.id().to_string()]).status().unwrap();
         assert!(sent.success());
-        assert_eq!(wait(&mut running.child).signal(), Some(15), "{}", running.log());
+        assert_eq!(running.wait_for_exit().unwrap().signal(), Some(15), "{}", running.log());
     }
 }
 

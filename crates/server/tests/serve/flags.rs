@@ -3,7 +3,9 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
-use crate::support::{Server, free_port, outcome, serve_flags, tailwater};
+use tailwater_testkit::free_port;
+
+use crate::support::{Server, outcome, serve_flags, tailwater};
 
 fn run(arguments: &[&str]) -> (Option<i32>, String) {
     outcome(tailwater(arguments))

@@ -1,20 +1,12 @@
 //! Tests members that replace themselves, and what the leader refuses.
 
-use std::time::{Duration, Instant};
+use tailwater_testkit::{free_port, wait_until};
 
 use crate::cluster::{Cluster, kill};
-use crate::support::{Server, free_port, get};
+use crate::support::{Server, get};
 
 /// Short timeouts, because healing counts in them.
 const QUICK: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
-
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(90), "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
 
 /// Returns the IDs of the voters.
 fn voters(member: &Server) -> Vec<String> {
@@ -25,7 +17,7 @@ fn voters(member: &Server) -> Vec<String> {
 
 /// Waits until one of the voters `before` has a successor that votes. Returns the voters then.
 fn healed(member: &Server, before: &[String]) -> Vec<String> {
-    until("a successor votes", || {
+    wait_until("a successor votes", || {
         let now = voters(member);
         now.len() == 3 && now != before
     });
@@ -72,7 +64,7 @@ fn a_second_process_with_the_name_of_a_living_member_is_not_admitted() {
     ];
     let mut flags: Vec<&str> = elsewhere.iter().map(String::as_str).collect();
     let leader = || members.iter().position(|member| member.find_metric("etcd_server_is_leader") == Some(1.0));
-    until("a member leads", || leader().is_some());
+    wait_until("a member leads", || leader().is_some());
     let leader = leader().unwrap();
     let follower = (leader + 1) % 3;
     for (at, reason) in
@@ -115,15 +107,15 @@ fn the_membership_follows_the_file_of_members() {
     let mut third = cluster.start(2, &flags[..3]);
     third.wait_for("--members-file doesn't name this member");
     std::fs::write(&file, &three).unwrap();
-    until("the third member votes", || voters(&members[0]).len() == 3);
+    wait_until("the third member votes", || voters(&members[0]).len() == 3);
     third.wait_ready();
 
     std::fs::write(&file, &two).unwrap();
     kill(&mut third);
-    until("the third member is removed", || voters(&members[0]).len() == 2);
+    wait_until("the third member is removed", || voters(&members[0]).len() == 2);
 
     // Its volume was kept, and it is wanted again.
     std::fs::write(&file, &three).unwrap();
     let _third = cluster.start(2, &flags[..3]);
-    until("the third member votes again", || voters(&members[0]).len() == 3);
+    wait_until("the third member votes again", || voters(&members[0]).len() == 3);
 }

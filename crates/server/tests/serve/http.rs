@@ -6,8 +6,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{free_port, left_out};
 
-use crate::support::{Server, free_port, get, request};
+use crate::support::{Server, get, request};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
@@ -308,8 +309,7 @@ fn connection_survives_requests_rejected_before_their_body_arrives() {
 #[test]
 fn wildcard_address_includes_ipv6() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        eprintln!("LEFT OUT: a port for all addresses (this machine has no IPv6)");
-        return;
+        return left_out("a port for all addresses", "this machine has no IPv6");
     }
     for address in ["0.0.0.0", "[::]"] {
         let port = free_port();

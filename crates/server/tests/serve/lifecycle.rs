@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_testkit::free_port;
 use tokio_stream::StreamExt;
 use tonic::Code;
 
-use crate::support::{Server, free_port, outcome, serve_flags, tailwater};
+use crate::support::{Server, outcome, serve_flags, tailwater};
 
 fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest {

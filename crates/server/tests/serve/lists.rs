@@ -50,13 +50,7 @@ async fn next<M>(stream: &mut Streaming<M>) -> Result<Option<M>, Status> {
 
 /// Waits until a metric has this value. Metrics are only updated periodically.
 async fn until(server: &Server, metric: &str, value: f64) {
-    for _ in 0..400 {
-        if server.find_metric(metric) == Some(value) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("{metric} is {}, not {value}", server.metric(metric));
+    tailwater_testkit::until(&format!("{metric} is {value}"), async || server.find_metric(metric) == Some(value)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

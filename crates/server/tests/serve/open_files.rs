@@ -3,12 +3,13 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{free_port, wait_until};
 
-use crate::support::{Server, free_port, get, limited, outcome, request, serve_flags, tailwater};
+use crate::support::{Server, get, limited, outcome, request, serve_flags, tailwater};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 /// A hard limit that leaves room for about 80 clients.
@@ -33,15 +34,6 @@ fn is_refused(mut stream: &TcpStream) -> bool {
     match stream.read(&mut [0]) {
         Ok(count) => count == 0,
         Err(error) => error.kind() == ErrorKind::ConnectionReset,
-    }
-}
-
-/// Polls until `is_so` returns true.
-fn wait_until(what: &str, is_so: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < PATIENCE, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_testkit::free_port;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::support::{Answer, Server, free_port, get, request};
+use crate::support::{Answer, Server, get, request};
 
 /// Keeps password hashing fast, since it is not under test here.
 const CHEAP_HASHES: &str = "--bcrypt-cost=4";

@@ -6,8 +6,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::free_port;
 
-use crate::support::{Server, free_port, get, outcome, serve_flags, tailwater};
+use crate::support::{Server, get, outcome, serve_flags, tailwater};
 
 fn run(arguments: &[&str]) -> (Option<i32>, String) {
     outcome(tailwater(arguments))

@@ -1,19 +1,14 @@
 //! Test helpers: a server process and a plain HTTP/1.1 client.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{PATIENCE, Process, READY, free_port};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
-
-/// A timeout for startup and shutdown that is generous even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Builds a `tailwater` command that discards stdout, pipes stderr, and inherits no configuration from the environment.
 /// `SERVE_PROGRAM` selects another build, for example to see that a test fails on an older one.
@@ -37,14 +32,6 @@ pub(crate) fn limited(limit: &str, command: &Command) -> Command {
     shell
 }
 
-/// Returns a free port. It should stay free, because it is below the kernel's ephemeral range and no other test in this
-/// process gets it.
-pub(crate) fn free_port() -> u16 {
-    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
-    let mut tries = (0..1000).map(|_| 15_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 17_000);
-    tries.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port among 1000")
-}
-
 /// Flags that serve clients on `port` with data in `data_dir`.
 pub(crate) fn serve_flags(port: u16, data_dir: &Path) -> Vec<String> {
     let url = format!("http://127.0.0.1:{port}");
@@ -61,10 +48,9 @@ pub(crate) fn serve_flags(port: u16, data_dir: &Path) -> Vec<String> {
 
 /// A serving process; killed when dropped.
 pub(crate) struct Server {
-    child: Child,
+    child: Process,
     pub(crate) port: u16,
     pub(crate) metrics_port: u16,
-    log: PathBuf,
     arguments: Vec<String>,
     _own: Option<TempDir>,
 }
@@ -112,9 +98,8 @@ impl Server {
         let metrics_port = free_port();
         let mut command = limited(limit, &tailwater(&arguments.iter().map(String::as_str).collect::<Vec<_>>()));
         command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}"));
-        command.stderr(std::fs::File::create(&log).unwrap());
-        let child = command.spawn().unwrap();
-        Self { child, port, metrics_port, log, arguments: arguments.to_vec(), _own: None }
+        let child = Process::logged(&mut command, &log).unwrap();
+        Self { child, port, metrics_port, arguments: arguments.to_vec(), _own: None }
     }
 
     /// Starts a new process with the same arguments. The old process must have exited.
@@ -124,21 +109,16 @@ impl Server {
 
     /// Waits until the server is ready.
     pub(crate) fn wait_ready(&mut self) {
-        self.wait_for("ready to serve client requests");
+        self.wait_for(READY);
     }
 
     /// Waits until the log contains `text`.
     pub(crate) fn wait_for(&mut self, text: &str) {
-        let begun = Instant::now();
-        while !self.log().contains(text) {
-            assert!(self.child.try_wait().unwrap().is_none(), "it ended: {}", self.log());
-            assert!(begun.elapsed() < PATIENCE, "it does not say {text:?}: {}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        self.child.wait_for_log(text).unwrap();
     }
 
     pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        self.child.log()
     }
 
     pub(crate) async fn channel(&self) -> Channel {
@@ -151,20 +131,17 @@ impl Server {
 
     /// Sends a signal, named as for kill(1).
     pub(crate) fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
-        assert!(sent.success());
+        self.child.signal(name).unwrap();
     }
 
     /// Waits for the process to exit.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        wait(&mut self.child)
+        self.child.wait_for_exit().unwrap()
     }
 
     /// Returns a value from `/proc/<pid>/status` in bytes, such as `VmRSS`.
     pub(crate) fn memory_bytes(&self, name: &str) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap();
-        line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
+        self.child.memory_bytes(name).unwrap()
     }
 
     /// Returns the name and nice value of each thread (field 19 of stat in proc(5)).
@@ -193,34 +170,11 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Both fail only when the process has ended already.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
-/// Waits for a process that is expected to exit on its own.
-pub(crate) fn wait(child: &mut Child) -> ExitStatus {
-    let begun = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        if begun.elapsed() > PATIENCE {
-            drop(child.kill());
-            panic!("the process did not end");
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// Runs a command to completion and returns its exit code and stderr.
 pub(crate) fn outcome(mut command: Command) -> (Option<i32>, String) {
-    let mut child = command.spawn().unwrap();
+    let mut child = Process::spawn(&mut command).unwrap();
     let mut errors = child.stderr.take().unwrap();
-    let status = wait(&mut child);
+    let status = child.wait_for_exit().unwrap();
     let mut text = String::new();
     errors.read_to_string(&mut text).unwrap();
     (status.code(), text)

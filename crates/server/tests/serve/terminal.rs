@@ -3,18 +3,20 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::support::{free_port, get, serve_flags, tailwater, wait};
+use tailwater_testkit::{Process, free_port};
+
+use crate::support::{get, serve_flags, tailwater};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A program running in its own terminal. It is killed on drop.
 struct Terminal {
-    script: Child,
+    script: Process,
     keyboard: ChildStdin,
     screen: Arc<Mutex<String>>,
     reader: Option<JoinHandle<()>>,
@@ -30,7 +32,7 @@ impl Terminal {
         }
         command.args(["--quiet", "--flush", "--return", "--command", &format!("exec {}", line.join(" ")), "/dev/null"]);
         command.env("SHELL", "/bin/sh").env("TERM", "xterm").env_remove("NO_COLOR").envs(variables.iter().copied());
-        let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut script = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
         let (keyboard, mut output) = (script.stdin.take().unwrap(), script.stdout.take().unwrap());
         let screen = Arc::new(Mutex::new(String::new()));
         let shown = screen.clone();
@@ -64,17 +66,9 @@ impl Terminal {
 
     /// Waits for the program to exit.
     fn end(&mut self) -> (Option<i32>, String) {
-        let code = wait(&mut self.script).code();
+        let code = self.script.wait_for_exit().unwrap().code();
         self.reader.take().unwrap().join().unwrap();
         (code, self.screen.lock().unwrap().clone())
-    }
-}
-
-impl Drop for Terminal {
-    fn drop(&mut self) {
-        // Both fail only when the process has ended already.
-        drop(self.script.kill());
-        drop(self.script.wait());
     }
 }
 

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
+use tailwater_testkit::{eventually, free_port};
 use tempfile::TempDir;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::support::{Server, free_port, get, outcome, tailwater};
+use crate::support::{Server, get, outcome, tailwater};
 
 mod logins;
 mod loss;
@@ -153,16 +154,4 @@ async fn end(stream: &mut Streaming<pb::WatchResponse>) -> Status {
     })
     .await
     .unwrap()
-}
-
-/// Polls until `ask` returns a value.
-async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(answer) = ask().await {
-            return answer;
-        }
-        assert!(begun.elapsed() < PATIENCE, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }

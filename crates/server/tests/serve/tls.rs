@@ -10,13 +10,12 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use rcgen::ExtendedKeyUsagePurpose;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{PATIENCE, free_port};
 use tailwater_tls::{ClientTls, Protocol};
 use tonic::transport::{Channel, Endpoint};
 
 use self::pki::{Authority, CLIENT, Files, NODE, Wanted, replace};
-use crate::support::{Server, free_port};
-
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::support::Server;
 
 /// Connects and performs the handshake. With TLS 1.3, a rejection may only surface on the first call, because the
 /// HTTP/2 client sends first.

@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_testkit::{PATIENCE, free_port};
 
 use crate::route::with_auth;
-use crate::support::{Server, free_port, get, request};
+use crate::support::{Server, get, request};
 
-/// A timeout that is generous even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 16;
 

@@ -97,7 +97,7 @@ fn ensure_equal(expected: &str, found: &str, what: &str) -> anyhow::Result<()> {
 }
 
 fn with_etcd(test: &str, run: impl FnOnce(&Tools, &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let Some(tools) = Tools::find(test)? else { return Ok(()) };
+    let Some(tools) = Tools::find(test) else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     run(&tools, dir.path())
 }
@@ -106,7 +106,7 @@ fn with_etcd(test: &str, run: impl FnOnce(&Tools, &Path) -> anyhow::Result<()>) 
 fn an_etcd_snapshot_round_trips_through_our_reader_and_writer() -> anyhow::Result<()> {
     with_etcd("snapshots of a real etcd", |tools, dir| {
         let (theirs, ours) = (dir.join("theirs.db"), dir.join("ours.db"));
-        let keys = if tools::is_acceptance() { 100_000 } else { 2_000 };
+        let keys = if tailwater_testkit::acceptance() { 100_000 } else { 2_000 };
         let etcd = Etcd::start(tools, &dir.join("first"))?;
         tools.fill(&etcd.endpoint, keys, 60)?;
         let expected = tools.dump(&etcd.endpoint)?;

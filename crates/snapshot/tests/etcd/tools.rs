@@ -1,29 +1,12 @@
 //! Runs etcd, its tools and our Go helper program (`tests/snapshot`).
 
-use std::env;
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::Write;
-use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use serde_json::Value;
-
-/// The startup timeout. A restored etcd reads all of its data before it serves.
-const START_SECONDS_MAX: u64 = 120;
-
-/// Whether the Go program has been built.
-static BUILT: Mutex<bool> = Mutex::new(false);
-
-/// Whether to run the tests at full size.
-pub(crate) fn is_acceptance() -> bool {
-    env::var("ACCEPTANCE").as_deref() == Ok("1")
-}
+use tailwater_testkit::{Process, READY, free_port, left_out, tool};
 
 /// Paths of the external programs.
 #[derive(Debug)]
@@ -35,18 +18,15 @@ pub(crate) struct Tools {
 }
 
 impl Tools {
-    /// Locates the programs. If one is missing, prints a notice and returns `None`.
-    pub(crate) fn find(test: &str) -> anyhow::Result<Option<Self>> {
-        let found = (find("ETCD", "etcd"), find("ETCDCTL", "etcdctl"), find("ETCDUTL", "etcdutl"), find("GO", "go"));
-        let (Some(etcd), Some(etcdctl), Some(etcdutl), Some(go)) = found else {
-            let line = format!("LEFT OUT: {test}: etcd, etcdctl, etcdutl or Go is not there");
-            assert!(env::var("CI").as_deref() != Ok("true"), "{line}");
-            // Avoid the print macros, because the test runner hides their output if the test passes.
-            writeln!(std::io::stderr(), "{line}")?;
-            return Ok(None);
-        };
-        let program = build(&go)?;
-        Ok(Some(Self { etcd, etcdctl, etcdutl, program }))
+    /// Locates the programs. If one is missing, reports the test as skipped and returns `None`.
+    pub(crate) fn find(test: &str) -> Option<Self> {
+        let find = |name| tool(name).inspect_err(|error| left_out(test, &error.to_string())).ok();
+        Some(Self {
+            etcd: find("etcd")?,
+            etcdctl: find("etcdctl")?,
+            etcdutl: find("etcdutl")?,
+            program: find("snapshot-helper")?,
+        })
     }
 
     pub(crate) fn fill(&self, endpoint: &str, keys: usize, leases: usize) -> anyhow::Result<()> {
@@ -93,26 +73,6 @@ impl Tools {
     }
 }
 
-fn find(variable: &str, name: &str) -> Option<PathBuf> {
-    if let Some(path) = env::var_os(variable).filter(|path| !path.is_empty()) {
-        return Some(PathBuf::from(path));
-    }
-    let path = env::var_os("PATH")?;
-    env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
-}
-
-fn build(go: &Path) -> anyhow::Result<PathBuf> {
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("snapshot-program");
-    // Build only once per process, because other tests may already be running the program.
-    let mut is_built = BUILT.lock().expect("nobody panics with the lock");
-    if !*is_built {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/snapshot");
-        output(Command::new(go).args(["build", "-o"]).arg(&program).arg(".").current_dir(source))?;
-        *is_built = true;
-    }
-    Ok(program)
-}
-
 fn output(command: &mut Command) -> anyhow::Result<String> {
     let done = command.stdin(Stdio::null()).output().with_context(|| format!("{command:?}"))?;
     let errors = String::from_utf8_lossy(&done.stderr);
@@ -123,7 +83,7 @@ fn output(command: &mut Command) -> anyhow::Result<String> {
 /// A running etcd; killed when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Etcd {
-    child: Child,
+    child: Process,
     /// Host and port for clients.
     pub(crate) endpoint: String,
 }
@@ -131,28 +91,19 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Starts one member on `data_dir`, and waits until it serves.
     pub(crate) fn start(tools: &Tools, data_dir: &Path) -> anyhow::Result<Self> {
-        let [endpoint, peer] = free_addresses()?;
+        let [endpoint, peer] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         let (client_url, peer_url) = (format!("http://{endpoint}"), format!("http://{peer}"));
         let log_path = data_dir.with_extension("log");
-        let child = Command::new(&tools.etcd)
+        let mut command = Command::new(&tools.etcd);
+        command
             .args([OsStr::new("--data-dir"), data_dir.as_os_str()])
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             // A restored member advertises the default peer URL, which is never dialed.
             .args(["--listen-peer-urls", &peer_url, "--logger", "zap", "--log-outputs", "stderr"])
-            .args(["--unsafe-no-fsync", "--auth-token", "simple"])
-            .stdin(Stdio::null())
-            .stderr(File::create(&log_path)?)
-            .spawn()?;
-        let mut etcd = Self { child, endpoint };
-        let give_up = Instant::now() + Duration::from_secs(START_SECONDS_MAX);
-        while TcpStream::connect(&etcd.endpoint).is_err() {
-            if let Some(status) = etcd.child.try_wait()? {
-                bail!("etcd ended with {status}:\n{}", std::fs::read_to_string(&log_path)?);
-            }
-            ensure!(Instant::now() < give_up, "etcd does not serve after {START_SECONDS_MAX} s");
-            thread::sleep(Duration::from_millis(50));
-        }
-        Ok(etcd)
+            .args(["--unsafe-no-fsync", "--auth-token", "simple"]);
+        let mut child = Process::logged(&mut command, &log_path)?;
+        child.wait_for_log(READY)?;
+        Ok(Self { child, endpoint })
     }
 
     /// Kills etcd to simulate a crash.
@@ -164,22 +115,8 @@ impl Etcd {
 
     /// Stops etcd gracefully.
     pub(crate) fn stop(mut self) -> anyhow::Result<()> {
-        output(Command::new("kill").arg(self.child.id().to_string()))?;
+        self.child.signal("TERM")?;
         self.child.wait()?;
         Ok(())
     }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // The process may already have exited or been reaped.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
-/// Returns two loopback addresses with free ports. Both are bound at the same time, so that they differ.
-fn free_addresses() -> anyhow::Result<[String; 2]> {
-    let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
-    Ok([listeners[0].local_addr()?.to_string(), listeners[1].local_addr()?.to_string()])
 }

@@ -10,6 +10,7 @@ use futures_util::{Stream, StreamExt as _};
 use tailwater_api::peer::peer_server::{Peer, PeerServer};
 use tailwater_api::peer::{PeerAck, PeerBatch};
 use tailwater_model::{Position, Term};
+use tailwater_testkit::{PATIENCE, free_port, until};
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Request, Response, Streaming};
 
@@ -19,7 +20,6 @@ use crate::port::{PeerPort, PortInfo, PortServer};
 mod level;
 
 const CLUSTER: u64 = 0xc1;
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Records incoming messages in arrival order.
 #[derive(Default)]
@@ -91,7 +91,7 @@ struct Node {
 }
 
 fn free_listener() -> TcpListener {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let listener = TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
     listener
 }
@@ -151,14 +151,6 @@ fn number(message: &Bytes) -> u32 {
     u32::from_be_bytes(message[2..6].try_into().expect("four bytes"))
 }
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < PATIENCE, "waited too long until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_exchange_messages_in_order() {
     let nodes = [Node::start(1, CLUSTER), Node::start(2, CLUSTER), Node::start(3, CLUSTER)];
@@ -172,13 +164,13 @@ async fn three_members_exchange_messages_in_order() {
     let appends: Vec<u32> = (0..2000).filter(|i| i % 4 != 0).collect();
     let heartbeats: Vec<u32> = (0..2000).filter(|i| i % 4 == 0).collect();
     for at in [1, 2] {
-        until("all came", || nodes[at].sink.received.lock().len() == 2000).await;
+        until("all came", async || nodes[at].sink.received.lock().len() == 2000).await;
         assert_eq!(nodes[at].sink.of_kind(APPEND), appends);
         assert_eq!(nodes[at].sink.of_kind(HEARTBEAT), heartbeats);
     }
-    until("both came", || nodes[0].sink.received.lock().len() == 4000).await;
+    until("both came", async || nodes[0].sink.received.lock().len() == 4000).await;
     assert_eq!(nodes[0].peers.active(), [MemberId(2), MemberId(3)]);
-    until("all is acknowledged", || nodes[0].peers.held_bytes(MemberId(2)) == 0).await;
+    until("all is acknowledged", async || nodes[0].peers.held_bytes(MemberId(2)) == 0).await;
     assert!(nodes.iter().all(|node| node.sink.unreachable.lock().is_empty()), "nothing was lost");
     for node in nodes {
         node.stop().await;
@@ -191,7 +183,7 @@ async fn idle_members_connect_to_all_peers() {
     let nodes = [Node::start(1, CLUSTER), Node::start(2, CLUSTER), Node::start(3, CLUSTER)];
     introduce(&[&nodes[0], &nodes[1], &nodes[2]]);
     for node in &nodes {
-        until("both links are up", || node.peers.active().len() == 2).await;
+        until("both links are up", async || node.peers.active().len() == 2).await;
     }
     assert!(nodes[1].peers.connected_for(MemberId(3)).is_some());
     assert!(nodes.iter().all(|node| node.sink.received.lock().is_empty()));
@@ -201,7 +193,7 @@ async fn idle_members_connect_to_all_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stalled_peer_uses_bounded_memory_and_does_not_block_others() {
+async fn timed_a_stalled_peer_uses_bounded_memory_and_does_not_block_others() {
     // This peer accepts connections but never reads from them.
     let deaf = free_listener();
     let deaf_member = member_at(3, &[url(&deaf)]);
@@ -226,7 +218,7 @@ async fn a_stalled_peer_uses_bounded_memory_and_does_not_block_others() {
     }
     assert!(start.elapsed() < Duration::from_secs(5), "sending waits for nobody");
     assert!(one.peers.held_bytes(MemberId(3)) <= (1 << 20) + 10_000, "20 MB were sent to it");
-    until("the other peer has all of its own", || two.sink.of_kind(APPEND).last() == Some(&last)).await;
+    until("the other peer has all of its own", async || two.sink.of_kind(APPEND).last() == Some(&last)).await;
     assert_eq!(two.sink.of_kind(APPEND).len(), 20);
     let unreachable = one.sink.unreachable.lock().clone();
     assert!(!unreachable.is_empty() && unreachable.iter().all(|member| *member == MemberId(3)));
@@ -265,7 +257,7 @@ async fn in_flight_bytes_are_limited_and_a_stuck_peer_is_disconnected() {
     });
     one.peers.set_members(&[one.member.clone(), stuck]);
     one.peers.send(MemberId(2), message(APPEND, 0, 100));
-    until("the link is up", || one.peers.active() == [MemberId(2)]).await;
+    until("the link is up", async || one.peers.active() == [MemberId(2)]).await;
     // Much of the data ends up in HTTP/2 and socket buffers, but none is acknowledged.
     let mut refused = 0;
     for i in 0..300 {
@@ -277,7 +269,7 @@ async fn in_flight_bytes_are_limited_and_a_stuck_peer_is_disconnected() {
         assert!(one.peers.held_bytes(MemberId(2)) <= 16 << 20);
     }
     assert!(refused > 100, "30 MB were offered, 16 MiB may be on the way");
-    until("it is cut off", || one.peers.held_bytes(MemberId(2)) == 0).await;
+    until("it is cut off", async || one.peers.held_bytes(MemberId(2)) == 0).await;
     one.stop().await;
     // A leaked session would keep its connection open and delay this shutdown.
     let start = Instant::now();
@@ -294,16 +286,16 @@ async fn heartbeats_pass_a_backlog_of_appends() {
         one.peers.send(MemberId(2), message(APPEND, i, 1 << 20));
     }
     one.peers.send(MemberId(2), message(HEARTBEAT, 7, 20));
-    until("the heartbeat came", || !two.sink.of_kind(HEARTBEAT).is_empty()).await;
+    until("the heartbeat came", async || !two.sink.of_kind(HEARTBEAT).is_empty()).await;
     let before = two.sink.of_kind(APPEND).len();
     assert!(before < 100, "it overtook the appends");
-    until("the appends came", || two.sink.of_kind(APPEND).len() == 100).await;
+    until("the appends came", async || two.sink.of_kind(APPEND).len() == 100).await;
     one.stop().await;
     two.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_comes_back_after_its_peer_does() {
+async fn timed_a_link_comes_back_after_its_peer_does() {
     let one = Node::start(1, CLUSTER);
     // Use a port below the ephemeral range, so that it isn't reassigned while the peer is down.
     let mut ports = (0..1000).map(|more| 15_000 + (std::process::id() + more) % 17_000);
@@ -313,14 +305,14 @@ async fn a_link_comes_back_after_its_peer_does() {
     let two = Node::start_on(2, CLUSTER, listener, |_| {});
     introduce(&[&one, &two]);
     one.peers.send(MemberId(2), message(APPEND, 1, 100));
-    until("the first came", || two.sink.of_kind(APPEND) == [1]).await;
+    until("the first came", async || two.sink.of_kind(APPEND) == [1]).await;
     let address = two.member.peer_urls[0].trim_start_matches("http://").to_owned();
     two.stop().await;
-    until("the loss is told", || one.sink.unreachable.lock().contains(&MemberId(2))).await;
-    until("both lanes are down", || one.peers.active().is_empty()).await;
+    until("the loss is told", async || one.sink.unreachable.lock().contains(&MemberId(2))).await;
+    until("both lanes are down", async || one.peers.active().is_empty()).await;
     // While the peer is down, every message is dropped and reported as lost.
     one.peers.send(MemberId(2), message(APPEND, 2, 100));
-    until("its loss is told", || one.sink.unreachable.lock().len() >= 2).await;
+    until("its loss is told", async || one.sink.unreachable.lock().len() >= 2).await;
     let listener = TcpListener::bind(address).expect("the port is free again");
     listener.set_nonblocking(true).expect("a socket");
     let two = Node::start_on(2, CLUSTER, listener, |_| {});
@@ -346,7 +338,7 @@ async fn falls_back_to_the_second_url() {
     let member = member_at(2, &[nobody, two.member.peer_urls[0].clone()]);
     one.peers.set_members(&[one.member.clone(), member]);
     let mut i = 0;
-    until("one came", || {
+    until("one came", async || {
         i += 1;
         one.peers.send(MemberId(2), message(HEARTBEAT, i, 20));
         !two.sink.received.lock().is_empty()
@@ -364,7 +356,7 @@ async fn a_wrong_cluster_or_member_id_is_refused() {
     other_cluster.peers.set_members(&[other_cluster.member.clone(), two.member.clone()]);
     mistaken.peers.set_members(&[mistaken.member.clone(), member_at(4, &two.member.peer_urls)]);
     let mut tries = 0;
-    until("both were told", || {
+    until("both were told", async || {
         tries += 1;
         other_cluster.peers.send(MemberId(2), message(HEARTBEAT, tries, 20));
         mistaken.peers.send(MemberId(4), message(HEARTBEAT, tries, 20));
@@ -396,7 +388,7 @@ async fn members_with_different_pasts_exchange_nothing() {
     }
     assert!(one.sink.received.lock().is_empty() && two.sink.received.lock().is_empty());
     two.sink.is_strange.store(false, Ordering::SeqCst);
-    until("they have found that they agree", || {
+    until("they have found that they agree", async || {
         one.peers.send(MemberId(2), message(HEARTBEAT, 2, 100));
         two.peers.send(MemberId(1), message(HEARTBEAT, 2, 100));
         !one.sink.received.lock().is_empty() && !two.sink.received.lock().is_empty()
@@ -422,7 +414,7 @@ async fn is_refused_but_not_told(prepare: impl Fn(&Recorder)) {
     two.sink.gone.lock().push(MemberId(1));
     prepare(&two.sink);
     introduce(&[&one, &two]);
-    until("it is refused", || {
+    until("it is refused", async || {
         one.peers.send(MemberId(2), message(APPEND, 1, 100));
         one.sink.unreachable.lock().contains(&MemberId(2))
     })
@@ -439,27 +431,27 @@ async fn a_removed_member_learns_of_its_removal() {
     let two = Node::start(2, CLUSTER);
     introduce(&[&one, &two]);
     one.peers.send(MemberId(2), message(APPEND, 1, 100));
-    until("a member is heard", || two.sink.of_kind(APPEND) == [1]).await;
+    until("a member is heard", async || two.sink.of_kind(APPEND) == [1]).await;
     // Absence from the member list is not enough, because the list may be stale. Only a recorded removal counts.
     two.peers.set_members(std::slice::from_ref(&two.member));
     one.peers.send(MemberId(2), message(APPEND, 2, 100));
-    until("it is still heard", || two.sink.of_kind(APPEND) == [1, 2]).await;
+    until("it is still heard", async || two.sink.of_kind(APPEND) == [1, 2]).await;
     two.sink.gone.lock().push(MemberId(1));
     let mut i = 2;
-    until("it is told, on the stream that it had", || {
+    until("it is told, on the stream that it had", async || {
         i += 1;
         one.peers.send(MemberId(2), message(APPEND, i, 100));
         one.sink.is_told_removed.load(Ordering::SeqCst)
     })
     .await;
     assert_eq!(two.sink.of_kind(APPEND), [1, 2], "nothing of it is heard any more");
-    until("the loss is reported", || one.sink.unreachable.lock().contains(&MemberId(2))).await;
-    until("the link to it has ended", || !two.peers.links.read().by_id.contains_key(&MemberId(1))).await;
+    until("the loss is reported", async || one.sink.unreachable.lock().contains(&MemberId(2))).await;
+    until("the link to it has ended", async || !two.peers.links.read().by_id.contains_key(&MemberId(1))).await;
     // Only the replica knows about a member that was removed before this process started.
     let three = Node::start(3, CLUSTER);
     two.sink.gone.lock().push(MemberId(3));
     introduce(&[&two, &three]);
-    until("it is told at the door", || {
+    until("it is told at the door", async || {
         three.peers.send(MemberId(2), message(HEARTBEAT, 1, 20));
         three.sink.is_told_removed.load(Ordering::SeqCst)
     })
@@ -478,9 +470,9 @@ async fn a_member_responds_to_a_peer_missing_from_its_list() {
     // Member 2's log either doesn't list member 1 yet, or has its old address.
     two.peers.set_members(std::slice::from_ref(&two.member));
     one.peers.send(MemberId(2), message(APPEND, 1, 20));
-    until("it is heard", || two.sink.of_kind(APPEND) == [1]).await;
+    until("it is heard", async || two.sink.of_kind(APPEND) == [1]).await;
     two.peers.send(MemberId(1), message(HEARTBEAT, 2, 20));
-    until("it is answered", || one.sink.of_kind(HEARTBEAT) == [2]).await;
+    until("it is answered", async || one.sink.of_kind(HEARTBEAT) == [2]).await;
     let gone = member_at(1, &[url(&free_listener())]);
     two.peers.set_members(&[two.member.clone(), gone]);
     one.peers.stop();
@@ -488,7 +480,7 @@ async fn a_member_responds_to_a_peer_missing_from_its_list() {
     let one = Node::start(1, CLUSTER);
     one.peers.set_members(&[one.member.clone(), two.member.clone()]);
     let mut i = 2;
-    until("it is answered at its new place", || {
+    until("it is answered at its new place", async || {
         i += 1;
         one.peers.send(MemberId(2), message(APPEND, i, 20));
         two.peers.send(MemberId(1), message(HEARTBEAT, i, 20));
@@ -510,7 +502,7 @@ async fn a_moved_member_announces_its_new_address() {
         node.peers.set_members(&[old.clone(), two.member.clone()]);
     }
     let mut i = 0;
-    until("it is reached", || {
+    until("it is reached", async || {
         i += 1;
         two.peers.send(MemberId(1), message(APPEND, i, 20));
         !one.sink.of_kind(APPEND).is_empty()
@@ -527,8 +519,8 @@ async fn all_connections_are_open_before_anything_is_sent() {
     let two = Node::start(2, CLUSTER);
     introduce(&[&one, &two]);
     for (from, to) in [(&one, MemberId(2)), (&two, MemberId(1))] {
-        until("both lanes are open", || from.peers.sessions(to) == 2).await;
-        until("requests can share one", || from.peers.directory().connection(to).is_some()).await;
+        until("both lanes are open", async || from.peers.sessions(to) == 2).await;
+        until("requests can share one", async || from.peers.directory().connection(to).is_some()).await;
     }
     one.stop().await;
     two.stop().await;
@@ -551,7 +543,7 @@ async fn a_silent_peer_is_cut_off() {
     });
     one.peers.set_members(&[one.member.clone(), silent]);
     one.peers.send(MemberId(2), message(HEARTBEAT, 1, 20));
-    until("the loss is told", || !one.sink.unreachable.lock().is_empty()).await;
+    until("the loss is told", async || !one.sink.unreachable.lock().is_empty()).await;
     assert!(reader.join().expect("no panic").starts_with(b"PRI * HTTP/2.0"));
     one.stop().await;
 }
@@ -570,7 +562,7 @@ async fn garbage_input_does_not_affect_peers() {
         drop(noise.write_all(&bytes).await);
     }
     one.peers.send(MemberId(2), message(APPEND, 1, 100));
-    until("a member is heard", || two.sink.of_kind(APPEND) == [1]).await;
+    until("a member is heard", async || two.sink.of_kind(APPEND) == [1]).await;
     one.stop().await;
     two.stop().await;
 }

@@ -9,6 +9,7 @@ use tailwater_eventlog::{EventLog, EventLogConfig, KeyIndex, LocalSource, WriteB
 use tailwater_model::{
     Cursor, Envelope, Event, EventKind, Fact, Frame, HistoryId, LeaseId, Position, Revision, Tail, TailConfig,
 };
+use tailwater_testkit::{free_port, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
 use super::*;
@@ -127,7 +128,7 @@ impl Node {
         let log = Some(writer.log.clone());
         let service = TailService::new(config, Box::new(move || Arc::new(source.clone())), log, Box::new(word));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         listener.set_nonblocking(true).unwrap();
         let listener = {
             let _inside = runtime.enter();
@@ -154,13 +155,5 @@ impl Drop for Node {
             assert!(ended.is_ok() || std::thread::panicking());
         }
         wait_until("the streams have ended", || self.service.streams() == 0);
-    }
-}
-
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < Duration::from_secs(30), "waited too long until {what}");
-        std::thread::sleep(Duration::from_millis(1));
     }
 }

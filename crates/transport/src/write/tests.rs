@@ -18,6 +18,7 @@ use tailwater_consensus::{
     ProposeError, Reply, Right, WritePlane,
 };
 use tailwater_model::{LeaseId, Member, MemberId, Position};
+use tailwater_testkit::{PATIENCE, free_port, until};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -27,7 +28,6 @@ use crate::port::{PeerPort, PortInfo, PortServer};
 use crate::{Directory, Greeter, LinkConfig};
 
 const CLUSTER: u64 = 0xc1;
-const PATIENCE: Duration = Duration::from_secs(20);
 const GATEWAY: MemberId = MemberId(1);
 
 /// A mock replica that records its calls.
@@ -147,7 +147,7 @@ impl Served {
     }
 
     fn serve(cluster_id: u64, id: u64, service: impl FnOnce(Greeter) -> WriteService) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let listener = TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
         listener.set_nonblocking(true).expect("a socket");
         let member = member_at(id, format!("http://{}", listener.local_addr().expect("bound")));
         let directory = Arc::new(Directory::new(cluster_id));
@@ -182,14 +182,6 @@ fn router(replica: Option<Arc<Replica>>, members: &[&Served], change: impl FnOnc
 
 fn put(key: impl Into<Bytes>) -> Command {
     Command::Put(etcd::PutRequest { key: key.into(), value: "v".into(), ..Default::default() })
-}
-
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < PATIENCE, "waited too long until {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 fn group_of_one(dir: &Path, id: u64) -> Consensus {
@@ -328,13 +320,13 @@ async fn a_broken_stream_fails_what_was_sent_and_nothing_else() {
         tokio::spawn(async move { router.propose(put(key)).await })
     };
     let sent: Vec<_> = (0..10).map(|i| propose(format!("sent-{i}"))).collect();
-    until("the leader has them all", || two.keys().len() == 10).await;
+    until("the leader has them all", async || two.keys().len() == 10).await;
     // A barrier can be retried, so it does not fail along with the proposals.
     let barrier = tokio::spawn({
         let router = router.clone();
         async move { router.barrier().await }
     });
-    until("it was asked", || two.barriers.load(Ordering::SeqCst) == 1).await;
+    until("it was asked", async || two.barriers.load(Ordering::SeqCst) == 1).await;
     first.stop().await;
     for outcome in join_all(sent).await {
         let error = outcome.expect("no panic").expect_err("its outcome is unknown");
@@ -358,9 +350,9 @@ async fn a_broken_stream_fails_what_was_sent_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unsent_requests_go_to_the_next_leader() {
+async fn timed_unsent_requests_go_to_the_next_leader() {
     // This leader accepts connections but never answers the hello, so no request is sent.
-    let deaf = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let deaf = TcpListener::bind(("127.0.0.1", free_port())).expect("a free port");
     let url = format!("http://{}", deaf.local_addr().expect("bound"));
     let three = Replica::with_leader(3);
     let served = Served::start(3, three.clone());
@@ -392,7 +384,7 @@ async fn falls_back_to_an_open_connection_if_the_leader_refuses_new_ones() {
     let router = router(Some(Replica::with_leader(2)), &[&served], |_| {});
     let directory = router.greeter().directory();
     let open = connect(&served.member.peer_urls[0], &LinkConfig::default()).await.expect("a connection");
-    let nobody = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("bound");
+    let nobody = std::net::SocketAddr::from(([127, 0, 0, 1], free_port()));
     directory.set_members(&[member_at(2, format!("http://{nobody}"))]);
     let shared = directory.share(MemberId(2), open.clone());
     router.propose(put("a")).await.expect("answered");
@@ -520,7 +512,7 @@ async fn requests_to_a_former_leader_fail_before_the_timeout() {
         let router = router.clone();
         async move { router.propose(put("a")).await }
     });
-    until("it was sent", || two.keys().len() == 1).await;
+    until("it was sent", async || two.keys().len() == 1).await;
     // Until there is a new leader, the old one may still respond.
     local.set_leader(0);
     tokio::time::sleep(Duration::from_millis(1200)).await;
@@ -545,7 +537,7 @@ async fn barriers_share_requests_but_never_join_one_in_flight() {
         tokio::spawn(async move { router.barrier().await })
     };
     let first = barrier();
-    until("the first is asked", || two.barriers.load(Ordering::SeqCst) == 1).await;
+    until("the first is asked", async || two.barriers.load(Ordering::SeqCst) == 1).await;
     let rest: Vec<_> = (0..1000).map(|_| barrier()).collect();
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(two.barriers.load(Ordering::SeqCst), 1, "one question at a time");

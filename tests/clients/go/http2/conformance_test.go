@@ -10,12 +10,14 @@ import (
 
 	"github.com/summerwind/h2spec"
 	"github.com/summerwind/h2spec/config"
+
+	"tailwater/tests/testkit"
 )
 
 func TestEveryRuleIsKept(t *testing.T) {
 	endpoint := os.Getenv("TAILWATER_ENDPOINTS")
 	if endpoint == "" {
-		t.Skip("TAILWATER_ENDPOINTS is not set")
+		testkit.LeftOut(t, "TAILWATER_ENDPOINTS is not set")
 	}
 	host, text, err := net.SplitHostPort(endpoint)
 	if err != nil {

@@ -6,15 +6,15 @@ import (
 	"bufio"
 	"encoding/json"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"tailwater/tests/testkit"
 )
 
 const (
@@ -40,7 +40,7 @@ func binary(t testing.TB, dir string) string {
 	}
 	given := os.Getenv("TAILWATER_BIN")
 	if given == "" {
-		t.Skip("TAILWATER_BIN names no server to start")
+		testkit.LeftOut(t, "TAILWATER_BIN names no server to start")
 	}
 	given, err := filepath.Abs(given)
 	check(t, err)
@@ -51,28 +51,11 @@ func binary(t testing.TB, dir string) string {
 	return link
 }
 
-// lastPort counts the ports tried so far, so that no two servers get the same one.
-var lastPort atomic.Int32
-
-// freePort returns a port below the ephemeral range, so that no outgoing connection takes it before the server does.
-func freePort(t testing.TB) int {
-	t.Helper()
-	for range 900 {
-		port := 13000 + int(lastPort.Add(1)+int32(os.Getpid()))%1000
-		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
-			check(t, listener.Close())
-			return port
-		}
-	}
-	t.Fatal("no free port between 13000 and 13999")
-	return 0
-}
-
 // start serves clients with own's certificate, and waits until it does.
 func start(t testing.TB, dir string, own files, flags ...string) *server {
 	t.Helper()
-	endpoint := fmt.Sprintf("https://127.0.0.1:%d", freePort(t))
-	peer := fmt.Sprintf("http://127.0.0.1:%d", freePort(t))
+	endpoint := fmt.Sprintf("https://127.0.0.1:%d", testkit.FreePort(t))
+	peer := fmt.Sprintf("http://127.0.0.1:%d", testkit.FreePort(t))
 	arguments := append([]string{
 		"-name", "one", "--data-dir=" + filepath.Join(dir, "data"),
 		"--listen-client-urls", endpoint, "--advertise-client-urls", endpoint,

@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::write;
 use tailwater_model::{History, HistoryPoint};
+use tailwater_testkit::acceptance;
 
 use super::cluster::{Call, Cluster, Node, member};
 use super::*;
@@ -272,7 +273,7 @@ impl World {
 
 #[expect(clippy::print_stdout, reason = "the last seed named is the one that failed")]
 fn run(changes: bool) -> [usize; 4] {
-    let count = if std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1") { SEEDS_FULL } else { SEEDS };
+    let count = if acceptance() { SEEDS_FULL } else { SEEDS };
     let seeds = std::env::var("SEED").map_or(0..count, |seed| {
         let seed = seed.parse().unwrap();
         seed..seed + 1

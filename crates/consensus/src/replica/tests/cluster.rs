@@ -13,6 +13,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tailwater_eventlog::{CopyStep, EventLog, LogState, Staged};
 use tailwater_model::{Position, Tail};
+use tailwater_testkit::PATIENCE;
 
 use super::*;
 use crate::raft_log::{Disk, SimDisk, SyncMode};
@@ -508,7 +509,7 @@ impl Direct {
             if let Some((id, leader)) = running.iter().find(|(id, node)| node.status().leader == MemberId(**id)) {
                 return (*id, leader.clone());
             }
-            assert!(began.elapsed() < Duration::from_secs(20), "no leader");
+            assert!(began.elapsed() < PATIENCE, "no leader");
             std::thread::sleep(Duration::from_millis(5));
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use tailwater_model::{History, HistoryPoint};
+use tailwater_testkit::{PATIENCE, seed};
 
 use super::*;
 
@@ -52,7 +53,7 @@ fn crash_copy(from: &Path, to: &Path) {
         if before.is_some() && copy_files(&state, &copied).is_ok() && listing(&state).ok() == before {
             break;
         }
-        assert!(began.elapsed() < Duration::from_secs(10), "the state never rests");
+        assert!(began.elapsed() < PATIENCE, "the state never rests");
         // The directory doesn't exist yet if the listing failed.
         drop(std::fs::remove_dir_all(&copied));
     }
@@ -88,7 +89,7 @@ fn stored(source: &LocalSource) -> BTreeMap<Revision, (Bytes, Bytes)> {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_crashes_at_random_moments() {
-    let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse::<u64>().unwrap());
+    let seed = seed();
     eprintln!("seed {seed}");
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     let runtime = runtime();

@@ -1,6 +1,7 @@
 //! Tests that a follower catches up by copying the state when the leader has trimmed the entries that it needs.
 
 use tailwater_model::Position;
+use tailwater_testkit::PATIENCE;
 
 use super::cluster::{self, Cluster, Direct, member};
 use super::*;
@@ -210,7 +211,7 @@ fn a_state_is_installed_while_all_threads_run() {
     let began = Instant::now();
     let end = |at: usize| sources[at].as_ref().unwrap().tail.end();
     while (0..3).any(|other| end(other) != end(at)) || end(at).revision != Revision(52) {
-        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", [end(0), end(1), end(2)]);
+        assert!(began.elapsed() < PATIENCE, "{:?}", [end(0), end(1), end(2)]);
         std::thread::sleep(Duration::from_millis(5));
     }
     let members = std::mem::take(&mut *wire.0.lock());

@@ -3,6 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::write;
+use tailwater_testkit::PATIENCE;
 
 use super::cluster::{self, Cluster, Direct, member};
 use super::*;
@@ -777,7 +778,7 @@ fn members_with_threads_write_through_the_loss_of_a_leader() {
     let ends =
         || wire.0.lock().keys().map(|id| sources[usize::try_from(*id).unwrap() - 1].tail.end()).collect::<Vec<_>>();
     while !ends().iter().all(|end| end.revision == Revision(1 + written) && *end == ends()[0]) {
-        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", ends());
+        assert!(began.elapsed() < PATIENCE, "{:?}", ends());
         std::thread::sleep(Duration::from_millis(5));
     }
     wire.0.lock().clear();

@@ -1,6 +1,7 @@
 //! Tests how a member exhausts its storage quota and recovers.
 
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
+use tailwater_testkit::PATIENCE;
 
 use super::*;
 use crate::ApplyError;
@@ -24,7 +25,7 @@ fn an_exhausted_quota_raises_no_space() {
     assert!(matches!(refused, Err(ProposeError::Refused(ApplyError::NoSpace))));
     let began = Instant::now();
     while !source.tail.snapshot().1.iter().any(|fact| matches!(fact, Fact::Alarms(alarms) if alarms.len() == 1)) {
-        assert!(began.elapsed() < Duration::from_secs(10), "no alarm");
+        assert!(began.elapsed() < PATIENCE, "no alarm");
         std::thread::sleep(Duration::from_millis(10));
     }
     consensus.stop();
@@ -78,7 +79,7 @@ fn deleting_compacting_and_defragmenting_give_the_space_back() {
         source.log.defragment().unwrap();
         let began = Instant::now();
         while raft_log_holds(dir.path(), &value[..32]) {
-            assert!(began.elapsed() < Duration::from_secs(30), "the raft log still holds deleted values");
+            assert!(began.elapsed() < PATIENCE, "the raft log still holds deleted values");
             std::thread::sleep(Duration::from_millis(20));
         }
         let (bytes, in_use) = source.log.disk_bytes();

@@ -202,7 +202,7 @@ async fn a_fanout_reports_the_db_size_of_its_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_member_does_not_hold_up_a_hash() {
+async fn timed_a_frozen_member_does_not_hold_up_a_hash() {
     let members = Members::start(3);
     let mut server = members.fanout("f", &[]);
     server.wait_ready();

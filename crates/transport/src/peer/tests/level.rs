@@ -42,14 +42,14 @@ async fn the_announced_level_comes_from_the_newest_open_connection() {
     assert_eq!(announced(), 1);
     introduce(&[&one, &two]);
     two.peers.send(MemberId(1), message(HEARTBEAT, 1, 20));
-    until("its level is known", || announced() == FORMAT_LEVEL).await;
+    until("its level is known", async || announced() == FORMAT_LEVEL).await;
     // A lane that opened later would become the newest connection.
-    until("both lanes are open", || two.peers.sessions(MemberId(1)) == 2).await;
+    until("both lanes are open", async || two.peers.sessions(MemberId(1)) == 2).await;
     let older = open(&one, 0).await.expect("the group has level 1");
     assert_eq!(announced(), 1, "it came back with an older program, and its first connection is yet to break");
     drop(older);
-    until("the connection has ended", || announced() == FORMAT_LEVEL).await;
+    until("the connection has ended", async || announced() == FORMAT_LEVEL).await;
     two.stop().await;
-    until("it is gone", || announced() == 1).await;
+    until("it is gone", async || announced() == 1).await;
     one.stop().await;
 }

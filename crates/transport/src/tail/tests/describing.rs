@@ -1,13 +1,12 @@
 //! Repeated questions for a node's description.
 
+use tailwater_testkit::PATIENCE;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 use crate::LinkConfig;
-
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Passes connections on to a node. Returns its URL, and a switch for each connection. Sending on the switch makes the
 /// connection silent, and dropping the switch closes the connection.

@@ -69,7 +69,7 @@ fn large_and_small_records_arrive_complete_and_in_order() {
 }
 
 #[test]
-fn a_stale_source_is_kept_until_there_is_a_better_one() {
+fn timed_a_stale_source_is_kept_until_there_is_a_better_one() {
     let mut writer = Writer::new();
     writer.fill(10, 10);
     let old = Node::start_with(&writer, TailServiceConfig::default(), || CoreWord {

@@ -1,0 +1,15 @@
+//! Tests a fanout through its public interface. The tests that measure the memory of their process are programs of
+//! their own, beside this folder.
+#![allow(clippy::unwrap_used, missing_docs, unreachable_pub, reason = "tests")]
+
+mod etcd_bugs;
+mod lists;
+mod memory;
+mod past;
+mod progress;
+mod random;
+mod ranges;
+mod relay;
+#[path = "../support/mod.rs"]
+mod support;
+mod watch;

@@ -1,0 +1,22 @@
+//! Runs worlds in which a cell is archived.
+
+use tailwater_sim::run_archive;
+use tailwater_testkit::seed;
+
+#[test]
+fn the_same_seed_gives_the_same_archive() {
+    assert_eq!(run_archive(1, None).unwrap(), run_archive(1, None).unwrap());
+}
+
+#[test]
+fn restored_revisions_equal_the_model() {
+    let first = seed();
+    let (mut restored, mut with_leases_and_users) = (0, 0);
+    for seed in (1..=6).chain(first..first + 2) {
+        let report = run_archive(seed, None).unwrap();
+        assert_eq!(report.violation, None, "make sim SEED={seed} ARCHIVE=1");
+        restored += report.restored;
+        with_leases_and_users += report.with_leases_and_users;
+    }
+    assert!(restored == 200 && with_leases_and_users > 100, "{with_leases_and_users} of {restored}");
+}

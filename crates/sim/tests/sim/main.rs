@@ -1,0 +1,8 @@
+//! Runs each kind of simulated world, as it is and with planted bugs.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod archives;
+mod cells;
+mod mirrors;
+mod planted;
+mod worlds;

@@ -1,0 +1,72 @@
+//! Runs worlds of one cell with its fanouts.
+
+use tailwater_sim::{Bug, WorldConfig, run};
+use tailwater_testkit::seed;
+
+use crate::planted::assert_found;
+
+/// Operations per world, sized for debug builds.
+const OPERATIONS: u64 = 300;
+
+/// Each planted bug must be found within this many seeds.
+const SEEDS_OF_A_BUG: u64 = 150;
+
+fn config(seed: u64) -> WorldConfig {
+    WorldConfig { seed, operations: OPERATIONS, bug: None }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_history() {
+    for seed in [1, 2] {
+        let (first, second) = (run(config(seed), None).unwrap(), run(config(seed), None).unwrap());
+        assert_eq!(first, second, "seed {seed}");
+        assert_eq!(first.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn all_guarantees_hold() {
+    let first = seed();
+    for seed in (1..=10).chain(first..first + 3) {
+        let report = run(config(seed), None).unwrap();
+        assert_eq!(report.violation, None, "make sim SEED={seed} OPERATIONS={OPERATIONS}");
+        assert!(report.answered > 0 && report.revisions > 0, "seed {seed}: {report:?}");
+    }
+}
+
+/// Returns a seed that finds `bug`.
+fn stored_seed(bug: Bug) -> u64 {
+    match bug {
+        Bug::AnswerBeforeQuorum => 8,
+        Bug::VoteAfterCutLog => 11,
+        Bug::StaleRead => 2,
+        Bug::ProgressTooEarly => 4,
+        Bug::ProgressTooLow => 1,
+        Bug::ProposedTwice => 1,
+        Bug::ResumesBehind => 1,
+        Bug::StateBeforeNumbers => 1,
+        Bug::FrameLost => 1,
+        Bug::TermUsedTwice => 1,
+        Bug::CursorWithoutTerm => 1,
+        Bug::LossUntold => 6,
+        Bug::EmptiedVotes => 6,
+        Bug::NotCompared => 1,
+        Bug::Outvoted => 1,
+        Bug::CommitForgotten => 1,
+        Bug::SlowLeader => 3,
+        Bug::AddVoterFirst => 6,
+        Bug::PromoteEarly => 6,
+        Bug::FoundWhenSilent => 1,
+        Bug::StateStaysNew => 1,
+        Bug::NoProof => 6,
+    }
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    assert_found(&Bug::ALL, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
+        // A state is copied only when the log was trimmed meanwhile.
+        let operations = if bug == Bug::StateBeforeNumbers { 2 * OPERATIONS } else { OPERATIONS };
+        run(WorldConfig { bug: Some(bug), seed, operations }, None).unwrap().violation
+    });
+}

@@ -1,0 +1,21 @@
+//! What the tests of all crates share. It depends on no other crate of the project, so any of them can use it.
+//!
+//! * [`Process`] runs a server, and kills it when the test ends.
+//! * [`free_port`] returns a port that no other test gets.
+//! * [`wait_until`], [`until`] and [`eventually`] wait for a condition, for at most [`PATIENCE`].
+//! * [`tool`] and [`built`] find programs, and [`left_out`] reports a test that can't run without one.
+//! * [`seed`] and [`acceptance`] select between the repeatable short run and the search of `make acceptance`.
+//!
+//! Everything works both with a process per test (cargo-nextest) and with a thread per test (`cargo test`).
+
+mod ports;
+mod process;
+mod programs;
+mod settings;
+mod wait;
+
+pub use ports::free_port;
+pub use process::{Process, READY};
+pub use programs::{built, left_out, tool};
+pub use settings::{acceptance, number, scaled, seed};
+pub use wait::{PATIENCE, eventually, until, wait_until};

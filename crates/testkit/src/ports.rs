@@ -1,0 +1,65 @@
+//! Hands out loopback ports to tests that run at the same time, in any number of processes.
+//!
+//! A process reserves a block of TCP ports by binding the UDP port with the block's first number. The kernel lets only
+//! one process do that, and ends the reservation when the process ends.
+
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::sync::Mutex;
+
+/// The blocks lie below the ephemeral range, so that no outgoing connection takes a port, and below 20,000, where the
+/// ports of the shell scripts begin.
+const FIRST: u16 = 10_400;
+const BLOCKS: u16 = 300;
+const BLOCK_PORTS: u16 = 32;
+
+struct Reserved {
+    blocks: Vec<UdpSocket>,
+    unused: Range<u16>,
+}
+
+impl Reserved {
+    const fn new() -> Self {
+        Self { blocks: Vec::new(), unused: 0..0 }
+    }
+
+    fn take(&mut self) -> u16 {
+        loop {
+            if let Some(port) = self.unused.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()) {
+                return port;
+            }
+            // A random start rarely picks the block of a test that has just ended.
+            let start = rand::random_range(0..BLOCKS);
+            let (first, socket) = (start..start + BLOCKS)
+                .map(|block| FIRST + block % BLOCKS * BLOCK_PORTS)
+                .find_map(|first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?)))
+                .expect("a block of ports is free");
+            self.blocks.push(socket);
+            self.unused = first..first + BLOCK_PORTS;
+        }
+    }
+}
+
+/// Returns a free loopback port. No other test gets it while this process lives, so a server can restart on it.
+///
+/// # Panics
+/// When all ports are reserved.
+#[must_use]
+pub fn free_port() -> u16 {
+    static RESERVED: Mutex<Reserved> = Mutex::new(Reserved::new());
+    RESERVED.lock().expect("a block of ports is free").take()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::Reserved;
+
+    #[test]
+    fn independent_reservations_share_no_port() {
+        let mut processes: Vec<Reserved> = (0..40).map(|_| Reserved::new()).collect();
+        let ports: BTreeSet<u16> = (0..1600).map(|turn| processes[turn % 40].take()).collect();
+        assert_eq!(ports.len(), 1600);
+    }
+}

@@ -1,0 +1,137 @@
+//! A child process that doesn't outlive its test.
+
+use std::fs::File;
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use anyhow::{Context, ensure};
+
+use crate::PATIENCE;
+use crate::wait::poll;
+
+/// What Tailwater and etcd log once they serve clients.
+pub const READY: &str = "ready to serve client requests";
+
+/// A [`Child`] that is killed when it is dropped.
+#[derive(Debug)]
+pub struct Process {
+    child: Child,
+    log: Option<PathBuf>,
+}
+
+impl Process {
+    /// Starts `command` as it is.
+    ///
+    /// # Errors
+    /// When the program can't be started.
+    pub fn spawn(command: &mut Command) -> anyhow::Result<Self> {
+        Ok(Self { child: command.spawn().with_context(|| format!("starting {command:?}"))?, log: None })
+    }
+
+    /// Starts `command` without input, and writes its standard error to the new file `log`.
+    ///
+    /// # Errors
+    /// When the file can't be created, or the program can't be started.
+    pub fn logged(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
+        let mut process = Self::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(log)?))?;
+        process.log = Some(log.to_owned());
+        Ok(process)
+    }
+
+    /// Returns the log so far. It is empty unless [`Process::logged`] started the process.
+    #[must_use]
+    pub fn log(&self) -> String {
+        self.log.as_ref().and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default()
+    }
+
+    /// Blocks until the log contains `text`.
+    ///
+    /// # Errors
+    /// When the process exits without logging it, or after [`PATIENCE`]. The error includes the log.
+    pub fn wait_for_log(&mut self, text: &str) -> anyhow::Result<()> {
+        poll(|| (self.exit_status().is_some() || self.log().contains(text)).then_some(()));
+        let (status, log) = (self.exit_status(), self.log());
+        ensure!(log.contains(text), "the process (exit status {status:?}) did not log {text:?}:\n{log}");
+        Ok(())
+    }
+
+    /// Returns `None` while the process runs.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("the process is a child of this one")
+    }
+
+    /// Blocks until the process exits by itself.
+    ///
+    /// # Errors
+    /// After [`PATIENCE`].
+    pub fn wait_for_exit(&mut self) -> anyhow::Result<ExitStatus> {
+        poll(|| self.exit_status()).with_context(|| format!("the process runs on after {PATIENCE:?}:\n{}", self.log()))
+    }
+
+    /// Sends a signal, named as for kill(1).
+    ///
+    /// # Errors
+    /// When the process is gone.
+    pub fn signal(&self, name: &str) -> anyhow::Result<()> {
+        let sent = Command::new("kill").args([format!("-{name}"), self.id().to_string()]).status()?;
+        ensure!(sent.success(), "process {} can't be sent SIG{name}", self.id());
+        Ok(())
+    }
+
+    /// Returns a field of `/proc/PID/status` in bytes, such as `VmRSS` or `VmHWM`.
+    ///
+    /// # Errors
+    /// When the process is gone, or has no such field.
+    pub fn memory_bytes(&self, name: &str) -> anyhow::Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.id()))?;
+        let field = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.strip_suffix("kB"));
+        Ok(field.with_context(|| format!("no {name} in /proc"))?.trim().parse::<u64>()? * 1024)
+    }
+}
+
+impl Deref for Process {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.child
+    }
+}
+
+impl DerefMut for Process {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.child
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both fail only when the process has ended already.
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_of_a_process_that_exits_is_searched_and_shown() -> anyhow::Result<()> {
+        let log = tempfile::NamedTempFile::new()?;
+        let mut process = Process::logged(Command::new("sh").args(["-c", "echo no disk >&2; exit 3"]), log.path())?;
+        assert!(process.wait_for_log(READY).is_err_and(|error| error.to_string().contains("no disk")));
+        assert_eq!(process.wait_for_exit()?.code(), Some(3));
+        process.wait_for_log("no disk")
+    }
+
+    #[test]
+    fn a_dropped_process_is_gone() -> anyhow::Result<()> {
+        let process = Process::spawn(Command::new("sleep").arg("600"))?;
+        let entry = PathBuf::from(format!("/proc/{}", process.id()));
+        assert!(entry.exists());
+        drop(process);
+        assert!(!entry.exists());
+        Ok(())
+    }
+}

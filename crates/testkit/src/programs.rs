@@ -1,0 +1,57 @@
+//! Finds the programs that tests run, and reports the tests that lack one.
+
+use std::env;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::path::PathBuf;
+
+use anyhow::Context;
+
+/// Finds a program of this workspace, such as `tailwater-bench`: through its variable (`TAILWATER_BENCH`), or else in
+/// the build that the running test belongs to.
+///
+/// # Errors
+/// When the program isn't found. The message explains the fix.
+pub fn built(name: &str) -> anyhow::Result<PathBuf> {
+    find(name, above_this_test(2), "cargo build --workspace --bins --examples")
+}
+
+/// Finds another program, such as `etcdutl`: through its variable (`ETCDUTL`), or else where `make reference` puts it,
+/// or else on PATH.
+///
+/// # Errors
+/// When the program isn't found. The message explains the fix.
+pub fn tool(name: &str) -> anyhow::Result<PathBuf> {
+    let (reference, path) = (above_this_test(3).map(|target| target.join("reference")), env::var_os("PATH"));
+    find(name, reference.into_iter().chain(path.iter().flat_map(env::split_paths)), "make reference")
+}
+
+/// Reports that a test is skipped, and why. `make test` lists these reports at the end.
+///
+/// # Panics
+/// When `CI` is `true`, because a skipped test counts as a failure in CI.
+pub fn left_out(test: &str, reason: &str) {
+    let line = format!("LEFT OUT: {test}: {reason}\n");
+    // Test runners hide what a passing test prints. `cargo test` only captures the print macros.
+    let written = match env::var_os("TEST_REPORT") {
+        Some(report) => {
+            OpenOptions::new().append(true).open(report).and_then(|mut file| file.write_all(line.as_bytes()))
+        }
+        None => std::io::stderr().write_all(line.as_bytes()),
+    };
+    written.expect("the skip can be reported");
+    assert!(env::var("CI").as_deref() != Ok("true"), "{line}");
+}
+
+fn find(name: &str, folders: impl IntoIterator<Item = PathBuf>, remedy: &str) -> anyhow::Result<PathBuf> {
+    let variable = name.to_uppercase().replace(['-', '/'], "_");
+    let chosen = env::var_os(&variable).filter(|path| !path.is_empty()).map(PathBuf::from);
+    chosen
+        .or_else(|| folders.into_iter().map(|folder| folder.join(name)).find(|file| file.is_file()))
+        .with_context(|| format!("no {name}: run `{remedy}`, or set {variable}"))
+}
+
+/// Returns a folder above `target/<profile>/deps/<this test>`.
+fn above_this_test(levels: usize) -> Option<PathBuf> {
+    Some(env::current_exe().ok()?.ancestors().nth(levels)?.to_owned())
+}

@@ -1,0 +1,34 @@
+//! Reads the size and the seed of a run from the environment.
+
+/// The seed of every short run. It lies above the seeds that tests count through from zero.
+const FIXED_SEED: u64 = 1 << 20;
+
+/// Whether this is a full run (`ACCEPTANCE=1`).
+#[must_use]
+pub fn acceptance() -> bool {
+    std::env::var("ACCEPTANCE").is_ok_and(|value| value == "1")
+}
+
+/// Returns `full` in a full run, and `short` otherwise.
+pub fn scaled<T>(short: T, full: T) -> T {
+    if acceptance() { full } else { short }
+}
+
+/// Returns the number in an environment variable, if it is set.
+///
+/// # Panics
+/// When the variable holds something else.
+#[must_use]
+pub fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text:?} is not a number")))
+}
+
+/// Returns `SEED` if it is set. Otherwise a full run gets a fresh seed, and a short run always gets the same one, so
+/// that it only fails when the code has changed. The seed is printed with the output of a failing test.
+#[must_use]
+pub fn seed() -> u64 {
+    let seed = number("SEED").unwrap_or_else(|| scaled(FIXED_SEED, rand::random_range(FIXED_SEED..1 << 32)));
+    eprintln!("SEED={seed}");
+    seed
+}

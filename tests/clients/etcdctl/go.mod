@@ -1,3 +1,0 @@
-module tailwater/tests/etcdctl
-
-go 1.26

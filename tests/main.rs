@@ -1,0 +1,20 @@
+//! The tests of the whole system. Each module is a suite, and its `mod.rs` says what it checks. They form one program,
+//! so that what they share is compiled and linked once.
+
+mod api;
+mod auth;
+mod bench;
+mod cells;
+mod cluster;
+mod crash;
+mod ctl;
+mod differential;
+mod flow;
+mod fuzz;
+mod informer;
+mod mirror;
+mod odd;
+mod tail;
+mod tidy;
+mod tier;
+mod upgrade;
