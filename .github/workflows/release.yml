@@ -8,7 +8,12 @@ on:
   push:
     tags: ['v*']
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+  advisories:
+    uses: ./.github/workflows/advisories.yml
   make:
+    needs: [ci, advisories]
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     permissions:
