@@ -54,7 +54,7 @@ lint_go() {
 
 check 'lint: rustfmt' 15 cargo fmt --all -- --check
 check 'lint: shell' 10 lint_shell
-check 'lint: Python' 30 lint_python
+check 'lint: Python' 60 lint_python
 check 'lint: Go' 30 lint_go
 check 'lint: dependencies' 40 lint_dependencies
 step 'lint: clippy' 240 cargo clippy -q --locked --workspace --all-targets -- -D warnings

@@ -33,13 +33,25 @@ build_released() { step 'build: released programs' 900 tests/upgrade/build.sh "$
 # nextest PROFILE ARGUMENTS…
 nextest() { cargo nextest run --cargo-quiet --profile "$@"; }
 
+# in_memory COMMAND…: keeps the command's temporary files in memory, where there is room and TMPDIR isn't set. Dozens of
+# servers would otherwise wait for each other's syncs. The suites about durability stay on the disk, in DISK_TMPDIR.
+in_memory() {
+  local free options
+  if [[ -z ${TMPDIR:-} ]] && ! is_acceptance && read -r free options < <(findmnt -bno AVAIL,OPTIONS /dev/shm) &&
+    ((free > 3 << 30)) && [[ $options != *noexec* ]]; then
+    DISK_TMPDIR=/tmp TMPDIR=/dev/shm "$@"
+  else
+    "$@"
+  fi
+}
+
 # nextest doesn't run the examples in documentation. Crates without a code block aren't read.
 doctests() {
   local name packages=()
   for name in crates/* tests; do
     if grep -rqE '^ *//[/!] +```' "$name/src"; then packages+=(-p "$(package_in "$name")"); fi
   done
-  cargo test -q --doc "${shared[@]}" "${packages[@]}"
+  cargo test -q --doc "${shared[@]}" "${packages[@]}" | sed -E '/^(running 0 tests)?$|ok. 0 passed/d'
 }
 
 package_in() { sed -n '0,/^name/s/^name = "\(.*\)"/\1/p' "$1/Cargo.toml"; }
@@ -51,7 +63,7 @@ run_rust() {
     build_released
     check 'test: Rust, full counts' 0 nextest acceptance --workspace
   else
-    check 'test: Rust' 330 nextest default --workspace
+    check 'test: Rust' 360 in_memory nextest default --workspace
   fi
   check 'test: examples in the documentation' 30 doctests
 }
@@ -72,7 +84,7 @@ run_some() {
   fi
   local profile=default
   if is_acceptance; then profile=acceptance; fi
-  check "test: $folder ${ONLY:-}" 330 nextest "$profile" "${selection[@]}" --ignore-default-filter --status-level pass -- ${ONLY:+"$ONLY"}
+  check "test: $folder ${ONLY:-}" 360 in_memory nextest "$profile" "${selection[@]}" --ignore-default-filter --status-level pass -- ${ONLY:+"$ONLY"}
 }
 
 run_rest() {
@@ -97,7 +109,7 @@ run_rest() {
   beside 'test: instruction counts' 600 nice -n 19 scripts/instructions.sh
   beside 'install: S3 server' 90 install_s3
   if has_go; then
-    check 'build: Go suites' 300 go_compile -C tests list -export -test -deps -f '{{""}}' ./...
+    check 'build: Go suites' 270 go_compile -C tests list -export -test -deps -f '{{""}}' ./...
   fi
   beside 'test: clients' 180 tests/clients/run.sh
   beside 'test: deploy' 180 tests/deploy/run.sh

@@ -14,6 +14,7 @@ mod fuzz;
 mod informer;
 mod mirror;
 mod odd;
+mod steps;
 mod tail;
 mod tidy;
 mod tier;

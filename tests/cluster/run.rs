@@ -54,7 +54,7 @@ async fn share(test: &str, members: usize, turns: u32) -> Option<(SemaphorePermi
         return None;
     }
     let turns = TURNS.acquire_many(turns).await.expect("nobody closes it");
-    Some((turns, Setup::new(kind(), members)))
+    Some((turns, Setup { real_disks: true, ..Setup::new(kind(), members) }))
 }
 
 /// Yields a fixed number of fault rounds, or ten minutes of them with `ACCEPTANCE=1`.

@@ -35,6 +35,7 @@ pub use mirrored::{Mirrored, printed};
 use sick_disk::SickDisk;
 pub use sick_disk::Sickness;
 
+use crate::process::disk_folder;
 use crate::{Kind, program};
 
 /// Number of lines of each member's log that a failing test prints.
@@ -58,6 +59,8 @@ pub struct Setup {
     pub tailwater_flags: Vec<String>,
     /// Whether disk faults can be injected; see [`Cluster::make_sick`].
     pub sick_disks: bool,
+    /// Whether the data must be on a disk, so that faults can hit during a sync.
+    pub real_disks: bool,
     /// Whether peer connections use TLS. The certificates are passed as flags.
     pub secure_peers: bool,
 }
@@ -73,6 +76,7 @@ impl Setup {
             etcd_flags: Vec::new(),
             tailwater_flags: Vec::new(),
             sick_disks: false,
+            real_disks: false,
             secure_peers: false,
         }
     }
@@ -130,7 +134,8 @@ impl Cluster {
     /// # Errors
     /// When ports or directories can't be allocated.
     pub async fn new(setup: Setup) -> anyhow::Result<Self> {
-        let dir = tempfile::Builder::new().prefix("tailwater-cluster-").tempdir()?;
+        let folder = if setup.real_disks { disk_folder() } else { std::env::temp_dir() };
+        let dir = tempfile::Builder::new().prefix("tailwater-cluster-").tempdir_in(folder)?;
         let links = Links::new(setup.secure_peers);
         let mut members = Vec::new();
         for slot in 0..setup.members {

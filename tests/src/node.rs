@@ -7,7 +7,7 @@ use tailwater_testkit::{Process, READY, until};
 use tempfile::TempDir;
 
 use crate::Kind;
-use crate::process::{command, free_urls};
+use crate::process::{command, disk_folder, free_urls};
 
 /// A server that can be killed and restarted with the same data and ports.
 pub struct Node {
@@ -22,7 +22,7 @@ pub struct Node {
 impl Node {
     /// Creates the node without starting it.
     pub fn new() -> anyhow::Result<Self> {
-        let dir = tempfile::Builder::new().prefix("tailwater-crash-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("tailwater-crash-").tempdir_in(disk_folder())?;
         std::fs::create_dir(dir.path().join("root"))?;
         let [client, peer] = free_urls();
         Ok(Self { dir, client, peer, arguments: Vec::new(), child: None })

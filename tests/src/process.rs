@@ -193,3 +193,8 @@ pub fn program(kind: Kind) -> anyhow::Result<PathBuf> {
 pub(crate) fn free_urls() -> [String; 2] {
     [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()))
 }
+
+/// Returns the folder for temporary data whose syncs must reach a disk. `make test` keeps other data in memory.
+pub(crate) fn disk_folder() -> PathBuf {
+    std::env::var_os("DISK_TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from)
+}

@@ -10,13 +10,12 @@ mod support;
 mod relays;
 
 use std::net::SocketAddr;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
-use support::worlds::{Reader, run};
+use support::worlds::{Reader, run_all};
 use support::{Client, World, config, watch};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery};
 use tailwater_model::{Fact, KeyRange, MemberId, Revision, Source};
@@ -135,12 +134,7 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 
 #[test]
 fn watchers_behind_a_remote_source_get_what_etcd_guarantees() {
-    for seed in seeds(SEEDS) {
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run(seed, &attach))) {
-            eprintln!("SEED={seed}: replay with SEED={seed} make test ONLY=tail::");
-            std::panic::resume_unwind(panic);
-        }
-    }
+    run_all(seeds(SEEDS), |_, world, config| attach(world, config));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use tailwater_testkit::wait_until;
 use tailwater_transport::{CoreWord, Description, NodeDescription, RemoteSource};
 use tokio::runtime::Builder;
 
-use super::support::worlds::{Reader, part, run};
+use super::support::worlds::{Reader, part, run_all};
 use super::support::{World, config};
 use super::{Node, READER, core_word, remote, remote_config};
 
@@ -106,10 +106,7 @@ fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
 
 #[test]
 fn watchers_behind_relays_get_what_etcd_guarantees() {
-    for seed in super::seeds(12) {
-        eprintln!("seed {seed}");
-        run(seed, &|world: &Arc<World>, config| attach(world, config, seed % 2 == 1));
-    }
+    run_all(super::seeds(12), |seed, world, config| attach(world, config, seed % 2 == 1));
 }
 
 #[test]

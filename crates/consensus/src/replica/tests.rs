@@ -123,7 +123,7 @@ fn a_crash_before_any_flush_replays_the_same_revisions() {
 }
 
 #[test]
-fn a_thousand_concurrent_writes_share_few_syncs() {
+fn timed_a_thousand_concurrent_writes_share_few_syncs() {
     let dir = tempfile::tempdir().unwrap();
     let (consensus, _source) = start(ConsensusConfig { sync_delay: Duration::from_millis(20), ..config(dir.path()) });
     let before = consensus.shared.syncs.load(Ordering::Relaxed);

@@ -1,7 +1,6 @@
 //! Chains of fanouts. A fanout that follows relays must respond like one that follows a member, even if relays fail.
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -15,7 +14,7 @@ use tailwater_model::{
 use tailwater_testkit::{number, wait_until};
 
 use crate::support::choice::Choice;
-use crate::support::worlds::{Reader, part, range, run};
+use crate::support::worlds::{Reader, part, range, run_all};
 use crate::support::{Client, World, config, start, watch};
 
 /// Stops the fanout when dropped.
@@ -107,16 +106,6 @@ fn attach(world: &Arc<World>, config: FanoutConfig, scoped: bool) -> Reader {
     Reader { fanout, disturb: Box::new(disturb), scoped }
 }
 
-fn run_all(seeds: impl Iterator<Item = u64>, scoped: bool) {
-    for seed in seeds {
-        let run = || run(seed, &|world: &Arc<World>, config| attach(world, config, scoped));
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
-            eprintln!("SEED={seed}: replay with SEED={seed} make test CRATE=fanout ONLY=relay::");
-            std::panic::resume_unwind(panic);
-        }
-    }
-}
-
 fn seeds() -> Box<dyn Iterator<Item = u64>> {
     match number("SEED") {
         Some(seed) => Box::new(std::iter::once(seed)),
@@ -126,12 +115,12 @@ fn seeds() -> Box<dyn Iterator<Item = u64>> {
 
 #[test]
 fn relay_failures_do_not_change_responses() {
-    run_all(seeds(), false);
+    run_all(seeds(), |_, world, config| attach(world, config, false));
 }
 
 #[test]
 fn relay_failures_do_not_change_responses_of_scoped_fanouts() {
-    run_all(seeds(), true);
+    run_all(seeds(), |_, world, config| attach(world, config, true));
 }
 
 /// Waits until the relay serves transfers, and returns the cursor at which one would start.

@@ -149,8 +149,20 @@ fn step(rng: &mut StdRng, world: &Arc<World>, fanout: &Fanout, scoped: bool, cli
     }
 }
 
-/// Runs the random world for `seed` against the reader that `attach` creates.
-pub fn run(seed: u64, attach: &dyn Fn(&Arc<World>, FanoutConfig) -> Reader) {
+/// Runs the random world of each seed against the reader that `attach` creates for that seed.
+pub fn run_all(seeds: impl Iterator<Item = u64>, attach: impl Fn(u64, &Arc<World>, FanoutConfig) -> Reader) {
+    let mut worlds = Vec::new();
+    for seed in seeds {
+        eprintln!("SEED={seed}");
+        worlds.push((seed, Arc::downgrade(&run(seed, &|world, config| attach(seed, world, config)))));
+    }
+    // The last thread of a stopped fanout takes up to a second to end, so this waits for all worlds together.
+    for (seed, world) in worlds {
+        wait_until(&format!("the fanout of SEED={seed} lets its source go"), || world.strong_count() == 0);
+    }
+}
+
+fn run(seed: u64, attach: &dyn Fn(&Arc<World>, FanoutConfig) -> Reader) -> Arc<World> {
     let mut rng = StdRng::seed_from_u64(seed);
     let world = World::new();
     for _ in 0..rng.random_range(0..20) {
@@ -192,6 +204,5 @@ pub fn run(seed: u64, attach: &dyn Fn(&Arc<World>, FanoutConfig) -> Reader) {
     }
     drop((clients, disturb));
     fanout.stop();
-    drop(fanout);
-    wait_until("the fanout lets its source go", || Arc::strong_count(&world) <= 1);
+    world
 }
