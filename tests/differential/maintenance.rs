@@ -197,8 +197,9 @@ impl Side {
             ] {
                 told.push(self.downgrade(action, version).await);
             }
-            told.push(self.status().await);
-            let mut was_lowered = false;
+            let status = self.status().await;
+            let mut was_lowered = status.as_ref().is_ok_and(|status| status.contains("storage_version: \"3.5.0\""));
+            told.push(status);
             for _ in 0..2 {
                 let canceled = self.downgrade(DowngradeAction::Cancel, "").await;
                 // The answer has the cluster version. etcd may have raised that again before the check below.

@@ -121,7 +121,17 @@ async fn half_closed_watch_continues_and_half_closed_keepalive_ends() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_of_cancelled_calls_leaves_the_connection_alone() {
     let server = Server::start(&[]);
-    let channel = server.channel().await;
+    // Answers that cross their cancellation count as errors in h2's client, which by default hangs up after 1,024.
+    let mut builder = hyper::client::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+    builder.max_local_error_reset_streams(None);
+    let socket = tokio::net::TcpStream::connect(("127.0.0.1", server.port)).await.unwrap();
+    socket.set_nodelay(true).unwrap();
+    let (sender, connection) = builder.handshake(hyper_util::rt::TokioIo::new(socket)).await.unwrap();
+    tokio::spawn(connection);
+    let channel = tower::service_fn(move |mut request: http::Request<tonic::body::Body>| {
+        *request.uri_mut() = format!("http://localhost{}", request.uri().path()).parse().unwrap();
+        sender.clone().send_request(request)
+    });
     let requests = tokio_stream::iter([create("k")]);
     let mut stream = pb::watch_client::WatchClient::new(channel.clone()).watch(requests).await.unwrap().into_inner();
     assert!(stream.message().await.unwrap().unwrap().created);
