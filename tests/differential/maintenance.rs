@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
-use tailwater_testkit::tool;
+use tailwater_testkit::{eventually, tool};
 use tailwater_tests::{Failure, RawClient, cells};
 
 use crate::differential::answer::Names;
@@ -95,7 +95,7 @@ impl Side {
                 let request = pb::CompactionRequest { revision: *revision, physical: true };
                 self.told("/etcdserverpb.KV/Compact", &request, |m: &mut pb::CompactionResponse| &mut m.header).await
             }
-            Step::Status => self.status().await,
+            Step::Status => self.settled_status().await,
             Step::Alarm { action, member, alarm } => self.alarm(*action, *member, *alarm).await,
             Step::Hash => {
                 let answer: Result<pb::HashResponse, _> =
@@ -151,6 +151,12 @@ impl Side {
         Ok(format!("{status:?}, {holds}"))
     }
 
+    /// etcd raises its storage version in the background, after its start and after a cancelled downgrade.
+    async fn settled_status(&self) -> Result<String, Failure> {
+        let settled = async || Some(self.status().await).filter(|status| !is_lowered(status));
+        eventually("the storage version rises", settled).await
+    }
+
     async fn alarm(&self, action: AlarmAction, member: u64, alarm: i32) -> Result<String, Failure> {
         let request = pb::AlarmRequest { action: action as i32, member_id: self.here(member), alarm };
         let mut answer: pb::AlarmResponse = self.call("/etcdserverpb.Maintenance/Alarm", &request).await?;
@@ -188,6 +194,7 @@ impl Side {
     /// happens, this waits until they are restored and retries.
     async fn downgrade_and_back(&self, version: &str) -> anyhow::Result<String> {
         for _ in 0..10 {
+            drop(self.settled_status().await);
             let before = self.versions().await?;
             let mut told = Vec::new();
             for (action, version) in [
@@ -198,7 +205,7 @@ impl Side {
                 told.push(self.downgrade(action, version).await);
             }
             let status = self.status().await;
-            let mut was_lowered = status.as_ref().is_ok_and(|status| status.contains("storage_version: \"3.5.0\""));
+            let mut was_lowered = is_lowered(&status);
             told.push(status);
             for _ in 0..2 {
                 let canceled = self.downgrade(DowngradeAction::Cancel, "").await;
@@ -360,6 +367,10 @@ pub(crate) async fn run(reference: &str, subject: &str, seed: u64, steps: usize)
         without_alarms(side).await?;
     }
     Ok(())
+}
+
+fn is_lowered(status: &Result<String, Failure>) -> bool {
+    status.as_ref().is_ok_and(|status| status.contains("storage_version: \"3.5.0\""))
 }
 
 async fn without_alarms(side: &Side) -> anyhow::Result<()> {
