@@ -328,14 +328,16 @@ impl EventLog {
         (bytes.load(Ordering::Relaxed), in_use.load(Ordering::Relaxed))
     }
 
-    /// Refreshes [`EventLog::disk_bytes`].
+    /// Refreshes [`EventLog::disk_bytes`]. Waits for a running flush, whose rows would otherwise count twice.
     pub fn measure_disk(&self) {
-        let engine = &self.current.load().engine;
-        let memtables = engine.memtable_bytes_in_use();
+        let current = self.current();
+        let (_no_flush, engine) = (current.flushing.lock(), &current.engine);
         // Excludes obsolete files pinned by a running read. They are deleted when it ends, so they must not block
         // writes.
         let files = engine.property_sum("rocksdb.live-sst-files-size");
         let in_use = engine.property_sum("rocksdb.estimate-live-data-size");
+        // Read last, because RocksDB may also flush on its own.
+        let memtables = engine.memtable_bytes_in_use();
         let (bytes, bytes_in_use) = &self.home.disk_bytes;
         bytes.store(files + memtables, Ordering::Relaxed);
         bytes_in_use.store(in_use + memtables, Ordering::Relaxed);

@@ -213,6 +213,24 @@ fn fresh_store_is_at_revision_one() {
 }
 
 #[test]
+fn rows_count_once_while_they_are_flushed() {
+    let value: String = (0..200_000).map(|_| rand::random_range('!'..='~')).collect();
+    for _ in 0..10 {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(dir.path());
+        writer.record(&[("key", Some(&value))], None);
+        std::thread::scope(|scope| {
+            let flush = scope.spawn(|| writer.log.flush().unwrap());
+            while !flush.is_finished() {
+                writer.log.measure_disk();
+                let (bytes, _) = writer.log.disk_bytes();
+                assert!((150_000..300_000).contains(&bytes), "{bytes} bytes");
+            }
+        });
+    }
+}
+
+#[test]
 fn crash_loses_exactly_what_was_not_flushed() {
     let dir = tempfile::tempdir().unwrap();
     let mut writer = Writer::open(dir.path());
