@@ -66,7 +66,7 @@ async fn cut_off_reads_are_found(mut run: Run) -> bool {
     let Err(found) = oracle::operations(&record) else { return false };
     assert!(format!("{found:#}").contains("linearizable"), "{found:#}");
     let Some(checker) = checker else { return true };
-    let Err(found) = checker.check(&record) else { return false };
+    let Err(found) = checker.check_planted(&record) else { return false };
     assert!(format!("{found:#}").contains("not linearizable"), "{found:#}");
     true
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
@@ -56,12 +56,21 @@ impl Checker {
     /// # Errors
     /// When the history isn't linearizable, or the checker can't decide.
     pub(crate) fn check(&self, record: &Record) -> anyhow::Result<()> {
-        let lines = serde_json::to_vec(&lines(record))?;
         let picture =
             std::env::temp_dir().join(format!("tailwater-not-linearizable-{:08x}.html", rand::random::<u32>()));
+        self.run(record, &picture)
+    }
+
+    /// Like [`Checker::check`], for a history that is meant to fail. Leaves no picture behind.
+    pub(crate) fn check_planted(&self, record: &Record) -> anyhow::Result<()> {
+        self.run(record, tempfile::NamedTempFile::new()?.path())
+    }
+
+    fn run(&self, record: &Record, picture: &Path) -> anyhow::Result<()> {
+        let lines = serde_json::to_vec(&lines(record))?;
         let mut child = Command::new(&self.0)
             .arg("-picture")
-            .arg(&picture)
+            .arg(picture)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
-use tailwater_testkit::{eventually, tool};
+use tailwater_testkit::{PATIENCE, eventually, tool};
 use tailwater_tests::{Failure, RawClient, cells};
 
 use crate::differential::answer::Names;
@@ -380,6 +380,19 @@ async fn without_alarms(side: &Side) -> anyhow::Result<()> {
     for pb::AlarmMember { member_id, alarm } in raised.alarms {
         let lower = pb::AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
         side.call::<pb::AlarmResponse>(path, &lower).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Waits until a new etcd has raised its storage version, so that its status can be compared.
+pub(crate) async fn wait_for_storage_version(url: &str) -> anyhow::Result<()> {
+    let client = RawClient::new(url)?;
+    let begin = Instant::now();
+    while let Ok(status) = client.unary("/etcdserverpb.Maintenance/Status", Bytes::new()).await
+        && pb::StatusResponse::decode(status)?.storage_version == "3.5.0"
+    {
+        ensure!(begin.elapsed() < PATIENCE, "the storage version stays lowered");
+        tokio::time::sleep(DECIDED).await;
     }
     Ok(())
 }

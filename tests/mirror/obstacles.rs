@@ -1,10 +1,11 @@
 //! What a mirror refuses, and how it says so.
 
+use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_client::Client;
 use tailwater_testkit::until;
 use tailwater_tests::cluster::{Cluster, Mirrored, Setup, printed};
-use tailwater_tests::{Kind, Node, program};
+use tailwater_tests::{Kind, Node, RawClient, program};
 
 use crate::mirror::support::*;
 
@@ -77,7 +78,10 @@ async fn auth_is_refused_on_both_sides() {
     assert!(refused.contains("a mirror of an etcd doesn't support auth"), "{refused}");
     enable_auth(&client(mirrored.etcd.urls())).await;
     until_problem(&mirrored, "has auth enabled").await;
-    assert!(front.range(everything()).await.unwrap_err().to_string().contains("has auth enabled"));
+    // Every read fails. One that waits behind another read runs out of time before it learns the reason.
+    let fanout = RawClient::new(mirrored.cluster.url(3)).unwrap();
+    let read = async || fanout.unary("/etcdserverpb.KV/Range", everything().encode_to_vec().into()).await;
+    until("a read names the reason", async || read().await.unwrap_err().message.contains("has auth enabled")).await;
     mirrored.finish();
 }
 

@@ -19,7 +19,7 @@ use support::worlds::{Reader, run_all};
 use support::{Client, World, config, watch};
 use tailwater_fanout::{Fanout, FanoutConfig, RangeQuery};
 use tailwater_model::{Fact, KeyRange, MemberId, Revision, Source};
-use tailwater_testkit::{number, wait_until};
+use tailwater_testkit::{free_port, number, wait_until};
 use tailwater_transport::{
     CoreWord, CoreWordTeller, Description, RemoteSource, RemoteSourceConfig, SourceFactory, TailService,
     TailServiceConfig,
@@ -38,7 +38,7 @@ struct Node {
 
 impl Node {
     fn start(source: Arc<dyn Source>, word: CoreWord) -> Self {
-        Self::start_at("127.0.0.1:0".parse().unwrap(), source, word)
+        Self::start_at(([127, 0, 0, 1], free_port()).into(), source, word)
     }
 
     /// Starts the node at `address`, once that port is free.

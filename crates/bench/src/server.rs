@@ -98,13 +98,11 @@ pub(crate) fn pin_self() -> anyhow::Result<()> {
 
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    loop {
-        let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        // The kernel may return a port again if no server is listening on it yet.
-        if GIVEN.lock().expect("nothing panics with it").insert(port) {
-            return Ok(port);
-        }
-    }
+    let mut given = GIVEN.lock().expect("nothing panics with it");
+    // Below the ephemeral range, or any connection could take the port before the server listens on it.
+    let mut candidates = (0..1000).map(|_| rand::random_range(22_000..32_000));
+    let free = candidates.find(|port| given.insert(*port) && std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok());
+    free.context("no loopback port between 22000 and 32000 is free")
 }
 
 /// A member's client and peer URLs.

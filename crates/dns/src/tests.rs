@@ -22,7 +22,7 @@ fn answer(question: &[u8], records: &[(u16, u16, &'static str)], code: RCODE) ->
 
 /// Starts a UDP name server that sends the given responses in order.
 async fn serve(answers: Vec<Packet<'static>>) -> SocketAddr {
-    let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+    let socket = UdpSocket::bind(("127.0.0.1", tailwater_testkit::free_port())).await.expect("a port");
     let address = socket.local_addr().expect("bound");
     tokio::spawn(async move {
         for mut packet in answers {

@@ -1,6 +1,6 @@
 //! Hands out loopback ports to tests that run at the same time, in any number of processes.
 //!
-//! A process reserves a block of TCP ports by binding the UDP port with the block's first number. The kernel lets only
+//! A process reserves a block of ports by binding the UDP port with the block's first number. The kernel lets only
 //! one process do that, and ends the reservation when the process ends.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -35,12 +35,13 @@ impl Reserved {
                 .find_map(|first| Some((first, UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?)))
                 .expect("a block of ports is free");
             self.blocks.push(socket);
-            self.unused = first..first + BLOCK_PORTS;
+            self.unused = first + 1..first + BLOCK_PORTS;
         }
     }
 }
 
-/// Returns a free loopback port. No other test gets it while this process lives, so a server can restart on it.
+/// Returns a loopback port for TCP or UDP. No other test gets it while this process lives, so a server can restart on
+/// it.
 ///
 /// # Panics
 /// When all ports are reserved.

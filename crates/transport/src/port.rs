@@ -307,7 +307,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_joins_asks_for_the_members() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let listener = std::net::TcpListener::bind(("127.0.0.1", tailwater_testkit::free_port())).expect("a free port");
         listener.set_nonblocking(true).expect("a socket");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
         let server = port().into_server();
