@@ -160,7 +160,7 @@ pub(crate) fn roots(path: Option<&PathBuf>) -> Result<(RootCertStore, Vec<Certif
     Ok((store, own))
 }
 
-/// Reads the serial numbers of a revocation list, big endian and without leading zeros.
+/// Reads the serial numbers of all revocation lists in a file, big endian and without leading zeros.
 pub(crate) fn revoked(path: Option<&PathBuf>) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let Some(path) = path else { return Ok(BTreeSet::new()) };
     revoked_in(path, &read(path)?)
@@ -168,16 +168,26 @@ pub(crate) fn revoked(path: Option<&PathBuf>) -> Result<BTreeSet<Vec<u8>>, TlsEr
 
 /// Parses the revoked serial numbers in a file's content.
 pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
-    let pem = CertificateRevocationListDer::from_pem_slice(bytes);
+    let unreadable = || content(path, "is not a revocation list in DER or PEM form");
+    let blocks: Vec<_> =
+        CertificateRevocationListDer::pem_slice_iter(bytes).collect::<Result<_, _>>().map_err(|_| unreadable())?;
+    let lists: Vec<u8> = blocks.iter().flat_map(|der| der.iter().copied()).collect();
     // Anything that isn't PEM is treated as DER, the format that etcd uses.
-    let der = pem.as_ref().map_or(bytes, |der| der.as_ref());
-    let (_, list) = CertificateRevocationList::from_der(der)
-        .map_err(|_| content(path, "is not a revocation list in DER or PEM form"))?;
-    let serials = list.iter_revoked_certificates().map(|revoked| trimmed(revoked.raw_serial()));
-    Ok(serials.collect())
+    let (mut rest, mut serials) = (if blocks.is_empty() { bytes } else { &lists }, BTreeSet::new());
+    loop {
+        let list;
+        (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| unreadable())?;
+        serials.extend(list.iter_revoked_certificates().map(|revoked| trimmed(revoked.raw_serial())));
+        if rest.trim_ascii().is_empty() {
+            return Ok(serials);
+        }
+    }
 }
 
 /// Strips leading zeros from a serial number, so that equal numbers have equal bytes.
 pub(crate) fn trimmed(serial: &[u8]) -> Vec<u8> {
     serial.iter().copied().skip_while(|byte| *byte == 0).collect()
 }
+
+#[cfg(test)]
+mod tests;

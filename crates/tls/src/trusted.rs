@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate, X509Version};
 
@@ -33,6 +33,19 @@ pub(crate) struct Trusted(Vec<CertificateDer<'static>>);
 impl Trusted {
     pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Self {
         Self(certificates)
+    }
+
+    /// Returns the trusted certificates that may sign for `purpose` now, or `None` without a CA file. rustls itself
+    /// ignores the dates, usages and CA flag of a trusted certificate.
+    pub(crate) fn signers(&self, now: UnixTime, purpose: Use) -> Option<RootCertStore> {
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let search = Search { now, purpose, trusted: Vec::new(), others: Vec::new(), signatures: 0 };
+        let may_sign = |der: &&CertificateDer<'_>| {
+            read(der).is_some_and(|issuer| is_authority(&issuer, 0) && search.is_valid(&issuer))
+        };
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(self.0.iter().filter(may_sign).cloned());
+        (!self.0.is_empty()).then_some(store)
     }
 
     /// Re-verifies a certificate that rustls has rejected.
@@ -77,6 +90,21 @@ impl Trusted {
 fn read<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     let (rest, certificate) = X509Certificate::from_der(der).ok()?;
     rest.is_empty().then_some(certificate)
+}
+
+fn is_authority(issuer: &X509Certificate<'_>, between: usize) -> bool {
+    let is_authority = match issuer.basic_constraints() {
+        Ok(Some(found)) => {
+            let is_near = |limit: u32| usize::try_from(limit).is_ok_and(|limit| between <= limit);
+            found.value.ca && found.value.path_len_constraint.is_none_or(is_near)
+        }
+        // Certificates before version 3 can't have this extension.
+        Ok(None) => issuer.version() != X509Version::V3,
+        Err(_) => false,
+    };
+    let signs =
+        matches!(issuer.key_usage(), Ok(usage) if usage.as_ref().is_none_or(|usage| usage.value.key_cert_sign()));
+    is_authority && signs
 }
 
 fn in_time(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
@@ -143,23 +171,12 @@ impl Search<'_> {
 
     /// Whether `issuer` is currently a valid CA that allows `between` intermediates below it.
     fn may_sign(&self, issuer: &X509Certificate<'_>, between: usize) -> bool {
-        let is_authority = match issuer.basic_constraints() {
-            Ok(Some(found)) => {
-                let is_near = |limit: u32| usize::try_from(limit).is_ok_and(|limit| between <= limit);
-                found.value.ca && found.value.path_len_constraint.is_none_or(is_near)
-            }
-            // Certificates before version 3 can't have this extension.
-            Ok(None) => issuer.version() != X509Version::V3,
-            Err(_) => false,
-        };
-        let signs =
-            matches!(issuer.key_usage(), Ok(usage) if usage.as_ref().is_none_or(|usage| usage.value.key_cert_sign()));
         let signs_all = matches!(issuer.name_constraints(), Ok(None));
-        is_authority && signs && signs_all && self.is_usable(issuer)
+        is_authority(issuer, between) && signs_all && self.is_usable(issuer)
     }
 
-    /// Whether the certificate is currently valid, allows this purpose, and has no unknown critical extensions.
-    fn is_usable(&self, certificate: &X509Certificate<'_>) -> bool {
+    /// Whether the certificate is currently valid and allows this purpose.
+    fn is_valid(&self, certificate: &X509Certificate<'_>) -> bool {
         let validity = certificate.validity();
         let is_valid = (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&self.now);
         let is_meant = matches!(certificate.extended_key_usage(), Ok(uses) if uses.as_ref().is_none_or(|uses| {
@@ -170,6 +187,11 @@ impl Search<'_> {
                     Use::Server => uses.server_auth,
                 }
         }));
+        is_valid && is_meant
+    }
+
+    /// Whether the certificate is valid and has no unknown critical extensions.
+    fn is_usable(&self, certificate: &X509Certificate<'_>) -> bool {
         let is_understood = certificate.extensions().iter().filter(|extension| extension.critical).all(|extension| {
             matches!(
                 extension.parsed_extension(),
@@ -179,7 +201,7 @@ impl Search<'_> {
                     | ParsedExtension::SubjectAlternativeName(_)
             )
         });
-        is_valid && is_meant && is_understood
+        self.is_valid(certificate) && is_understood
     }
 }
 
@@ -299,6 +321,23 @@ mod tests {
         let clients = clients(dir.path(), &[&one]);
         assert!(is_let_in(&clients, &one, &[]));
         assert!(!is_let_in(&clients, &other, &[]));
+    }
+
+    #[test]
+    fn a_trusted_certificate_signs_only_if_it_may() {
+        let kinds: [(&str, Change, bool); 5] = [
+            ("an authority", |_| {}, true),
+            ("a client", |params| params.is_ca = IsCa::ExplicitNoCa, false),
+            ("expired", |params| params.not_after = OffsetDateTime::now_utc() - time::Duration::days(1), false),
+            ("not for signing", |params| params.key_usages = vec![KeyUsagePurpose::DigitalSignature], false),
+            ("for servers", |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth], false),
+        ];
+        let dir = tempfile::tempdir().expect("a directory");
+        for (kind, change, is_good) in kinds {
+            let (trusted, issuer) = authority("ca", change);
+            let shown = sign(&issuer, &named("root", |_| {})).0;
+            assert_eq!(is_let_in(&clients(dir.path(), &[&trusted]), &shown, &[]), is_good, "{kind}");
+        }
     }
 
     #[test]

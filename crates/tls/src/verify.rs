@@ -11,6 +11,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::files::{TlsError, roots};
+use crate::p521::provider;
 use crate::trusted::{Trusted, Use};
 use crate::{PeerCertificate, TlsConfig};
 
@@ -77,7 +78,12 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let judged = self.library.verify_client_cert(end_entity, intermediates, now);
+        let library = match self.trusted.signers(now, Use::Client) {
+            Some(store) => WebPkiClientVerifier::builder_with_provider(store.into(), provider().into()).build().ok(),
+            None => Some(self.library.clone()),
+        };
+        let library = library.ok_or(Error::from(CertificateError::UnknownIssuer));
+        let judged = library.and_then(|library| library.verify_client_cert(end_entity, intermediates, now));
         if let Err(refusal) = judged {
             self.trusted.judge_again(refusal, (end_entity, intermediates), now, Use::Client)?;
         }
@@ -145,7 +151,13 @@ impl ServerCertVerifier for Servers {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some((library, trusted)) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
-        let judged = library.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let library = match trusted.signers(now, Use::Server) {
+            Some(store) => WebPkiServerVerifier::builder_with_provider(store.into(), provider().into()).build().ok(),
+            None => Some(library.clone()),
+        };
+        let library = library.ok_or(Error::from(CertificateError::UnknownIssuer));
+        let judged = library
+            .and_then(|library| library.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now));
         if let Err(refusal) = judged {
             trusted.judge_again(refusal, (end_entity, intermediates), now, Use::Server)?;
             let read = PeerCertificate::read(end_entity).ok_or(CertificateError::BadEncoding)?;
