@@ -12,7 +12,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("features", &["fuzz", "sim"]),
     ("api", &[]),
     ("http2", &[]),
-    ("tls", &[]),
+    ("tls", &["dns"]),
     ("dns", &[]),
     ("snapshot", &["api"]),
     ("model", &["api"]),

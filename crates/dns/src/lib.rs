@@ -1,16 +1,20 @@
-//! Looks up the servers of a service in DNS SRV records.
+//! Looks up the servers of a service in DNS SRV records, and all names of an address.
 //!
 //! Start at [`Resolver::lookup`]. It queries the name servers in `/etc/resolv.conf` over UDP, and falls back to TCP if
 //! the response is truncated.
+
+mod reverse;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use simple_dns::rdata::RData;
+use simple_dns::rdata::{RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
+
+pub use reverse::names_of;
 
 /// The file that lists the system's name servers.
 const SETTINGS: &str = "/etc/resolv.conf";
@@ -82,8 +86,13 @@ impl Resolver {
     /// See [`LookupError`].
     pub async fn lookup(&self, service: &str, domain: &str) -> Result<Vec<Server>, LookupError> {
         let name = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
+        self.query(name, TYPE::SRV).await
+    }
+
+    /// Returns the targets of SRV or PTR records. The latter have port 0.
+    async fn query(&self, name: String, kind: TYPE) -> Result<Vec<Server>, LookupError> {
         let id = rand::random();
-        let question = question(id, &name).ok_or_else(|| LookupError::Name(name.clone()))?;
+        let question = question(id, &name, kind).ok_or_else(|| LookupError::Name(name.clone()))?;
         let mut failed = LookupError::Name(name.clone());
         for server in (0..self.attempts).flat_map(|_| &self.servers).copied() {
             let asked = tokio::time::timeout(self.timeout, ask(server, id, &question)).await;
@@ -103,10 +112,10 @@ pub fn with_suffix(service: &str, suffix: &str) -> String {
     if suffix.is_empty() { service.to_owned() } else { format!("{service}-{suffix}") }
 }
 
-fn question(id: u16, name: &str) -> Option<Vec<u8>> {
+fn question(id: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     let mut packet = Packet::new_query(id);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
-    packet.questions.push(Question::new(Name::new(name).ok()?, TYPE::SRV.into(), CLASS::IN.into(), false));
+    packet.questions.push(Question::new(Name::new(name).ok()?, kind.into(), CLASS::IN.into(), false));
     packet.build_bytes_vec().ok()
 }
 
@@ -162,12 +171,13 @@ fn read(bytes: &[u8], id: u16) -> Option<Answer> {
         return Some(Answer::Refused);
     }
     let records = packet.answers.iter().filter_map(|record| match &record.rdata {
-        RData::SRV(record) => Some(record),
+        RData::SRV(record) => Some(record.clone()),
+        RData::PTR(name) => Some(SRV { priority: 0, weight: 0, port: 0, target: name.0.clone() }),
         _ => None,
     });
     let mut records: Vec<_> = records.collect();
     records.sort_by_key(|record| (record.priority, std::cmp::Reverse(record.weight)));
-    let server = |record: &simple_dns::rdata::SRV<'_>| Server {
+    let server = |record: SRV<'_>| Server {
         host: record.target.to_string().trim_end_matches('.').to_owned(),
         port: record.port,
     };

@@ -40,7 +40,7 @@ fn resolver(servers: &[SocketAddr]) -> Resolver {
 }
 
 fn question_bytes() -> Vec<u8> {
-    question(1, "_etcd-server._tcp.example.com").expect("a name")
+    question(1, "_etcd-server._tcp.example.com", TYPE::SRV).expect("a name")
 }
 
 #[tokio::test]
@@ -80,4 +80,20 @@ async fn a_truncated_response_falls_back_to_tcp() {
     });
     let found = resolver(&[server]).lookup("etcd-server", DOMAIN).await.expect("one");
     assert_eq!(found, [Server { host: "long.example.com".into(), port: 7 }]);
+}
+
+#[tokio::test]
+async fn an_address_has_all_its_names() {
+    let mut packet = answer(&question_bytes(), &[], RCODE::NoError);
+    for host in ["a.clients", "a.peers"] {
+        let record = RData::PTR(Name::new_unchecked(host).into());
+        packet.answers.push(ResourceRecord::new(Name::new_unchecked("s"), CLASS::IN, 60, record));
+    }
+    let resolver = resolver(&[serve(vec![packet]).await]);
+    let hosts = "10.0.0.1 one two # three\n10.0.0.11 other\n#10.0.0.2 old\n10.0.0.1\tfour\r\n";
+    assert_eq!(resolver.names_of([10, 0, 0, 1].into(), hosts).await, ["one", "two", "four"]);
+    assert_eq!(resolver.names_of([10, 0, 0, 2].into(), hosts).await, ["a.clients", "a.peers"]);
+    assert_eq!(reverse::pointer_name([10, 0, 0, 2].into()), "2.0.0.10.in-addr.arpa");
+    let long = reverse::pointer_name("fd00::1a".parse().expect("an address"));
+    assert_eq!(long, format!("a.1.{}d.f.ip6.arpa", "0.".repeat(28)));
 }

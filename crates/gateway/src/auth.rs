@@ -24,7 +24,6 @@ pub(crate) mod access;
 mod config;
 pub(crate) mod fuzzing;
 mod jwt;
-mod keys;
 mod password;
 mod service;
 mod simple;

@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use crate::files::trimmed;
+use crate::x509::Certificate;
+use crate::x509::name::{Name, address, consists_of};
 
 /// The certificate that the other side presented.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,21 +24,20 @@ impl PeerCertificate {
     /// Parses a certificate. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(der: &[u8]) -> Option<Self> {
-        let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        let mut read = Self { serial: trimmed(parsed.raw_serial()), ..Self::default() };
-        // The last common name wins, as in Go.
-        if let Some(name) = parsed.subject().iter_common_name().last() {
-            name.as_str().unwrap_or_default().clone_into(&mut read.common_name);
-        }
-        let names = parsed.subject_alternative_name().ok()?;
-        for name in names.iter().flat_map(|extension| &extension.value.general_names) {
+        Certificate::parse(der).ok().as_ref().map(Self::of)
+    }
+
+    pub(crate) fn of(certificate: &Certificate) -> Self {
+        let (common_name, serial) = (certificate.subject.common_name.clone(), certificate.serial.clone());
+        let mut read = Self { common_name, serial, ..Self::default() };
+        for name in &certificate.extensions.names {
             match name {
-                GeneralName::DNSName(name) => read.dns_names.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => read.ip_addresses.extend(address(bytes)),
-                _ => {}
+                Name::Dns(name) => read.dns_names.push(name.clone()),
+                Name::Ip(bytes) => read.ip_addresses.extend(address(bytes)),
+                Name::Email(_) | Name::Uri(_) => {}
             }
         }
-        Some(read)
+        read
     }
 
     /// Returns a certificate's SubjectPublicKeyInfo as DER, or `None` if the certificate is malformed.
@@ -52,27 +52,22 @@ impl PeerCertificate {
     pub fn is_valid_for(&self, host: &str) -> bool {
         let bare = host.trim_start_matches('[').trim_end_matches(']');
         match bare.parse::<IpAddr>() {
-            Ok(address) => self.ip_addresses.contains(&address),
+            Ok(address) => self.ip_addresses.iter().any(|own| own.to_canonical() == address.to_canonical()),
             Err(_) => self.dns_names.iter().any(|pattern| matches_host(pattern, host)),
         }
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-/// Follows Go's interpretation of RFC 6125: a wildcard matches only the entire first label.
+/// Follows Go's interpretation of RFC 6125: a wildcard matches only the entire first label. Anything that is not a
+/// host name must be equal.
 fn matches_host(pattern: &str, host: &str) -> bool {
-    let host = host.trim_end_matches('.');
-    if host.is_empty() || pattern.is_empty() {
-        return false;
-    }
-    let (patterns, labels): (Vec<&str>, Vec<&str>) = (pattern.split('.').collect(), host.split('.').collect());
-    let pairs = || patterns.iter().zip(&labels).enumerate();
-    patterns.len() == labels.len()
-        && pairs().all(|(at, (pattern, label))| (at == 0 && *pattern == "*") || pattern.eq_ignore_ascii_case(label))
+    let is_label = |label: &str| !label.is_empty() && !label.starts_with('-') && consists_of(label, "-_");
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    let is_match = match pattern.strip_prefix("*.") {
+        Some(domain) => relative.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain)),
+        None => relative.eq_ignore_ascii_case(pattern),
+    };
+    is_match && relative.split('.').all(is_label) || !relative.is_empty() && host.eq_ignore_ascii_case(pattern)
 }
 
 #[cfg(test)]

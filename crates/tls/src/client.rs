@@ -15,9 +15,10 @@ use tokio_rustls::{TlsConnector, TlsStream, client};
 
 use crate::connect::connect;
 use crate::files::{self, TlsError};
+use crate::rejection::in_words;
 use crate::reload::Reloading;
 use crate::stream::Duplex;
-use crate::verify::Servers;
+use crate::verify::{Servers, explained};
 use crate::{Stream, TlsConfig};
 
 /// The protocol of a connection.
@@ -43,6 +44,7 @@ pub struct ClientTls {
 struct State {
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
+    servers: Arc<Servers>,
 }
 
 impl fmt::Debug for ClientTls {
@@ -67,6 +69,12 @@ impl ClientTls {
 
     pub(crate) fn source(&self) -> Option<IpAddr> {
         self.source
+    }
+
+    /// The file of the certificate that is presented to servers.
+    #[must_use]
+    pub fn certificate_file(&self) -> Option<&Path> {
+        self.config.client_cert_file.as_deref().or(self.config.cert_file.as_deref())
     }
 
     /// Loads the TLS files to check that they are usable.
@@ -108,12 +116,16 @@ impl ClientTls {
     ) -> io::Result<client::TlsStream<S>> {
         let state = self.current().map_err(io::Error::other)?;
         let bare = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(bare.to_owned()).map_err(io::Error::other)?;
-        let config = match protocol {
+        let mut config = match protocol {
             Protocol::Http1 => state.http1.clone(),
             Protocol::Http2 => state.http2.clone(),
         };
-        TlsConnector::from(config).connect(name, stream).await
+        let name = ServerName::try_from(bare.to_owned()).unwrap_or_else(|_| {
+            // rustls refuses some names that Go allows, such as `etcd.1`. For an address it sends no name.
+            Arc::make_mut(&mut config).dangerous().set_certificate_verifier(Arc::new(state.servers.expecting(bare)));
+            Ipv4Addr::UNSPECIFIED.into()
+        });
+        explained(TlsConnector::from(config).connect(name, stream)).await.map_err(in_words)
     }
 }
 
@@ -164,13 +176,13 @@ fn load(config: &TlsConfig) -> Result<State, TlsError> {
         false => files::pair(config.cert_file.as_ref(), config.key_file.as_ref())?,
     };
     let provider = config.provider();
-    let servers = Arc::new(Servers::new(config, &provider)?);
+    let servers = Arc::new(Servers::new(config)?);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions.supported())?
         .dangerous()
-        .with_custom_certificate_verifier(servers);
+        .with_custom_certificate_verifier(servers.clone());
     let mut made = match own {
-        Some(own) => builder.with_client_auth_cert(own.chain, own.key)?,
+        Some(own) => builder.with_client_cert_resolver(own),
         None => builder.with_no_client_auth(),
     };
     made.resumption = Resumption::disabled();
@@ -179,5 +191,5 @@ fn load(config: &TlsConfig) -> Result<State, TlsError> {
         with.alpn_protocols = vec![protocol.to_vec()];
         Arc::new(with)
     };
-    Ok(State { http1: with(b"http/1.1"), http2: with(b"h2") })
+    Ok(State { http1: with(b"http/1.1"), http2: with(b"h2"), servers })
 }

@@ -75,7 +75,7 @@ impl TlsConfig {
 
     /// Returns the crypto provider, restricted to the allowed cipher suites.
     pub(crate) fn provider(&self) -> Arc<CryptoProvider> {
-        let mut provider = crate::p521::provider();
+        let mut provider = ring::default_provider();
         provider.cipher_suites.retain(|suite| self.cipher_suites.allows(suite.suite()));
         Arc::new(provider)
     }

@@ -5,11 +5,15 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
+
+use crate::trusted::Trusted;
+use crate::x509::Certificate;
+use crate::{PeerCertificate, keys, pem};
 
 /// The TLS configuration is unusable. Messages match etcd's where etcd has an equivalent.
 #[derive(Debug, thiserror::Error)]
@@ -66,12 +70,6 @@ impl From<rustls::Error> for TlsError {
     }
 }
 
-/// A certificate with its chain, and its key.
-pub(crate) struct Pair {
-    pub(crate) chain: Vec<CertificateDer<'static>>,
-    pub(crate) key: PrivateKeyDer<'static>,
-}
-
 /// Identifies a version of a file. Replacing or modifying the file changes its stamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
@@ -115,10 +113,17 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     certificates_in(path, &read(path)?)
 }
 
-/// Parses the certificates in a file's content.
+/// Finds the certificates in a file's content. As in Go, a damaged block doesn't spoil the others.
 pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    let found = read.map_err(|error| content(path, format!("not PEM: {error}")))?;
+    let mut found = Vec::new();
+    for (number, block) in (1..).zip(pem::blocks(bytes)).filter(|(_, block)| block.label == "CERTIFICATE") {
+        match block.der.filter(|_| block.begins_line) {
+            Some(der) => found.push(der.into()),
+            None => {
+                tracing::warn!(file = %path.display(), block = number, "ignoring a certificate that is damaged or indented")
+            }
+        }
+    }
     if found.is_empty() {
         return Err(content(path, "holds no certificate in PEM form"));
     }
@@ -126,7 +131,7 @@ pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<Certifica
 }
 
 /// Reads a certificate and its key. Returns `None` if neither is configured.
-pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Pair>, TlsError> {
+pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Arc<SingleCertAndKey>>, TlsError> {
     let (cert, key) = match (cert, key) {
         (None, None) => return Ok(None),
         (Some(cert), Some(key)) => (cert, key),
@@ -136,28 +141,31 @@ pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Opti
         }
     };
     let chain = certificates(cert)?;
-    let key = key_in(key, &read(key)?)?;
-    Ok(Some(Pair { chain, key }))
-}
-
-/// Parses the private key in a file's content.
-pub(crate) fn key_in(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(bytes)
-        .map_err(|error| content(path, format!("holds no private key in PEM form: {error}")))
-}
-
-/// Reads the trusted CAs from a file, or from the system if no file is given. Also returns the file's certificates.
-pub(crate) fn roots(path: Option<&PathBuf>) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), TlsError> {
-    let mut store = RootCertStore::empty();
-    let Some(path) = path else {
-        store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return if store.is_empty() { Err(TlsError::NoRoots) } else { Ok((store, Vec::new())) };
-    };
-    let own = certificates(path)?;
-    for certificate in &own {
-        store.add(certificate.clone()).map_err(|error| content(path, error.to_string()))?;
+    parse(cert, &chain[..1])?;
+    let key = keys::signing_key(&read(key)?).map_err(|reason| content(key, reason))?;
+    // The check of rustls refuses X.509 v1.
+    if key.public_key().as_deref() != PeerCertificate::public_key_info(&chain[0]).as_deref() {
+        return Err(TlsError::KeyMismatch);
     }
-    Ok((store, own))
+    Ok(Some(Arc::new(CertifiedKey::new(chain, key).into())))
+}
+
+fn parse(path: &Path, found: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, TlsError> {
+    let malformed = |number: usize, what| content(path, format!("certificate {number} is malformed: {what}"));
+    (1..).zip(found).map(|(number, der)| Certificate::parse(der).map_err(|what| malformed(number, what))).collect()
+}
+
+/// Reads the trusted CAs from a file, or from the system if no file is given.
+pub(crate) fn roots(path: Option<&PathBuf>) -> Result<Trusted, TlsError> {
+    if let Some(path) = path {
+        return Ok(Trusted { certificates: parse(path, &certificates(path)?)?, source: path.display().to_string() });
+    }
+    let found = rustls_native_certs::load_native_certs().certs;
+    let certificates: Vec<_> = found.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+    if certificates.is_empty() {
+        return Err(TlsError::NoRoots);
+    }
+    Ok(Trusted { certificates, source: "a CA file or the system's authorities".into() })
 }
 
 /// Reads the serial numbers of all revocation lists in a file, big endian and without leading zeros.
@@ -169,11 +177,11 @@ pub(crate) fn revoked(path: Option<&PathBuf>) -> Result<BTreeSet<Vec<u8>>, TlsEr
 /// Parses the revoked serial numbers in a file's content.
 pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let unreadable = || content(path, "is not a revocation list in DER or PEM form");
-    let blocks: Vec<_> =
-        CertificateRevocationListDer::pem_slice_iter(bytes).collect::<Result<_, _>>().map_err(|_| unreadable())?;
-    let lists: Vec<u8> = blocks.iter().flat_map(|der| der.iter().copied()).collect();
+    let blocks = pem::blocks(bytes).into_iter().filter(|block| block.label == "X509 CRL" || block.der.is_none());
+    let blocks: Option<Vec<_>> = blocks.map(|block| block.der).collect();
+    let lists = blocks.ok_or_else(|| content(path, "holds a revocation list that is cut off or damaged"))?.concat();
     // Anything that isn't PEM is treated as DER, the format that etcd uses.
-    let (mut rest, mut serials) = (if blocks.is_empty() { bytes } else { &lists }, BTreeSet::new());
+    let (mut rest, mut serials) = (if lists.is_empty() { bytes } else { &lists }, BTreeSet::new());
     loop {
         let list;
         (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| unreadable())?;

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use crate::PeerCertificate;
-use crate::files::{certificates_in, key_in, revoked_in, trimmed};
+use crate::files::{certificates_in, revoked_in, trimmed};
+use crate::{PeerCertificate, keys};
 
 /// Hosts and wildcards to match each certificate against.
 const HOSTS: [&str; 6] = ["a.example.com", "localhost", "10.0.0.1", "[::1]", "", "*.example.com"];
@@ -31,7 +31,7 @@ pub fn certificate(der: &[u8]) -> bool {
 #[must_use]
 pub fn files(bytes: &[u8]) -> bool {
     let path = Path::new("file");
-    let mut known = key_in(path, bytes).is_ok();
+    let mut known = keys::signing_key(bytes).is_ok() | keys::public_key(bytes).is_ok();
     if let Ok(found) = certificates_in(path, bytes) {
         known = true;
         found.iter().for_each(|der| drop(PeerCertificate::read(der)));

@@ -10,6 +10,7 @@
 //! Invariants:
 //! - With a CA file or `client_cert_auth`, a [`Door`] accepts a TLS connection only if its certificate is verified, is
 //!   within its validity period, is not revoked, and has an allowed name.
+//! - Every link uses the same validator, which accepts no chain that Go's `crypto/x509` refuses.
 //! - Sessions are never resumed, so each connection's certificate is checked against the current files.
 //! - A handshake ends within [`HANDSHAKE_MAX`].
 
@@ -21,8 +22,9 @@ mod door;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod keys;
 mod names;
-mod p521;
+mod pem;
 mod rejection;
 mod reload;
 mod self_signed;
@@ -31,12 +33,14 @@ mod stream;
 mod target;
 mod trusted;
 mod verify;
+mod x509;
 
 pub use certificate::PeerCertificate;
 pub use client::{ClientTls, Protocol, dial, loopback};
 pub use config::{CipherSuites, TlsConfig, TlsVersions};
 pub use door::{Accepted, Arrival, Door, HANDSHAKE_MAX};
 pub use files::TlsError;
+pub use keys::{private_key, public_key};
 pub use rejection::Rejected;
 pub use self_signed::self_signed;
 pub use server::ServerTls;

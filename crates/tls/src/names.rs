@@ -6,7 +6,7 @@ use crate::{PeerCertificate, loopback};
 
 /// Checks that the certificate may be used from `remote`. A certificate without names or addresses may be used
 /// anywhere. Otherwise `remote` must be one of its IP addresses, be an address of one of its DNS names, or have a
-/// reverse DNS name that matches one of its wildcards.
+/// reverse DNS name that matches one of them.
 ///
 /// # Errors
 /// Fails if the address doesn't match. The message is the same as etcd's.
@@ -23,12 +23,8 @@ pub(crate) async fn check_address(certificate: &PeerCertificate, remote: IpAddr)
         let own: Vec<_> = ip_addresses.iter().map(IpAddr::to_string).collect();
         return Err(format!("x509: certificate is valid for {}, not {remote}", own.join(", ")));
     }
-    let (mut patterns, mut failed) = (Vec::new(), None);
-    for name in dns_names {
-        if let Some(suffix) = name.strip_prefix("*.") {
-            patterns.push(suffix);
-            continue;
-        }
+    let mut failed = None;
+    for name in dns_names.iter().filter(|name| !name.starts_with("*.")) {
         match tokio::net::lookup_host((name.as_str(), 0)).await {
             Ok(mut found) => {
                 if found.any(|address| address.ip().to_canonical() == remote) {
@@ -39,12 +35,12 @@ pub(crate) async fn check_address(certificate: &PeerCertificate, remote: IpAddr)
             Err(error) => failed = Some(format!("lookup {name}: {error}")),
         }
     }
-    if !patterns.is_empty() {
-        match name_of(remote).await {
-            Ok(own) if patterns.iter().any(|suffix| is_directly_below(&own, suffix)) => return Ok(()),
-            Ok(_) => {}
-            Err(error) => failed = Some(format!("lookup {remote}: {error}")),
-        }
+    let is_named = |own: &String| dns_names.iter().any(|pattern| covers(pattern, own));
+    // The C library knows every source of names, but returns only the first name.
+    match name_of(remote).await {
+        Ok(own) if is_named(&own) || tailwater_dns::names_of(remote).await.iter().any(is_named) => return Ok(()),
+        Ok(_) => {}
+        Err(error) => failed = failed.or(Some(format!("lookup {remote}: {error}"))),
     }
     let words = failed.map(|failed| format!(" ({failed})")).unwrap_or_default();
     let quoted: Vec<_> = dns_names.iter().map(|name| format!("{name:?}")).collect();
@@ -58,10 +54,11 @@ async fn name_of(address: IpAddr) -> Result<String, String> {
     asked.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// Whether `name` consists of exactly one DNS label followed by `suffix`.
-fn is_directly_below(name: &str, suffix: &str) -> bool {
-    let above = name.trim_end_matches('.').split_once('.').map(|(_, above)| above);
-    above.is_some_and(|above| above.eq_ignore_ascii_case(suffix.trim_end_matches('.')))
+/// Whether a certificate's DNS name covers the reverse name of an address. Here etcd lets a wildcard match any number of
+/// labels.
+fn covers(pattern: &str, name: &str) -> bool {
+    let [pattern, name] = [pattern, name].map(|text| text.trim_end_matches('.').to_ascii_lowercase());
+    name == pattern || pattern.starts_with("*.") && name.ends_with(&pattern[1..])
 }
 
 #[cfg(test)]
@@ -93,11 +90,12 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_matches_one_label() {
-        assert!(is_directly_below("a.example.com", "example.com"));
-        assert!(is_directly_below("A.Example.com.", "example.com"));
-        for other in ["example.com", "a.b.example.com", "aexample.com", ""] {
-            assert!(!is_directly_below(other, "example.com"), "{other}");
+    fn a_wildcard_covers_the_reverse_names_below_it() {
+        for below in ["a.example.com", "A.Example.com.", "a.b.example.com"] {
+            assert!(covers("*.example.com", below), "{below}");
+        }
+        for other in ["example.com", "aexample.com", ""] {
+            assert!(!covers("*.example.com", other), "{other}");
         }
     }
 }

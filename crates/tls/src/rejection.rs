@@ -5,11 +5,10 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 
-use rustls::pki_types::UnixTime;
-use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
-use time::OffsetDateTime;
+use rustls::{AlertDescription, Error, InvalidMessage, PeerIncompatible};
 
 use crate::PeerCertificate;
+use crate::x509::quoted;
 
 /// A rejected connection.
 #[derive(Debug)]
@@ -94,6 +93,7 @@ fn addresses(peer: &PeerCertificate) -> Vec<String> {
 /// Formats only the reason.
 impl fmt::Display for Rejected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let subject = quoted(self.refusal.peer.as_ref().map_or("", |peer| &peer.common_name));
         match &self.refusal.cause {
             Cause::Hello(error) => match library_error(error) {
                 Some(Error::InvalidMessage(_)) => f.write_str("tls: first record does not look like a TLS handshake"),
@@ -103,9 +103,12 @@ impl fmt::Display for Rejected {
             Cause::Revoked(serial) => {
                 f.write_str("transport: certificate serial ")?;
                 serial.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-                f.write_str(" revoked")
+                write!(f, " revoked; {subject} needs a new certificate")
             }
-            Cause::Address(reason) => f.write_str(reason),
+            Cause::Address(reason) => write!(
+                f,
+                "{reason}; add that address to the certificate {subject}, or set --peer-skip-client-san-verification"
+            ),
             Cause::Slow => f.write_str("tls: handshake timeout"),
         }
     }
@@ -113,6 +116,11 @@ impl fmt::Display for Rejected {
 
 fn library_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
+}
+
+/// Replaces an error of rustls with its message in Go's words.
+pub(crate) fn in_words(error: io::Error) -> io::Error {
+    library_error(&error).map(|inner| io::Error::new(error.kind(), words(inner))).unwrap_or(error)
 }
 
 fn io_words(error: &io::Error, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -129,12 +137,9 @@ fn io_words(error: &io::Error, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 /// Translates a rustls error to Go's message.
 fn words(error: &Error) -> String {
     match error {
-        Error::NoCertificatesPresented => "tls: client didn't provide a certificate".into(),
-        Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
-            "client certificate authentication failed".into()
-        }
-        Error::InvalidCertificate(error) => {
-            format!("tls: failed to verify certificate: {}", certificate_words(error))
+        // Go's clients also send none if theirs is from another authority.
+        Error::NoCertificatesPresented => {
+            "tls: client didn't provide a certificate; it needs one from an authority in the trusted CA file".into()
         }
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_words(*alert)),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon | PeerIncompatible::NoKxGroupsInCommon) => {
@@ -148,67 +153,52 @@ fn words(error: &Error) -> String {
             | PeerIncompatible::Tls13RequiredForQuic
             | PeerIncompatible::SupportedVersionsExtensionRequired,
         ) => "tls: client offered only unsupported versions".into(),
-        Error::InvalidMessage(_) => format!("tls: {error}"),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "tls: first record does not look like a TLS handshake; check whether the URL should begin with http:".into()
+        }
         Error::DecryptError => "local error: tls: bad record MAC".into(),
-        error => format!("tls: {error}"),
+        error => format!("tls: {}", spelled_out(&error.to_string())),
     }
 }
 
-fn certificate_words(error: &CertificateError) -> String {
-    const PERIOD: &str = "x509: certificate has expired or is not yet valid";
-    match error {
-        CertificateError::ExpiredContext { time, not_after } => {
-            format!("{PERIOD}: current time {} is after {}", instant(*time), instant(*not_after))
-        }
-        CertificateError::NotValidYetContext { time, not_before } => {
-            format!("{PERIOD}: current time {} is before {}", instant(*time), instant(*not_before))
-        }
-        CertificateError::Expired | CertificateError::NotValidYet => PERIOD.into(),
-        CertificateError::UnknownIssuer => "x509: certificate signed by unknown authority".into(),
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "x509: certificate specifies an incompatible key usage".into()
-        }
-        CertificateError::UnhandledCriticalExtension => "x509: unhandled critical extension".into(),
-        CertificateError::BadEncoding => "x509: malformed certificate".into(),
-        error => format!("x509: {error}"),
-    }
-}
-
-/// Returns Go's text for the common alerts.
+/// Returns Go's text for an alert, and the remedy if it is about our certificate.
 fn alert_words(alert: AlertDescription) -> String {
-    let words = match alert {
-        AlertDescription::BadCertificate => "bad certificate",
-        AlertDescription::UnknownCA => "unknown certificate authority",
-        AlertDescription::CertificateExpired => "expired certificate",
-        AlertDescription::CertificateRevoked => "revoked certificate",
-        AlertDescription::CertificateUnknown => "unknown certificate",
-        AlertDescription::CertificateRequired => "certificate required",
-        AlertDescription::UnsupportedCertificate => "unsupported certificate",
-        AlertDescription::HandshakeFailure => "handshake failure",
-        AlertDescription::ProtocolVersion => "protocol version not supported",
-        AlertDescription::AccessDenied => "access denied",
-        AlertDescription::DecryptError => "error decrypting message",
-        AlertDescription::InternalError => "internal error",
-        AlertDescription::UnrecognisedName => "unrecognized name",
-        AlertDescription::NoApplicationProtocol => "no application protocol",
-        AlertDescription::BadRecordMac => "bad record MAC",
-        alert => return format!("{alert:?}"),
+    const ASK: &str = "the other side refuses our certificate, and its log says why";
+    let (words, remedy) = match alert {
+        AlertDescription::BadCertificate => ("bad certificate", ASK),
+        AlertDescription::UnknownCA => ("unknown certificate authority", ASK),
+        AlertDescription::CertificateRevoked => ("revoked certificate", ASK),
+        AlertDescription::CertificateUnknown => ("unknown certificate", ASK),
+        AlertDescription::UnsupportedCertificate => ("unsupported certificate", ASK),
+        AlertDescription::AccessDenied => ("access denied", ASK),
+        AlertDescription::CertificateExpired => {
+            ("expired certificate", "check the dates of our certificate and its authorities")
+        }
+        AlertDescription::CertificateRequired => ("certificate required", "connect with a certificate and its key"),
+        AlertDescription::ProtocolVersion => return "protocol version not supported".into(),
+        AlertDescription::DecryptError => return "error decrypting message".into(),
+        AlertDescription::UnrecognisedName => return "unrecognized name".into(),
+        AlertDescription::BadRecordMac => return "bad record MAC".into(),
+        alert => return spelled_out(&format!("{alert:?}")),
     };
-    words.into()
+    format!("{words}; {remedy}")
 }
 
-/// Formats a time as RFC 3339 in UTC, to the second.
-fn instant(time: UnixTime) -> String {
-    let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    let Ok(time) = OffsetDateTime::from_unix_timestamp(seconds) else { return "the end of time".into() };
-    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", time.hour(), time.minute(), time.second())
+/// Turns the names of Rust types, which rustls shows for rare errors, into words.
+fn spelled_out(text: &str) -> String {
+    let (mut words, mut before) = (String::new(), ' ');
+    for character in text.replace('(', ": ").replace(')', "").chars() {
+        if character.is_ascii_uppercase() && (before.is_ascii_lowercase() || before.is_ascii_digit()) {
+            words.push(' ');
+        }
+        words.push(character.to_ascii_lowercase());
+        before = character;
+    }
+    words
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn text(cause: Cause) -> String {
@@ -218,19 +208,15 @@ mod tests {
     #[test]
     fn rejection_messages_match_go() {
         let of = |error: Error| text(Cause::Io(io::Error::new(io::ErrorKind::InvalidData, error)));
-        assert_eq!(of(Error::NoCertificatesPresented), "tls: client didn't provide a certificate");
+        assert!(of(Error::NoCertificatesPresented).starts_with("tls: client didn't provide a certificate; "));
+        let alert = |alert| of(Error::AlertReceived(alert));
+        assert!(alert(AlertDescription::BadCertificate).starts_with("remote error: tls: bad certificate; "));
+        assert_eq!(alert(AlertDescription::HandshakeFailure), "remote error: tls: handshake failure");
         assert_eq!(
-            of(CertificateError::UnknownIssuer.into()),
-            "tls: failed to verify certificate: x509: certificate signed by unknown authority"
+            of(PeerIncompatible::NoSignatureSchemesInCommon.into()),
+            "tls: peer is incompatible: no signature schemes in common"
         );
-        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        assert_eq!(
-            of(CertificateError::ExpiredContext { time: at(951_782_400), not_after: at(0) }.into()),
-            "tls: failed to verify certificate: x509: certificate has expired or is not yet valid: current time \
-             2000-02-29T00:00:00Z is after 1970-01-01T00:00:00Z"
-        );
-        assert_eq!(of(Error::AlertReceived(AlertDescription::BadCertificate)), "remote error: tls: bad certificate");
         assert_eq!(text(Cause::Io(io::ErrorKind::UnexpectedEof.into())), "EOF");
-        assert_eq!(text(Cause::Revoked(vec![0x0b, 0xff])), "transport: certificate serial 0bff revoked");
+        assert!(text(Cause::Revoked(vec![0x0b, 0xff])).starts_with("transport: certificate serial 0bff revoked; "));
     }
 }

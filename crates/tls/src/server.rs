@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use rustls::server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{Acceptor, NoClientAuth, NoServerSessionStorage};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, server};
 
 use crate::files::{self, TlsError};
 use crate::rejection::{Cause, Refusal};
 use crate::reload::Reloading;
-use crate::verify::{Clients, Names};
+use crate::verify::{Clients, Names, explained};
 use crate::{PeerCertificate, TlsConfig, names};
 
 /// Maximum unsent encrypted bytes per connection, in addition to the kernel's buffer.
@@ -69,7 +69,7 @@ impl ServerTls {
         let refusal = |cause, peer| Box::new(Refusal { server_name: server_name.clone(), peer, cause });
         let state = self.state.current();
         let bounded = |connection: &mut rustls::ServerConnection| connection.set_buffer_limit(Some(BUFFER_BYTES_MAX));
-        let stream = hello.into_stream_with(state.config.clone(), bounded).await;
+        let stream = explained(hello.into_stream_with(state.config.clone(), bounded)).await;
         let stream = stream.map_err(|error| refusal(Cause::Io(error), None))?;
         let peer = shown(&stream);
         if let Some(revoked) = state.revoked_of(&stream) {
@@ -110,13 +110,13 @@ fn load(config: &TlsConfig) -> Result<State, TlsError> {
     Names::of(config)?;
     let provider = config.provider();
     let verifier: Arc<dyn rustls::server::danger::ClientCertVerifier> = match config.wants_client_certificates() {
-        true => Arc::new(Clients::new(config, &provider)?),
-        false => WebPkiClientVerifier::no_client_auth(),
+        true => Arc::new(Clients::new(config)?),
+        false => Arc::new(NoClientAuth),
     };
     let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions.supported())?
         .with_client_cert_verifier(verifier);
-    let mut made = builder.with_single_cert(pair.chain, pair.key)?;
+    let mut made = builder.with_cert_resolver(pair);
     made.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Disable resumption, because a resumed session skips the certificate check.
     made.session_storage = Arc::new(NoServerSessionStorage {});

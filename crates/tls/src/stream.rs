@@ -9,6 +9,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use crate::rejection::in_words;
+
 /// A connection with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
@@ -46,8 +48,9 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, into),
-            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, into),
-            Self::Local { stream, .. } => Pin::new(stream).poll_read(context, into),
+            // With TLS 1.3, a client only learns here that its certificate was refused.
+            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(context, into).map_err(in_words),
+            Self::Local { stream, .. } => Pin::new(stream).poll_read(context, into).map_err(in_words),
         }
     }
 }

@@ -1,19 +1,42 @@
-//! Decides which certificates are accepted, using the checks of rustls plus etcd's additional rules.
+//! Connects the validator in [`crate::trusted`] to rustls, and adds etcd's rules about names.
 
+use std::cell::Cell;
+use std::io;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, SignatureScheme};
 
 use crate::files::{TlsError, roots};
-use crate::p521::provider;
-use crate::trusted::{Trusted, Use};
+use crate::trusted::{Invalid, Trusted, Use};
+use crate::x509::Certificate;
+use crate::x509::signature::{KeyKind, SCHEMES};
 use crate::{PeerCertificate, TlsConfig};
+
+tokio::task_local! {
+    /// Why the current handshake's certificate was refused. An error of rustls has either our message or the right
+    /// alert, so the message takes this way.
+    static REFUSAL: Cell<Option<String>>;
+}
+
+/// Runs a handshake. If it refuses the other side's certificate, the error says why.
+pub(crate) fn explained<T>(handshake: impl Future<Output = io::Result<T>>) -> impl Future<Output = io::Result<T>> {
+    let explain = |error: io::Error| match REFUSAL.with(Cell::take) {
+        Some(message) => io::Error::new(error.kind(), message),
+        None => error,
+    };
+    // Boxed, or the callers' futures would hold its state several times.
+    let handshake = Box::pin(handshake);
+    REFUSAL.scope(Cell::new(None), async move { handshake.await.map_err(explain) })
+}
+
+/// Leaves the message for [`explained`], and returns the error for rustls.
+fn refuse(invalid: Invalid) -> Error {
+    REFUSAL.try_with(|refusal| refusal.set(Some(invalid.message))).ok();
+    invalid.kind.into()
+}
 
 /// The names allowed in the other side's certificate.
 #[derive(Clone, Debug, Default)]
@@ -33,24 +56,21 @@ impl Names {
         Ok(Self { cns, hostnames })
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        if self.cns.is_empty() && self.hostnames.is_empty() {
-            return Ok(());
-        }
-        let read = PeerCertificate::read(certificate).ok_or(CertificateError::BadEncoding)?;
-        let is_named = self.cns.contains(&read.common_name);
-        if is_named || self.hostnames.iter().any(|host| read.is_valid_for(host)) {
-            return Ok(());
-        }
-        Err(CertificateError::ApplicationVerificationFailure.into())
+    fn check(&self, certificate: &Certificate) -> Result<(), Invalid> {
+        let (read, allowed) =
+            (PeerCertificate::of(certificate), if self.cns.is_empty() { &self.hostnames } else { &self.cns });
+        let is_named =
+            self.cns.contains(&read.common_name) || self.hostnames.iter().any(|host| read.is_valid_for(host));
+        if allowed.is_empty() || is_named { Ok(()) } else { Err(Invalid::not_allowed(certificate, allowed)) }
     }
 }
 
 /// Verifies client certificates.
 #[derive(Debug)]
 pub(crate) struct Clients {
-    library: Arc<dyn ClientCertVerifier>,
     trusted: Trusted,
+    /// The subjects of the trusted certificates, which help a client to choose its own.
+    hints: Vec<DistinguishedName>,
     names: Names,
 }
 
@@ -59,17 +79,16 @@ impl Clients {
     ///
     /// # Errors
     /// Fails if the CA file can't be used, or the name rules conflict.
-    pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let (store, own) = roots(config.trusted_ca_file.as_ref())?;
-        let builder = WebPkiClientVerifier::builder_with_provider(store.into(), provider.clone());
-        let library = builder.build().map_err(|error| TlsError::Library(error.to_string()))?;
-        Ok(Self { library, trusted: Trusted::new(own), names: Names::of(config)? })
+    pub(crate) fn new(config: &TlsConfig) -> Result<Self, TlsError> {
+        let trusted = roots(config.trusted_ca_file.as_ref())?;
+        let hints = trusted.certificates.iter().map(|own| own.subject.der.clone().into()).collect();
+        Ok(Self { trusted, hints, names: Names::of(config)? })
     }
 }
 
 impl ClientCertVerifier for Clients {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.library.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -78,16 +97,8 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let library = match self.trusted.signers(now, Use::Client) {
-            Some(store) => WebPkiClientVerifier::builder_with_provider(store.into(), provider().into()).build().ok(),
-            None => Some(self.library.clone()),
-        };
-        let library = library.ok_or(Error::from(CertificateError::UnknownIssuer));
-        let judged = library.and_then(|library| library.verify_client_cert(end_entity, intermediates, now));
-        if let Err(refusal) = judged {
-            self.trusted.judge_again(refusal, (end_entity, intermediates), now, Use::Client)?;
-        }
-        self.names.check(end_entity)?;
+        let leaf = verify_chain(&self.trusted, end_entity, intermediates, now, Use::Client).map_err(refuse)?;
+        self.names.check(&leaf).map_err(refuse)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -97,7 +108,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.library.verify_tls12_signature(message, cert, dss)
+        verify_handshake(message, cert, dss, ProtocolVersion::TLSv1_2).map_err(refuse)
     }
 
     fn verify_tls13_signature(
@@ -106,22 +117,22 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.library.verify_tls13_signature(message, cert, dss)
+        verify_handshake(message, cert, dss, ProtocolVersion::TLSv1_3).map_err(refuse)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.library.supported_verify_schemes()
+        SCHEMES.map(|(scheme, ..)| scheme).to_vec()
     }
 }
 
 /// Verifies server certificates.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Servers {
     /// The trusted CAs. `None` if every certificate is accepted, as between nodes with self-signed certificates.
-    authorities: Option<(Arc<WebPkiServerVerifier>, Trusted)>,
+    authorities: Option<Arc<Trusted>>,
     names: Names,
-    /// Algorithms for handshake signatures, which are always checked.
-    algorithms: WebPkiSupportedAlgorithms,
+    /// The host to expect, instead of the one that rustls was given.
+    host: Option<String>,
 }
 
 impl Servers {
@@ -129,15 +140,14 @@ impl Servers {
     ///
     /// # Errors
     /// Fails if the CA file can't be used, or the name rules conflict.
-    pub(crate) fn new(config: &TlsConfig, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let (names, algorithms) = (Names::of(config)?, provider.signature_verification_algorithms);
-        if config.is_self_signed {
-            return Ok(Self { authorities: None, names, algorithms });
-        }
-        let (store, own) = roots(config.trusted_ca_file.as_ref())?;
-        let builder = WebPkiServerVerifier::builder_with_provider(store.into(), provider.clone());
-        let library = builder.build().map_err(|error| TlsError::Library(error.to_string()))?;
-        Ok(Self { authorities: Some((library, Trusted::new(own))), names, algorithms })
+    pub(crate) fn new(config: &TlsConfig) -> Result<Self, TlsError> {
+        let names = Names::of(config)?;
+        let authorities = (!config.is_self_signed).then(|| roots(config.trusted_ca_file.as_ref())).transpose()?;
+        Ok(Self { authorities: authorities.map(Arc::new), names, host: None })
+    }
+
+    pub(crate) fn expecting(&self, host: &str) -> Self {
+        Self { host: Some(host.to_owned()), ..self.clone() }
     }
 }
 
@@ -147,25 +157,16 @@ impl ServerCertVerifier for Servers {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some((library, trusted)) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
-        let library = match trusted.signers(now, Use::Server) {
-            Some(store) => WebPkiServerVerifier::builder_with_provider(store.into(), provider().into()).build().ok(),
-            None => Some(library.clone()),
-        };
-        let library = library.ok_or(Error::from(CertificateError::UnknownIssuer));
-        let judged = library
-            .and_then(|library| library.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now));
-        if let Err(refusal) = judged {
-            trusted.judge_again(refusal, (end_entity, intermediates), now, Use::Server)?;
-            let read = PeerCertificate::read(end_entity).ok_or(CertificateError::BadEncoding)?;
-            if !read.is_valid_for(&server_name.to_str()) {
-                return Err(CertificateError::NotValidForName.into());
-            }
+        let Some(trusted) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
+        let leaf = verify_chain(trusted, end_entity, intermediates, now, Use::Server).map_err(refuse)?;
+        let host = self.host.as_deref().map_or_else(|| server_name.to_str(), Into::into);
+        if !PeerCertificate::of(&leaf).is_valid_for(&host) {
+            return Err(refuse(Invalid::host(&leaf, &host)));
         }
-        self.names.check(end_entity)?;
+        self.names.check(&leaf).map_err(refuse)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -175,7 +176,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, cert, dss, &self.algorithms)
+        verify_handshake(message, cert, dss, ProtocolVersion::TLSv1_2).map_err(refuse)
     }
 
     fn verify_tls13_signature(
@@ -184,11 +185,48 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
+        verify_handshake(message, cert, dss, ProtocolVersion::TLSv1_3).map_err(refuse)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        SCHEMES.map(|(scheme, ..)| scheme).to_vec()
+    }
+}
+
+fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Invalid> {
+    Certificate::parse(der).map_err(Invalid::malformed)
+}
+
+/// Returns the leaf if it has a valid chain.
+fn verify_chain(
+    trusted: &Trusted,
+    leaf: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    now: UnixTime,
+    purpose: Use,
+) -> Result<Certificate, Invalid> {
+    let (leaf, others) = (parse(leaf)?, others.iter().map(parse).collect::<Result<Vec<_>, _>>()?);
+    trusted.verify(&leaf, &others, i64::try_from(now.as_secs()).unwrap_or(i64::MAX), purpose)?;
+    Ok(leaf)
+}
+
+/// Checks that the other side has the key of its certificate. The functions of rustls for this refuse X.509 v1.
+fn verify_handshake(
+    message: &[u8],
+    leaf: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    version: ProtocolVersion,
+) -> Result<HandshakeSignatureValid, Invalid> {
+    let leaf = parse(leaf)?;
+    let is_signed = SCHEMES.iter().any(|&(scheme, algorithm, key_in_tls13)| {
+        scheme == signed.scheme
+            && (version == ProtocolVersion::TLSv1_2 || key_in_tls13 == Some(leaf.key.kind))
+            && leaf.key.has_signed(algorithm, message, signed.signature())
+    });
+    match leaf.key.kind {
+        _ if is_signed => Ok(HandshakeSignatureValid::assertion()),
+        KeyKind::Unsupported => Err(Invalid::key(&leaf)),
+        _ => Err(Invalid::handshake(&leaf)),
     }
 }
 
@@ -199,6 +237,6 @@ mod tests {
     #[test]
     fn skipping_verification_loads_no_authorities() {
         let config = TlsConfig { is_self_signed: true, ..TlsConfig::default() };
-        assert!(Servers::new(&config, &config.provider()).expect("no files are needed").authorities.is_none());
+        assert!(Servers::new(&config).expect("no files are needed").authorities.is_none());
     }
 }

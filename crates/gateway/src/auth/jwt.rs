@@ -6,14 +6,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use p521::ecdsa::signature::{Signer as _, Verifier as _};
+use p521::pkcs8::DecodePrivateKey as _;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use ring::{hmac, rsa};
 use serde::{Deserialize, Serialize};
 use tailwater_api::write::Caller;
-use tailwater_tls::PeerCertificate;
-
-use super::keys;
 
 /// How tokens are signed and checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -185,10 +183,8 @@ fn rsa(
     verifying: &'static signature::RsaParameters,
     config: &JwtConfig,
 ) -> Keys {
-    let pair = private_block(config)?.map(|(label, der)| {
-        let pair = if label == "RSA PRIVATE KEY" { RsaKeyPair::from_der(&der) } else { RsaKeyPair::from_pkcs8(&der) };
-        pair.map_err(|error| format!("the priv-key is not an RSA key of 2048 bits or more: {error}"))
-    });
+    let pair = private_key(config)?
+        .map(|der| RsaKeyPair::from_der(&der).map_err(|_| "the priv-key is not an RSA key of 2048, 3072 or 4096 bits"));
     let pair: Option<RsaKeyPair> = pair.transpose()?;
     let public = pair.as_ref().map(|pair| {
         let public: &rsa::PublicKey = pair.public();
@@ -203,11 +199,9 @@ fn ecdsa(
     verifying: &'static signature::EcdsaVerificationAlgorithm,
     config: &JwtConfig,
 ) -> Keys {
-    let pair = private_block(config)?.map(|(label, der)| {
-        let (private, public) =
-            keys::ec_private_key(&label, &der).ok_or("the priv-key is not an EC key with its public key")?;
-        EcdsaKeyPair::from_private_key_and_public_key(signing, &private, &public, &SystemRandom::new())
-            .map_err(|error| format!("the priv-key doesn't match the signing method's curve: {error}"))
+    let pair = private_key(config)?.map(|der| {
+        EcdsaKeyPair::from_pkcs8(signing, &der, &SystemRandom::new())
+            .map_err(|_| "the priv-key doesn't match the signing method's curve")
     });
     let pair: Option<EcdsaKeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
@@ -215,14 +209,10 @@ fn ecdsa(
 }
 
 fn ecdsa_p521(config: &JwtConfig) -> Keys {
-    let key = private_block(config)?.map(|(label, der)| {
-        let key = keys::ec_private_key(&label, &der).and_then(|(private, public)| {
-            // A shorter key of another curve is a valid number too, but has another public key.
-            p521::ecdsa::SigningKey::from_slice(&private)
-                .ok()
-                .filter(|key| *key.verifying_key().to_sec1_bytes() == public)
-        });
-        key.ok_or("the priv-key is not a P-521 key")
+    let key = private_key(config)?.map(|der| {
+        p521::SecretKey::from_pkcs8_der(&der)
+            .map(p521::ecdsa::SigningKey::from)
+            .map_err(|_| "the priv-key is not a P-521 key")
     });
     let key = key.transpose()?;
     let public = one_public_key(key.as_ref().map(|key| key.verifying_key().to_sec1_bytes().into()), config)?;
@@ -231,36 +221,24 @@ fn ecdsa_p521(config: &JwtConfig) -> Keys {
 }
 
 fn ed25519(config: &JwtConfig) -> Keys {
-    let pair = private_block(config)?.map(|(_, der)| {
-        Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der)
-            .map_err(|error| format!("the priv-key is not an Ed25519 key: {error}"))
-    });
+    let pair = private_key(config)?
+        .map(|der| Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).map_err(|_| "the priv-key is not an Ed25519 key"));
     let pair: Option<Ed25519KeyPair> = pair.transpose()?;
     let public = one_public_key(pair.as_ref().map(|pair| pair.public_key().as_ref().to_vec()), config)?;
     Ok((pair.map(Signer::Ed25519), Verifier::Public(&signature::ED25519, public)))
 }
 
-fn private_block(config: &JwtConfig) -> Result<Option<(String, Vec<u8>)>, String> {
+fn private_key(config: &JwtConfig) -> Result<Option<Vec<u8>>, String> {
     let Some(file) = &config.private_key else { return Ok(None) };
-    keys::pem_block(file).map(Some).ok_or_else(|| "the priv-key is not a PEM file".to_owned())
+    let key = tailwater_tls::private_key(file).map_err(|reason| format!("the priv-key {reason}"))?;
+    Ok(Some(key.secret_der().to_vec()))
 }
 
 /// Returns the verification key: `own`, which is derived from the private key, or else the configured public key. If
 /// both exist, they must match.
 fn one_public_key(own: Option<Vec<u8>>, config: &JwtConfig) -> Result<Vec<u8>, String> {
-    let given = match &config.public_key {
-        None => None,
-        Some(file) => {
-            let (label, der) = keys::pem_block(file).ok_or("the pub-key is not a PEM file")?;
-            let key = match label.as_str() {
-                "RSA PUBLIC KEY" => Some(der),
-                // etcd also accepts a certificate as the public key.
-                "CERTIFICATE" => PeerCertificate::public_key_info(&der).and_then(|info| keys::public_key(&info)),
-                _ => keys::public_key(&der),
-            };
-            Some(key.ok_or("the pub-key is not a public key")?)
-        }
-    };
+    let given = config.public_key.as_deref().map(tailwater_tls::public_key).transpose();
+    let given = given.map_err(|reason| format!("the pub-key {reason}"))?;
     match (own, given) {
         (Some(own), Some(given)) if own != given => Err("public and private keys don't match".into()),
         (Some(key), _) | (None, Some(key)) => Ok(key),

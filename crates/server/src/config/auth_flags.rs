@@ -20,7 +20,9 @@ pub(crate) fn parse(flags: &Flags) -> Result<AuthConfig, String> {
     let ttl = Duration::from_secs(flags.auth_token_ttl.into());
     let token = token(&flags.auth_token, ttl).map_err(|reason| format!("--auth-token: {reason}"))?;
     let config = AuthConfig { token, bcrypt_cost: flags.bcrypt_cost };
-    config.validate().map_err(|error| format!("--auth-token: {error}"))?;
+    config
+        .validate()
+        .map_err(|error| format!("--auth-token: {error}; check the files and options in {:?}", flags.auth_token))?;
     Ok(config)
 }
 

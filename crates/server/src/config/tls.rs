@@ -223,6 +223,9 @@ pub(crate) fn explain(error: &TlsError, side: &TlsConfig, is_peer: bool) -> anyh
         TlsError::Open { path, .. } => anyhow!("{}{error}; name a file that this process can read", flag_of(path)),
         TlsError::Content { path, .. } => anyhow!("{}{error}; name another file", flag_of(path)),
         TlsError::Pair { .. } => anyhow!("{error}; give both --{prefix}cert-file and --{prefix}key-file"),
+        TlsError::KeyMismatch if side.client_cert_file.is_some() && ClientTls::new(side.clone()).check().is_err() => {
+            anyhow!("{error}; --{prefix}client-key-file must be the key of --{prefix}client-cert-file")
+        }
         TlsError::KeyMismatch => anyhow!("{error}; --{prefix}key-file must be the key of --{prefix}cert-file"),
         _ => anyhow!("{error}"),
     }

@@ -32,3 +32,34 @@ fn every_revocation_list_of_a_file_counts() {
         assert!(revoked_in(Path::new("f"), &file[..file.len() - 40]).is_err(), "the second list is cut off");
     }
 }
+
+#[test]
+fn files_read_the_same_however_they_are_saved() {
+    let key = KeyPair::generate().expect("a key");
+    let certificate = CertificateParams::default().self_signed(&key).expect("signed");
+    let text = certificate.pem() + &key.serialize_pem();
+    let files: [Vec<u8>; 7] = [
+        text.replace('\n', "\r\n").into(),
+        text.replace('\n', " \t\n").into(),
+        text.replace("PRIVATE KEY", "RSA PRIVATE KEY").into(),
+        format!("\u{feff}{}", text.trim_end()).into(),
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        format!("Zoë's notes\n{text}{}", &text[..100]).into(),
+        format!("# {}{text}", certificate.pem()).into(),
+    ];
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("both.pem");
+    for (number, file) in files.iter().enumerate() {
+        fs::write(&path, file).expect("written");
+        assert_eq!(certificates(&path).expect("readable"), [certificate.der().clone()], "file {number}");
+        pair(Some(&path), Some(&path)).unwrap_or_else(|error| panic!("file {number}: {error}"));
+    }
+    let refusal = |text: String| {
+        fs::write(&path, text).expect("written");
+        pair(Some(&path), Some(&path)).expect_err("refused").to_string()
+    };
+    assert!(refusal(text.replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("both.pem: holds an encrypted key"));
+    assert!(refusal(text[..text.len() - 40].to_owned()).contains("both.pem: holds a private key that is cut off"));
+    let other = KeyPair::generate().expect("a key").serialize_pem();
+    assert_eq!(refusal(certificate.pem() + &other), "tls: private key does not match public key");
+}

@@ -16,6 +16,10 @@ fn tokens(sign_method: &str, private_key: Option<Vec<u8>>, public_key: Option<Ve
     JwtTokens::new(&config(sign_method, private_key, public_key)).expect("usable keys")
 }
 
+fn relabelled(file: Option<Vec<u8>>, removed: &str) -> Option<Vec<u8>> {
+    Some(String::from_utf8_lossy(&file?).replace(removed, "").into())
+}
+
 fn caller(user: &str, auth_revision: u64) -> Option<Caller> {
     Some(Caller { user: user.into(), auth_revision })
 }
@@ -28,6 +32,10 @@ fn tokens_of_each_method_verify_with_the_public_key() {
         ("RS256", key!("rsa-pkcs1.pem"), key!("rsa-pkcs1.pub")),
         ("ES256", key!("p256.pem"), key!("p256.pub")),
         ("ES256", key!("p256-sec1.pem"), key!("p256.pub")),
+        ("ES256", key!("p256-no-public.pem"), key!("p256.pub")),
+        ("ES512", key!("p521-no-public.pem"), key!("p521.pub")),
+        ("RS256", relabelled(key!("rsa-pkcs1.pem"), "RSA "), relabelled(key!("rsa-pkcs1.pub"), "RSA ")),
+        ("ES256", relabelled(key!("p256-sec1.pem"), "EC "), key!("p256.pub")),
         ("ES384", key!("p384.pem"), key!("p384.pub")),
         ("ES512", key!("p521.pem"), key!("p521.pub")),
         ("EdDSA", key!("ed25519.pem"), key!("ed25519.pub")),
@@ -62,7 +70,7 @@ fn a_shared_secret_signs_and_verifies() {
 #[test]
 fn only_the_configured_signing_method_is_accepted() {
     let rsa = tokens("RS256", None, key!("rsa.pub"));
-    let public = keys::public_key(&keys::pem_block(&key!("rsa.pub").expect("there")).expect("PEM").1).expect("a key");
+    let public = tailwater_tls::public_key(&key!("rsa.pub").expect("there")).expect("a key");
     for secret in [public, key!("rsa.pub").expect("there")] {
         let forged = tokens("HS256", Some(secret), None).assign("root", 1, NOW).expect("signed");
         assert_eq!(rsa.caller(&forged, NOW), None);
@@ -125,4 +133,15 @@ fn unusable_keys_are_reported() {
         refused("ES384", key!("p256.pem"), None).starts_with("the priv-key doesn't match the signing method's curve")
     );
     assert!(refused("EdDSA", key!("rsa.pem"), None).starts_with("the priv-key is not an Ed25519 key"));
+}
+
+proptest::proptest! {
+    #[test]
+    fn key_parsers_do_not_panic_on_random_bytes(noise: Vec<u8>) {
+        let body = base64::engine::general_purpose::STANDARD.encode(&noise);
+        let wrapped = format!("-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n");
+        for file in [&noise, wrapped.as_bytes()] {
+            assert!(tailwater_tls::private_key(file).is_err() && tailwater_tls::public_key(file).is_err());
+        }
+    }
 }

@@ -1,0 +1,138 @@
+//! Reads key files, for TLS and for JSON web tokens. As in Go, a key's content decides its form, whatever its label.
+
+use std::sync::Arc;
+
+use p521::ecdsa::signature::Signer as _;
+use p521::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
+use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
+use rustls::sign::{Signer, SigningKey, public_key_to_spki};
+use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
+
+use crate::files::trimmed;
+use crate::x509::elements;
+use crate::x509::signature::bit_length;
+use crate::{PeerCertificate, pem};
+
+const SUPPORTED: &str = "RSA of 2048, 3072 or 4096 bits, P-256, P-384, P-521 or Ed25519";
+const P521_SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
+
+/// Reads the first private key of a PEM file. Returns an RSA key as PKCS #1, and any other as PKCS #8. An EC key gets its
+/// public half if it lacks that.
+///
+/// # Errors
+/// Returns the reason, as words that can follow the file's name.
+pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    let blocks = pem_blocks(file)?;
+    let keys = blocks.iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
+    let block = keys.min_by_key(|block| !block.begins_line).ok_or("holds no private key in PEM form")?;
+    if block.is_encrypted {
+        return Err("holds an encrypted key, which `openssl pkey -in FILE -out NEW` decrypts".into());
+    }
+    let der = block.der.as_ref().ok_or("holds a private key that is cut off or damaged")?;
+    let key = match elements(der).as_deref() {
+        // PKCS #8 wraps one of the older forms, except for Ed25519.
+        Some([_, algorithm, _, ..]) if algorithm.data == &*alg_id::ED25519 => {
+            Some(PrivateKeyDer::Pkcs8(der.clone().into()))
+        }
+        Some([_, algorithm, inner, ..]) if algorithm.tag() == Tag::Sequence => unwrapped_key(inner.data),
+        _ => unwrapped_key(der),
+    };
+    key.ok_or_else(|| format!("holds a key that is not {SUPPORTED}"))
+}
+
+/// Reads the first public key or certificate of a PEM file. Returns an RSA key as PKCS #1, and any other as its point.
+///
+/// # Errors
+/// Returns the reason, as words that can follow the file's name.
+pub fn public_key(file: &[u8]) -> Result<Vec<u8>, String> {
+    let key_in = |der: Vec<u8>| {
+        if matches!(elements(&der)?.as_slice(), [modulus, exponent] if [modulus.tag(), exponent.tag()] == [Tag::Integer; 2])
+        {
+            return Some(der);
+        }
+        let info = PeerCertificate::public_key_info(&der).unwrap_or(der);
+        Some(SubjectPublicKeyInfo::from_der(&info).ok()?.1.subject_public_key.data.to_vec())
+    };
+    Ok(pem_blocks(file)?.into_iter().find_map(|block| key_in(block.der?)).ok_or("is not a public key")?)
+}
+
+fn pem_blocks(file: &[u8]) -> Result<Vec<pem::Block>, &'static str> {
+    Some(pem::blocks(file)).filter(|blocks| !blocks.is_empty()).ok_or("is not a PEM file")
+}
+
+/// Reads PKCS #1 or SEC 1.
+fn unwrapped_key(der: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    match elements(der)?.as_slice() {
+        [_, secret, optional @ ..] if secret.tag() == Tag::OctetString => ec_key(&trimmed(secret.data), optional),
+        parts if parts.len() >= 9 => Some(PrivateKeyDer::Pkcs1(der.to_vec().into())),
+        _ => None,
+    }
+}
+
+/// The secret's length tells the curve, however the file spells it. A public half among the `optional` fields must match.
+fn ec_key(secret: &[u8], optional: &[Any<'_>]) -> Option<PrivateKeyDer<'static>> {
+    macro_rules! on_curve {
+        ($curve:ident) => {{
+            let key = $curve::SecretKey::from_slice(secret).ok()?;
+            if let Some(public) = optional.iter().find(|field| field.tag() == Tag(1)) {
+                let point = Any::from_der(public.data).ok()?.1.data.get(1..)?;
+                $curve::PublicKey::from_sec1_bytes(point).ok().filter(|given| *given == key.public_key())?;
+            }
+            key.to_pkcs8_der().ok()?
+        }};
+    }
+    let complete = match secret.len() {
+        29..=32 => on_curve!(p256),
+        45..=48 => on_curve!(p384),
+        62..=66 => on_curve!(p521),
+        _ => return None,
+    };
+    Some(PrivateKeyDer::Pkcs8(complete.as_bytes().to_vec().into()))
+}
+
+/// Like [`private_key`], for signing handshakes.
+pub(crate) fn signing_key(file: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
+    let key = private_key(file)?;
+    if let Ok(secret) = p521::SecretKey::from_pkcs8_der(key.secret_der()) {
+        return Ok(Arc::new(P521Key(secret.into())));
+    }
+    rustls::crypto::ring::sign::any_supported_type(&key).map_err(|_| match elements(key.secret_der()).as_deref() {
+        Some([_, modulus, ..]) if modulus.tag() == Tag::Integer => format!(
+            "holds an unsupported RSA key of {} bits; it needs 2048, 3072 or 4096 bits, two primes and the exponent 65537",
+            bit_length(modulus.data)
+        ),
+        _ => format!("holds a key that is not {SUPPORTED}"),
+    })
+}
+
+/// A key on the one curve that `ring` can't sign with.
+#[derive(Clone, Debug)]
+struct P521Key(p521::ecdsa::SigningKey);
+
+impl SigningKey for P521Key {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        offered.contains(&P521_SCHEME).then(|| Box::new(self.clone()) as Box<dyn Signer>)
+    }
+
+    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
+        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.verifying_key().to_sec1_bytes()))
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ECDSA
+    }
+}
+
+impl Signer for P521Key {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        let signature: p521::ecdsa::Signature =
+            self.0.try_sign(message).map_err(|error| Error::General(error.to_string()))?;
+        Ok(signature.to_der().as_bytes().to_vec())
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        P521_SCHEME
+    }
+}

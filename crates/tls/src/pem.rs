@@ -1,0 +1,49 @@
+//! Finds the blocks of a PEM file. Line ends, white space and text between the blocks don't matter.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+const BEGIN: &str = "-----BEGIN ";
+
+#[derive(Debug)]
+pub(crate) struct Block {
+    pub(crate) label: String,
+    /// `None` if the block is cut off, damaged or has headers.
+    pub(crate) der: Option<Vec<u8>>,
+    /// Go ignores a block that doesn't begin a line, so people disable a certificate that way.
+    pub(crate) begins_line: bool,
+    pub(crate) is_encrypted: bool,
+}
+
+pub(crate) fn blocks(file: &[u8]) -> Vec<Block> {
+    // PEM is ASCII. So this also reads UTF-16, and skips the byte order marks of files that were joined.
+    let text: String = file.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
+    let parts = text.split(BEGIN);
+    parts.clone().zip(parts.skip(1)).map(|(before, part)| block(before, part)).collect()
+}
+
+fn block(before: &str, part: &str) -> Block {
+    let (label, rest) = part.split_once("-----").unwrap_or((part, ""));
+    let body = rest.split_once(&format!("-----END {label}-----")).map(|(body, _)| body);
+    Block {
+        label: label.to_owned(),
+        der: body.and_then(|body| BASE64.decode(body.split_whitespace().collect::<String>()).ok()),
+        begins_line: before.is_empty() || before.ends_with(['\n', '\r']),
+        is_encrypted: label.starts_with("ENCRYPTED") || body.is_some_and(|body| body.contains(",ENCRYPTED")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pem_block_is_found_between_its_markers() {
+        let found = blocks(b"noise\n-----BEGIN A B-----\r\nAQID\r\nBA==\r\n-----END A B-----\n-----BEGIN C-----");
+        let found: Vec<_> = found.iter().map(|block| (block.label.as_str(), block.der.clone())).collect();
+        assert_eq!(found, [("A B", Some(vec![1, 2, 3, 4])), ("C", None)]);
+        for bad in [&b""[..], b"-----BEGIN A-----\nAQID", b"-----BEGIN A-----\n?\n-----END A-----", b"\xff"] {
+            assert!(blocks(bad).iter().all(|block| block.der.is_none()));
+        }
+    }
+}
