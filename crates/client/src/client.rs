@@ -171,7 +171,7 @@ impl Client {
             let is_last = attempts >= connections.len() * 2;
             let is_patient = error.is_never_sent() && started.elapsed() < config.unseen_retry;
             if !may_repeat || (is_last && !is_patient) {
-                return Err(error);
+                return Err(Box::pin(self.explain(error)).await);
             }
             if attempts == connections.len() {
                 tracing::warn!(endpoint = node.url, error = error.reason(), "no endpoint answers; trying again");
@@ -179,6 +179,18 @@ impl Client {
             backoff.pause().await;
         }
         Err(Error::NoEndpoints)
+    }
+
+    /// Gives a broken connection its reason, if the server refuses our certificate.
+    async fn explain(&self, error: Error) -> Error {
+        if let (Error::Call { endpoint, status }, Some(tls)) = (&error, &self.inner.tls)
+            && std::error::Error::source(status.as_ref()).is_some()
+            && !error.is_never_sent()
+            && let Some(reason) = tls.refusal_by(endpoint).await
+        {
+            return Error::call(endpoint, Status::unavailable(reason));
+        }
+        error
     }
 
     async fn call_at<A, F>(

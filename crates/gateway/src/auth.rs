@@ -22,6 +22,7 @@ use crate::{Gateway, headers};
 
 pub(crate) mod access;
 mod config;
+pub(crate) mod forwarded;
 pub(crate) mod fuzzing;
 mod jwt;
 mod password;
@@ -192,8 +193,8 @@ impl Gateway {
         }
     }
 
-    /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to another
-    /// process.
+    /// Adds a token for a client that authenticated by certificate, so that its call can be forwarded to a replica
+    /// that is too old for [`forwarded`] names.
     pub(crate) fn vouch<B>(&self, request: Request<B>) -> Request<B> {
         let (mut head, body) = request.into_parts();
         let credentials = Credentials::of(&head);

@@ -13,10 +13,11 @@ use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, WritePlane, check_limits};
 use tailwater_eventlog::{EventLog, StoreHash};
 use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
-use tailwater_model::{Cursor, Position, Revision};
+use tailwater_model::{Cursor, ForwardingSecret, Position, Revision};
 use tokio::sync::watch;
 
 use crate::GatewayConfig;
+use crate::auth::forwarded::NameKey;
 use crate::auth::{AuthView, Credentials, Passwords, Tokens, VouchForwarder, is_stale};
 use crate::cell::{Closing, Seen};
 use crate::metrics::Calls;
@@ -54,6 +55,7 @@ struct Shared {
     hashes: OnceLock<HashForwarder>,
     snapshots_elsewhere: OnceLock<SnapshotForwarder>,
     logins: OnceLock<VouchForwarder>,
+    name_key: OnceLock<NameKey>,
     /// Forwards requests for keys that the local fanout doesn't hold.
     forwarder: OnceLock<Forwarder>,
     /// Routes calls once the cell is one of several.
@@ -104,6 +106,7 @@ impl Gateway {
                 hashes: OnceLock::new(),
                 snapshots_elsewhere: OnceLock::new(),
                 logins: OnceLock::new(),
+                name_key: OnceLock::new(),
                 forwarder: OnceLock::new(),
                 cells: OnceLock::new(),
                 seen: Arc::default(),
@@ -322,6 +325,17 @@ impl Gateway {
     pub fn forward_with(&self, forwarder: Forwarder) {
         forwarder.prefer(self.clone());
         assert!(self.shared.forwarder.set(forwarder).is_ok(), "a gateway forwards in one way");
+    }
+
+    /// Believes the user names that other nodes have signed with `secret`. Only the first secret counts.
+    pub fn accept_forwarded_names(&self, secret: &ForwardingSecret) {
+        if let Some(key) = NameKey::new(secret) {
+            self.shared.name_key.get_or_init(|| key);
+        }
+    }
+
+    pub(crate) fn name_key(&self) -> Option<&NameKey> {
+        self.shared.name_key.get()
     }
 
     pub(crate) fn cells(&self) -> &OnceLock<WeakCells> {

@@ -14,19 +14,24 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
 use http_body_util::Full;
 use metrics::{counter, gauge};
 use parking_lot::RwLock;
 use tailwater_api::grpc;
 use tailwater_fanout::TextMemory;
-use tailwater_model::KeyRange;
+use tailwater_model::{ForwardingSecret, KeyRange};
 use tailwater_tls::ClientTls;
+use tokio::runtime::Handle;
 use tokio::sync::watch as signal;
 
+use crate::auth::Credentials;
+use crate::auth::forwarded::{BAD_SIGNATURE, name_client};
 use crate::caller::Answering;
 use crate::cell::ticket::TICKET;
 use crate::methods::{self, Kind, Method};
@@ -40,6 +45,7 @@ mod cells;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
 pub(crate) mod position;
+mod probe;
 mod replica;
 mod requests;
 mod response;
@@ -57,7 +63,10 @@ use replica::{Call, Replica};
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Maximum number of replicas to try for one call.
 const ATTEMPTS_MAX: usize = 3;
-/// Forwarding adds this many headers: the position, its term, the ticket and the mark of a proxy.
+/// How often, and after what pause, a call is sent again while the secret of a restarted replica is not known yet.
+const RESENDS_MAX: usize = 30;
+const RESEND_PAUSE: Duration = Duration::from_millis(100);
+/// Forwarding adds this many headers: the position, its term, a ticket or signature, and the mark of a proxy.
 const HEADERS_ADDED: usize = 4;
 /// The error message for a call that no replica can serve.
 const NO_REPLICA: &str = "tailwater: no replica here covers the range";
@@ -138,23 +147,54 @@ impl Forwarder {
     /// Replaces the list of replicas. Replicas that remain keep their connections, and calls in progress on removed
     /// replicas continue. Must be called inside a tokio runtime, which then drives the connections.
     pub fn update(&self, found: Vec<ReplicaInfo>) {
-        let mut replicas = self.shared.replicas.write();
-        let mut known: HashMap<_, _> = replicas.drain(..).map(|replica| (replica.key(), replica)).collect();
-        for info in found {
-            let key = (info.id, info.url.clone(), info.ranges.clone());
-            let replica = match known.remove(&key) {
-                Some(replica) => replica,
-                None => match Replica::new(&info, self.shared.tls.as_ref()) {
-                    Some(replica) => Arc::new(replica),
-                    None => {
-                        tracing::warn!(url = info.url, "a replica announces a URL that can't be used");
-                        continue;
-                    }
-                },
-            };
-            replica.refresh(&info);
-            replicas.push(replica);
+        let replicas = self.replicas_for(found.iter());
+        found
+            .iter()
+            .zip(&replicas)
+            .for_each(|(info, replica)| replica.iter().for_each(|replica| replica.refresh(info)));
+        self.publish(replicas);
+    }
+
+    /// Like [`Forwarder::update`], with the secret that lets each replica believe a client's name. A replica with TLS is
+    /// only ready once a connection to it has worked, which can take a few seconds to find out. `runtime` drives the
+    /// connections.
+    pub async fn probe_and_update(&self, found: Vec<(ReplicaInfo, ForwardingSecret)>, runtime: &Handle) {
+        let replicas = {
+            let _inside = runtime.enter();
+            self.replicas_for(found.iter().map(|(info, _)| info))
+        };
+        let mut probes = Vec::new();
+        for ((info, secret), replica) in found.iter().zip(&replicas) {
+            let Some(replica) = replica else { continue };
+            replica.sign_names_with(secret);
+            probes.push(async move {
+                if info.is_ready {
+                    replica.probe().await;
+                }
+                replica.refresh(info);
+            });
         }
+        join_all(probes).await;
+        self.publish(replicas);
+    }
+
+    /// Returns the known or a new replica for each of `found`, unless its URL is unusable.
+    fn replicas_for<'a>(&self, found: impl Iterator<Item = &'a ReplicaInfo>) -> Vec<Option<Arc<Replica>>> {
+        let mut known: HashMap<_, _> = self.shared.replicas.read().iter().map(|old| (old.key(), old.clone())).collect();
+        let replica_for = |info: &ReplicaInfo| {
+            let old = known.remove(&(info.id, info.url.clone(), info.ranges.clone()));
+            let replica = old.or_else(|| Replica::new(info, self.shared.tls.as_ref()).map(Arc::new));
+            if replica.is_none() {
+                tracing::warn!(url = info.url, "a replica announces a URL that can't be used");
+            }
+            replica
+        };
+        found.map(replica_for).collect()
+    }
+
+    fn publish(&self, found: Vec<Option<Arc<Replica>>>) {
+        let mut replicas = self.shared.replicas.write();
+        *replicas = found.into_iter().flatten().collect();
         self.shared.is_updated.store(true, Ordering::Relaxed);
         if !self.shared.is_counted {
             return;
@@ -176,6 +216,13 @@ impl Forwarder {
     pub fn is_ready(&self) -> bool {
         let is_any_cell_ready = || self.routes().is_some_and(|routes| routes.has_replica());
         *self.shared.serving.borrow() && (self.has_replica() || is_any_cell_ready())
+    }
+
+    /// If no replica is ready and TLS connections to one of them fail, says why.
+    #[must_use]
+    pub fn connection_problem(&self) -> Option<String> {
+        let problem = self.shared.replicas.read().iter().find_map(|replica| replica.connection_problem())?;
+        (!self.has_replica()).then(|| format!("tailwater: no TLS connection to the replica {problem}"))
     }
 
     fn has_replica(&self) -> bool {
@@ -224,7 +271,7 @@ impl Forwarder {
             Ok(request) => request,
             Err(fault) => return refusal(&fault),
         };
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         if head.method != http::Method::POST {
             return not_post(&head);
         }
@@ -232,6 +279,9 @@ impl Forwarder {
             Ok(method) => method,
             Err(text) => return refusal(&Fault::Other(Code::Unimplemented, text)),
         };
+        let credentials = Credentials::of(&head);
+        head.headers.remove(TICKET);
+        name_client(&mut head.headers, credentials.common_name());
         let answer = match self.routes() {
             Some(routes) => routes.route(&method, &head, body).await,
             None if method.kind == Kind::BidiStream => self.forward(&method, &head.headers, body).await,
@@ -239,7 +289,10 @@ impl Forwarder {
         };
         let outcome = if answer.is_ok() { "forwarded" } else { "refused" };
         counter!(FORWARDED, "outcome" => outcome).increment(1);
-        answer.unwrap_or_else(|fault| refusal(&fault))
+        answer.unwrap_or_else(|fault| match self.connection_problem().filter(|_| fault == no_replica()) {
+            Some(problem) => refusal(&Fault::Other(Code::Unavailable, problem)),
+            None => refusal(&fault),
+        })
     }
 
     /// Forwards a call with a single request. If the cluster has just got a table of cells, routes it by that instead.
@@ -290,7 +343,7 @@ impl Forwarder {
         ranges: &[KeyRange],
         is_read: bool,
     ) -> Result<Response<Body>, Fault> {
-        let mut asked = Vec::new();
+        let (mut asked, mut resends) = (Vec::new(), 0);
         let mut last = Err(no_replica());
         while asked.len() < if is_read { ATTEMPTS_MAX } else { 1 } {
             let Some(replica) = self.pick(ranges, &asked) else { break };
@@ -300,6 +353,12 @@ impl Forwarder {
                 request.headers_mut().insert(TICKET, ticket.clone());
             }
             last = replica.call(request).await;
+            if resends < RESENDS_MAX && last.as_ref().is_ok_and(|call| has_bad_signature(call.response.headers())) {
+                resends += 1;
+                asked.pop();
+                Box::pin(tokio::time::sleep(RESEND_PAUSE)).await;
+                continue;
+            }
             let is_final = match &last {
                 Ok(call) => !is_elsewhere(call.response.headers()),
                 // After its deadline the client is no longer waiting, so don't retry.
@@ -365,6 +424,10 @@ fn is_elsewhere(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     headers.get(grpc::STATUS).is_some_and(|code| code == "14")
         && (text("grpc-message").starts_with("tailwater: ") || text("grpc-message") == Fault::Stopped.status().1)
+}
+
+fn has_bad_signature(headers: &HeaderMap) -> bool {
+    is_elsewhere(headers) && headers.get("grpc-message").is_some_and(|text| text == BAD_SIGNATURE)
 }
 
 /// Returns the headers that concern the call rather than the connection.

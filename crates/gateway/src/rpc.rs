@@ -12,6 +12,7 @@ use tailwater_model::MemberId;
 
 use crate::admin::HealthWatch;
 use crate::auth::Credentials;
+use crate::auth::forwarded::SIGNATURE;
 use crate::body::{Answer, CallBody};
 use crate::cell::ticket;
 use crate::lease::KeepAliveCall;
@@ -71,12 +72,18 @@ impl Decoded {
 impl Gateway {
     /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
     /// HTTP.
-    pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
+    pub async fn serve(&self, mut request: Request<Body>) -> Response<Body> {
         let content_type = request.headers().get(http::header::CONTENT_TYPE);
         let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
         if is_grpc && request.version() == http::Version::HTTP_2 {
             if inflate::names_encoding(request.headers()) {
                 return Box::pin(self.serve_inflated(request)).await;
+            }
+            if headers::has(request.headers(), &SIGNATURE) {
+                request = match self.accept_signed_name(request) {
+                    Ok(request) => request,
+                    Err(fault) => return refusal(&fault),
+                };
             }
             let is_first = !headers::has(request.headers(), &POSITION_MIN);
             if let Some(routes) = self.routes().filter(|_| !headers::has(request.headers(), &ticket::TICKET)) {

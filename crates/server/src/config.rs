@@ -16,7 +16,7 @@ use std::time::Duration;
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::FanoutConfig;
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
-use tailwater_model::{KeyRange, MemberId, defaults};
+use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_transport::{LinkConfig, NodeDescription};
 
 use self::archiving::Archiving;
@@ -60,6 +60,8 @@ const CACHE_BYTES_MIN: usize = 5 << 20;
 pub(crate) struct Config {
     pub(crate) name: String,
     pub(crate) roles: Roles,
+    /// Chosen at random for each run of the process.
+    pub(crate) forwarding_secret: ForwardingSecret,
     /// Peer URLs that a fanout or gateway follows, in order of preference. Empty for a member.
     pub(crate) upstream: Vec<String>,
     /// The key ranges that a fanout holds. Empty means all keys.
@@ -188,6 +190,7 @@ impl Config {
         Ok(Self {
             name: flags.name.clone(),
             roles,
+            forwarding_secret: ForwardingSecret(rand::random::<[u8; 32]>().to_vec().into()),
             upstream,
             ranges,
             data_dir,
@@ -359,6 +362,7 @@ impl Config {
             id,
             name: self.name.clone(),
             roles: self.roles.names(),
+            forwarding_secret: self.forwarding_secret.clone(),
             client_urls: self.client_urls.clone(),
             peer_urls: self.peer_urls.clone(),
             ranges: self.ranges.clone(),

@@ -18,6 +18,7 @@ use crate::files::{self, TlsError};
 use crate::rejection::in_words;
 use crate::reload::Reloading;
 use crate::stream::Duplex;
+use crate::trusted::Use;
 use crate::verify::{Servers, explained};
 use crate::{Stream, TlsConfig};
 
@@ -72,8 +73,7 @@ impl ClientTls {
     }
 
     /// The file of the certificate that is presented to servers.
-    #[must_use]
-    pub fn certificate_file(&self) -> Option<&Path> {
+    pub(crate) fn certificate_file(&self) -> Option<&Path> {
         self.config.client_cert_file.as_deref().or(self.config.cert_file.as_deref())
     }
 
@@ -172,8 +172,8 @@ pub fn loopback(host: &str) -> Option<IpAddr> {
 
 fn load(config: &TlsConfig) -> Result<State, TlsError> {
     let own = match config.client_cert_file.is_some() || config.client_key_file.is_some() {
-        true => files::pair(config.client_cert_file.as_ref(), config.client_key_file.as_ref())?,
-        false => files::pair(config.cert_file.as_ref(), config.key_file.as_ref())?,
+        true => files::pair(config.client_cert_file.as_ref(), config.client_key_file.as_ref(), Use::Client)?,
+        false => files::pair(config.cert_file.as_ref(), config.key_file.as_ref(), Use::Client)?,
     };
     let provider = config.provider();
     let servers = Arc::new(Servers::new(config)?);

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use time::OffsetDateTime;
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
-use crate::trusted::Trusted;
+use crate::trusted::{Trusted, Use};
 use crate::x509::Certificate;
 use crate::{PeerCertificate, keys, pem};
 
@@ -43,7 +44,9 @@ pub enum TlsError {
         cert: String,
     },
     /// The key belongs to a different certificate.
-    #[error("tls: private key does not match public key")]
+    #[error(
+        "tls: private key does not match public key; the key file must belong to the first certificate in the certificate file"
+    )]
     KeyMismatch,
     /// Allowed common names and allowed host names are both set, but they are mutually exclusive.
     #[error("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns:?}, hostnames={hostnames:?})")]
@@ -124,6 +127,12 @@ pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<Certifica
             }
         }
     }
+    if found.is_empty() && Certificate::parse(bytes).is_ok() {
+        return Err(content(
+            path,
+            "is in DER form, which `openssl x509 -inform DER -in FILE -out NEW` converts to PEM",
+        ));
+    }
     if found.is_empty() {
         return Err(content(path, "holds no certificate in PEM form"));
     }
@@ -131,7 +140,11 @@ pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<Certifica
 }
 
 /// Reads a certificate and its key. Returns `None` if neither is configured.
-pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Option<Arc<SingleCertAndKey>>, TlsError> {
+pub(crate) fn pair(
+    cert: Option<&PathBuf>,
+    key: Option<&PathBuf>,
+    purpose: Use,
+) -> Result<Option<Arc<SingleCertAndKey>>, TlsError> {
     let (cert, key) = match (cert, key) {
         (None, None) => return Ok(None),
         (Some(cert), Some(key)) => (cert, key),
@@ -141,11 +154,15 @@ pub(crate) fn pair(cert: Option<&PathBuf>, key: Option<&PathBuf>) -> Result<Opti
         }
     };
     let chain = certificates(cert)?;
-    parse(cert, &chain[..1])?;
+    let own = Trusted { certificates: parse(cert, &chain[..1])?, source: String::new() };
     let key = keys::signing_key(&read(key)?).map_err(|reason| content(key, reason))?;
     // The check of rustls refuses X.509 v1.
     if key.public_key().as_deref() != PeerCertificate::public_key_info(&chain[0]).as_deref() {
         return Err(TlsError::KeyMismatch);
+    }
+    // Only a warning, because the other side may not verify it.
+    if let Err(invalid) = own.verify(&own.certificates[0], &[], OffsetDateTime::now_utc().unix_timestamp(), purpose) {
+        tracing::warn!(file = %cert.display(), error = invalid.message, "whoever verifies this certificate will refuse it");
     }
     Ok(Some(Arc::new(CertifiedKey::new(chain, key).into())))
 }

@@ -24,7 +24,10 @@ const P521_SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 /// # Errors
 /// Returns the reason, as words that can follow the file's name.
 pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
-    let blocks = pem_blocks(file)?;
+    let blocks = pem_blocks(file).map_err(|reason| match elements(file) {
+        Some(_) => "is in DER form, which `openssl pkey -inform DER -in FILE -out NEW` converts to PEM",
+        None => reason,
+    })?;
     let keys = blocks.iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
     let block = keys.min_by_key(|block| !block.begins_line).ok_or("holds no private key in PEM form")?;
     if block.is_encrypted {

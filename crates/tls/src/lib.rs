@@ -25,6 +25,7 @@ pub mod fuzzing;
 mod keys;
 mod names;
 mod pem;
+mod probe;
 mod rejection;
 mod reload;
 mod self_signed;

@@ -10,6 +10,9 @@ use rustls::{AlertDescription, Error, InvalidMessage, PeerIncompatible};
 use crate::PeerCertificate;
 use crate::x509::quoted;
 
+/// How the message for an alert from the other side begins.
+pub(crate) const REMOTE_ERROR: &str = "remote error: tls";
+
 /// A rejected connection.
 #[derive(Debug)]
 pub struct Rejected {
@@ -141,7 +144,7 @@ fn words(error: &Error) -> String {
         Error::NoCertificatesPresented => {
             "tls: client didn't provide a certificate; it needs one from an authority in the trusted CA file".into()
         }
-        Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_words(*alert)),
+        Error::AlertReceived(alert) => format!("{REMOTE_ERROR}: {}", alert_words(*alert)),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon | PeerIncompatible::NoKxGroupsInCommon) => {
             "tls: no cipher suite supported by both client and server".into()
         }

@@ -15,6 +15,7 @@ use tokio_rustls::{LazyConfigAcceptor, server};
 use crate::files::{self, TlsError};
 use crate::rejection::{Cause, Refusal};
 use crate::reload::Reloading;
+use crate::trusted::Use;
 use crate::verify::{Clients, Names, explained};
 use crate::{PeerCertificate, TlsConfig, names};
 
@@ -104,7 +105,7 @@ fn shown<S>(stream: &server::TlsStream<S>) -> Option<PeerCertificate> {
 }
 
 fn load(config: &TlsConfig) -> Result<State, TlsError> {
-    let pair = files::pair(config.cert_file.as_ref(), config.key_file.as_ref())?;
+    let pair = files::pair(config.cert_file.as_ref(), config.key_file.as_ref(), Use::Server)?;
     let pair = pair.ok_or_else(|| TlsError::Pair { key: String::new(), cert: String::new() })?;
     // Reject conflicting name rules even if client certificates are off, because they are always a mistake.
     Names::of(config)?;

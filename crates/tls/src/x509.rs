@@ -9,7 +9,7 @@ pub(crate) mod signature;
 
 use std::fmt;
 
-use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name, X509Version};
 
 pub(crate) use self::extensions::{Constraints, Extensions, Policies};
@@ -118,6 +118,7 @@ fn text(value: &Any<'_>) -> Option<String> {
     let latin1 =
         |allows: fn(&u8) -> bool| value.data.iter().map(|byte| allows(byte).then(|| char::from(*byte))).collect();
     match value.tag() {
+        _ if value.class() != Class::Universal || value.header.is_constructed() => None,
         Tag::Utf8String => String::from_utf8(value.data.to_vec()).ok(),
         Tag::T61String => latin1(|_| true),
         Tag::Ia5String => latin1(u8::is_ascii),

@@ -52,6 +52,11 @@ impl LinkConfig {
     pub fn for_client_urls(tls: ClientTls) -> Self {
         Self { keepalive_interval: Duration::from_secs(10), tls: Some(tls), ..Self::default() }
     }
+
+    /// After a connection to `url` has broken, says whether that node refuses our certificate, and why.
+    pub async fn refusal_by(&self, url: &str) -> Option<String> {
+        self.tls.as_ref()?.refusal_by(url).await
+    }
 }
 
 /// Why a connection could not be opened.

@@ -132,7 +132,13 @@ async fn fetch(url: &str, path: &str, link: &LinkConfig) -> Result<(HeaderMap, B
     let request = Request::get(path).header(header::HOST, target.authority()).body(Body::empty());
     let request = request.map_err(|error| answer(error.to_string()))?;
     let exchange = async move {
-        let response = sender.send_request(request).await.map_err(|error| unreachable(&error))?;
+        let response = match sender.send_request(request).await {
+            Ok(response) => response,
+            Err(error) => {
+                let reason = link.refusal_by(url).await.unwrap_or_else(|| error.to_string());
+                return Err(FetchError::Unreachable { url: url.to_owned(), reason });
+            }
+        };
         let (head, body) = response.into_parts();
         let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| answer(error.to_string()))?;
         if head.status != StatusCode::OK {

@@ -151,7 +151,7 @@ impl Shared {
         self.level.store(level, Ordering::Relaxed);
         metrics::gauge!(crate::metrics::FORMAT_LEVEL).set(level);
         if before > 0 {
-            tracing::info!(level, "the format level was raised");
+            tracing::info!(format_level = level, "the format level was raised");
         }
     }
 

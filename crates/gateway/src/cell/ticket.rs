@@ -6,13 +6,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tailwater_model::{CellTable, Revision};
 
-use crate::PeerIdentity;
-use crate::auth::PROXIED;
+use crate::auth::forwarded::believe_name;
 
 /// Request header: the secret in base64, a slash, and the floor in decimal. A call with a ticket is never routed again.
 pub(crate) const TICKET: HeaderName = HeaderName::from_static("tailwater-cell");
-/// Request header: the common name of the client's certificate, in base64.
-pub(crate) const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-client");
 /// Response header: a revision that is at least the one in the response.
 const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
 
@@ -36,14 +33,6 @@ impl Tickets {
     }
 }
 
-/// Names the client's certificate in a call's headers, in place of anything that the client has claimed.
-pub(crate) fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
-    match common_name.map(|name| HeaderValue::try_from(BASE64.encode(name))) {
-        Some(Ok(name)) => headers.insert(CLIENT, name),
-        _ => headers.remove(CLIENT),
-    };
-}
-
 /// Returns the floor of a valid ticket, and makes the call look as if it came from the client that it names.
 pub(super) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
     let (shown, floor) = head.headers.get(TICKET)?.to_str().ok()?.split_once('/')?;
@@ -55,11 +44,7 @@ pub(super) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
         return None;
     }
     let floor = floor.parse().ok()?;
-    if let Some(name) = head.headers.get(CLIENT) {
-        let name = String::from_utf8(BASE64.decode(name).ok()?).ok()?;
-        head.extensions.insert(PeerIdentity { common_name: Some(name.into()) });
-        head.headers.remove(PROXIED);
-    }
+    believe_name(head);
     Some(floor)
 }
 
@@ -80,7 +65,8 @@ mod tests {
     use tailwater_api::cells::{Cell, Table};
 
     use super::*;
-    use crate::auth::Credentials;
+    use crate::auth::forwarded::{CLIENT, name_client};
+    use crate::auth::{Credentials, PROXIED};
 
     fn table(secret: &'static str) -> CellTable {
         CellTable::new(Table { cells: vec![Cell::default()], secret: secret.into() }).expect("a home alone")

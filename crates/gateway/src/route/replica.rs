@@ -5,19 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use tailwater_model::{KeyRange, Scope};
+use tailwater_model::{ForwardingSecret, KeyRange, Scope};
 use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
 
 use super::position::Place;
+use super::probe::Probe;
 use super::socket::{Batched, batched};
 use crate::Gateway;
 use crate::auth::PROXIED;
+use crate::auth::forwarded::{NameKey, believe_name};
 use crate::caller::Answering;
 use crate::status::{Code, Fault};
 
@@ -104,6 +107,10 @@ pub(super) struct Replica {
     ranges: Vec<KeyRange>,
     scope: Scope,
     link: Link,
+    /// Only for a URL with TLS.
+    probe: Option<Probe>,
+    /// `None` for a replica of an older release.
+    name_key: ArcSwapOption<NameKey>,
     turn: AtomicUsize,
     is_member: AtomicBool,
     is_ready: AtomicBool,
@@ -142,6 +149,7 @@ impl Replica {
     pub(super) fn new(info: &ReplicaInfo, tls: Option<&ClientTls>) -> Option<Self> {
         let target = Target::of(&info.url)?;
         let endpoint = Endpoint::from_shared(target.origin()).ok()?;
+        let probe = tls.filter(|_| target.is_secure()).map(|tls| Probe::new(target.clone(), tls.clone()));
         let tls = tls.cloned();
         let connector = tower::service_fn(move |_: Uri| dial(target.clone(), tls.clone()));
         let endpoint = endpoint
@@ -158,6 +166,8 @@ impl Replica {
             link: Link::Remote(
                 (0..CONNECTIONS).map(|_| endpoint.connect_with_connector_lazy(connector.clone())).collect(),
             ),
+            probe,
+            name_key: ArcSwapOption::empty(),
             turn: AtomicUsize::new(0),
             is_member: AtomicBool::new(info.is_member),
             is_ready: AtomicBool::new(false),
@@ -183,6 +193,8 @@ impl Replica {
             ranges: scope.ranges().to_vec(),
             scope,
             link,
+            probe: None,
+            name_key: ArcSwapOption::empty(),
             turn: AtomicUsize::new(0),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
@@ -199,10 +211,29 @@ impl Replica {
         }
     }
 
+    /// Checks that a TLS connection works, unless that is known. The next [`Replica::refresh`] takes over the result.
+    pub(super) async fn probe(&self) {
+        if let Some(probe) = &self.probe {
+            probe.run_if_due(&self.url).await;
+        }
+    }
+
+    pub(super) fn connection_problem(&self) -> Option<String> {
+        self.probe.as_ref()?.problem()
+    }
+
+    pub(super) fn sign_names_with(&self, secret: &ForwardingSecret) {
+        let old = self.name_key.swap(NameKey::new(secret).map(Arc::new));
+        if old.is_some_and(|old| old.secret != *secret) {
+            // The replica has restarted, perhaps with other TLS files.
+            self.probe.iter().for_each(Probe::make_due);
+        }
+    }
+
     /// Updates the properties that can change.
     pub(super) fn refresh(&self, info: &ReplicaInfo) {
         self.is_member.store(info.is_member, Ordering::Relaxed);
-        self.is_ready.store(info.is_ready, Ordering::Relaxed);
+        self.is_ready.store(info.is_ready && self.connection_problem().is_none(), Ordering::Relaxed);
         self.streams.store(info.streams, Ordering::Relaxed);
     }
 
@@ -253,12 +284,13 @@ impl Replica {
     pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Fault> {
         let guard = ActiveCall::begin(&self.active);
         let channels = match &self.link {
-            Link::Here(gateway) => return Ok(Call { response: Box::pin(gateway.call(request)).await, guard }),
+            Link::Here(gateway) => return Ok(Call { response: Box::pin(gateway.call(named(request))).await, guard }),
             Link::Served(serve) => return Ok(Call { response: serve(request).await, guard }),
             Link::Remote(channels) => channels,
         };
         // The replica sees this process's certificate, which must not be used to identify the user.
         request.headers_mut().entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
+        self.name_key.load().iter().for_each(|key| key.sign(request.headers_mut()));
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut channel = channels[turn % CONNECTIONS].clone();
         let answered = async { channel.ready().await?.call(request.map(tonic::body::Body::new)).await }.await;
@@ -271,11 +303,19 @@ impl Replica {
                 tracing::debug!(url = self.url, %error, ?why, "a replica did not answer a call");
                 if why == Unanswered::Unreached {
                     self.is_ready.store(false, Ordering::Relaxed);
+                    self.probe.iter().for_each(Probe::make_due);
                 }
                 Err(why.fault())
             }
         }
     }
+}
+
+/// Within the process, the client's name needs no signature.
+fn named(request: Request<Body>) -> Request<Body> {
+    let (mut head, body) = request.into_parts();
+    believe_name(&mut head);
+    Request::from_parts(head, body)
 }
 
 async fn dial(target: Target, tls: Option<ClientTls>) -> std::io::Result<TokioIo<Batched<Stream>>> {

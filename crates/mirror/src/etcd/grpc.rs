@@ -59,6 +59,10 @@ impl GrpcDialer {
     async fn open(self, url: String) -> Result<Arc<dyn Connection>, CallError> {
         let unsent = |error: &dyn Error| CallError::Unsent(root_cause(error));
         let target = Target::of(&url).ok_or_else(|| CallError::Unsent("this is not a URL".into()))?;
+        // Connections are rare, so one more costs little.
+        if let Some(reason) = self.tls.refusal_by(&url).await {
+            return Err(CallError::Unsent(reason));
+        }
         let socket = target.dial(Some(&self.tls), Protocol::Http2).await.map_err(|error| unsent(&error))?;
         // tonic reconnects by itself, so the connector has only this one socket to give.
         let mut socket = Some(TokioIo::new(socket));

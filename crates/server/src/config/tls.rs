@@ -216,17 +216,33 @@ pub(crate) fn explain(error: &TlsError, side: &TlsConfig, is_peer: bool) -> anyh
             (&side.trusted_ca_file, "trusted-ca-file"),
             (&side.crl_file, if is_peer { "crl-file" } else { "client-crl-file" }),
         ];
-        let flag = flags.into_iter().find(|(given, _)| given.as_ref() == Some(path));
+        // Several flags may name one file. The reason tells which of them it doesn't suit.
+        let wanted = match error {
+            TlsError::Content { reason, .. } if reason.contains("revocation list") => "crl-file",
+            TlsError::Content { reason, .. } if !reason.contains("certificate") && reason.contains("key") => "key-file",
+            _ => "",
+        };
+        let naming = flags.into_iter().filter(|(given, _)| given.as_ref() == Some(path));
+        let flag = naming.min_by_key(|(_, name)| !name.ends_with(wanted));
         flag.map(|(_, name)| format!("--{prefix}{name}: ")).unwrap_or_default()
     };
     match error {
         TlsError::Open { path, .. } => anyhow!("{}{error}; name a file that this process can read", flag_of(path)),
         TlsError::Content { path, .. } => anyhow!("{}{error}; name another file", flag_of(path)),
         TlsError::Pair { .. } => anyhow!("{error}; give both --{prefix}cert-file and --{prefix}key-file"),
-        TlsError::KeyMismatch if side.client_cert_file.is_some() && ClientTls::new(side.clone()).check().is_err() => {
-            anyhow!("{error}; --{prefix}client-key-file must be the key of --{prefix}client-cert-file")
+        TlsError::KeyMismatch => {
+            let is_for_dialing = side.client_cert_file.is_some() && ClientTls::new(side.clone()).check().is_err();
+            let (role, cert, key) = match is_for_dialing {
+                true => ("client-", &side.client_cert_file, &side.client_key_file),
+                false => ("", &side.cert_file, &side.key_file),
+            };
+            let [cert, key] = [cert, key].map(|file| file.clone().unwrap_or_default());
+            anyhow!(
+                "--{prefix}{role}key-file={} and --{prefix}{role}cert-file={}: {error}",
+                key.display(),
+                cert.display()
+            )
         }
-        TlsError::KeyMismatch => anyhow!("{error}; --{prefix}key-file must be the key of --{prefix}cert-file"),
         _ => anyhow!("{error}"),
     }
 }

@@ -168,6 +168,7 @@ impl FanoutNode {
             Arc::new(TierPlane { router: router.clone(), fanout: fanout.clone(), remote: remote.clone() });
         let render = Box::new(self.front.render_metrics());
         let gateway = Gateway::new(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
+        gateway.accept_forwarded_names(&self.config.forwarding_secret);
         gateway.set_unready(Some(TRANSFERRING));
         let (members, link) = (directory.clone(), self.config.link());
         gateway.forward_hashes(Box::new(move |at| {

@@ -33,11 +33,11 @@ struct Readiness(Forwarder);
 
 impl Plain for Readiness {
     fn unserved(&self) -> (Code, String) {
-        (Code::Unavailable, UNREADY.to_owned())
+        (Code::Unavailable, self.0.connection_problem().unwrap_or_else(|| UNREADY.to_owned()))
     }
 
     fn unready(&self) -> Option<String> {
-        (!self.0.is_ready()).then(|| UNREADY.to_owned())
+        (!self.0.is_ready()).then(|| self.unserved().1)
     }
 }
 

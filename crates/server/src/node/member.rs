@@ -164,6 +164,7 @@ impl MemberNode {
             let storage = Some(consensus.event_log());
             let render = Box::new(front.render_metrics());
             let gateway = Gateway::new(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
+            gateway.accept_forwarded_names(&config.forwarding_secret);
             (fanout, gateway)
         });
         let cells = read.as_ref().map(|(_, gateway)| Cells::beside(gateway, Some(config.tls.client_dialer.clone())));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tailwater_gateway::{Forwarder, ReplicaInfo};
-use tailwater_model::Term;
+use tailwater_model::{ForwardingSecret, Term};
 use tailwater_transport::{DescribeClient, Description, NodeDescription};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -43,8 +43,7 @@ pub(crate) async fn keep(
         // signal.
         if let Some(mut seen) = discovery.round().await {
             seen.newest.take().into_iter().for_each(|(_, described)| on_answer(described));
-            let _inside = clients.enter();
-            forwarder.update(seen.replicas());
+            forwarder.probe_and_update(seen.replicas(), clients).await;
         }
         let is_ready = forwarder.is_ready();
         if is_ready != was_ready {
@@ -141,7 +140,7 @@ impl Seen {
     /// Returns the nodes that serve clients from a local store. A node without a peer URL can't be queried, so its
     /// description comes from the node that it follows. Such a node counts as ready, because a node follows the tail
     /// only after loading its state.
-    fn replicas(self) -> Vec<ReplicaInfo> {
+    fn replicas(self) -> Vec<(ReplicaInfo, ForwardingSecret)> {
         let mut followers = self.followers;
         followers.retain(|id, follower| !self.described.contains_key(id) && follower.peer_urls.is_empty());
         let told = followers.into_values().map(|node| NodeDescription { ready: true, ..node });
@@ -151,19 +150,20 @@ impl Seen {
     }
 }
 
-fn replica(node: NodeDescription) -> Option<ReplicaInfo> {
+fn replica(node: NodeDescription) -> Option<(ReplicaInfo, ForwardingSecret)> {
     let has = |role: &str| node.roles.iter().any(|own| own == role);
     if !has("fanout") || !has("gateway") {
         return None;
     }
-    Some(ReplicaInfo {
+    let info = ReplicaInfo {
         id: node.id.0,
         url: node.client_urls.first()?.clone(),
         is_member: has("consensus"),
         is_ready: node.ready,
         streams: node.load.streams,
         ranges: node.ranges,
-    })
+    };
+    Some((info, node.forwarding_secret))
 }
 
 #[cfg(test)]
@@ -193,7 +193,7 @@ mod tests {
             let node = node(own, &["consensus", "fanout", "gateway"], &[], true);
             seen.add(Description { node, turned_away: vec![away.clone()], ..Default::default() });
         }
-        let found: Vec<_> = seen.replicas().into_iter().map(|found| (found.id, found.is_ready)).collect();
+        let found: Vec<_> = seen.replicas().into_iter().map(|(found, _)| (found.id, found.is_ready)).collect();
         assert_eq!(found, [(1, false), (2, true)]);
     }
 
@@ -228,7 +228,7 @@ mod tests {
         seen.add(Description { node: node(2, &fanout, &["http://p:2"], false), ..Default::default() });
         seen.add(Description { node: node(9, &["consensus"], &["http://p:9"], true), ..Default::default() });
         let found: Vec<_> =
-            seen.replicas().into_iter().map(|found| (found.id, found.is_member, found.is_ready)).collect();
+            seen.replicas().into_iter().map(|(found, _)| (found.id, found.is_member, found.is_ready)).collect();
         // Node 5 has a peer URL but did not respond, so it is down or unreachable.
         assert_eq!(found, [(1, true, true), (2, false, false), (3, false, true)]);
     }

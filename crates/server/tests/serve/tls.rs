@@ -1,5 +1,6 @@
 //! Tests TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
 
+mod gateways;
 mod pki;
 
 use std::path::Path;
@@ -45,8 +46,11 @@ fn flag(name: &str, path: &Path) -> String {
 
 /// Starts a server with an https: client URL that requires client certificates signed by `authority`.
 fn start(home: &Path, authority: &Authority, own: &Files, more: &[String]) -> Server {
-    let port = free_port();
-    let (url, peer) = (format!("https://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", free_port()));
+    start_at((free_port(), &format!("http://127.0.0.1:{}", free_port())), home, authority, own, more)
+}
+
+fn start_at((port, peer): (u16, &str), home: &Path, authority: &Authority, own: &Files, more: &[String]) -> Server {
+    let url = format!("https://127.0.0.1:{port}");
     let mut arguments = vec![
         "serve".to_owned(),
         flag("data-dir", &home.join("data")),

@@ -52,14 +52,14 @@ fn files_read_the_same_however_they_are_saved() {
     for (number, file) in files.iter().enumerate() {
         fs::write(&path, file).expect("written");
         assert_eq!(certificates(&path).expect("readable"), [certificate.der().clone()], "file {number}");
-        pair(Some(&path), Some(&path)).unwrap_or_else(|error| panic!("file {number}: {error}"));
+        pair(Some(&path), Some(&path), Use::Client).unwrap_or_else(|error| panic!("file {number}: {error}"));
     }
     let refusal = |text: String| {
         fs::write(&path, text).expect("written");
-        pair(Some(&path), Some(&path)).expect_err("refused").to_string()
+        pair(Some(&path), Some(&path), Use::Client).expect_err("refused").to_string()
     };
     assert!(refusal(text.replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("both.pem: holds an encrypted key"));
     assert!(refusal(text[..text.len() - 40].to_owned()).contains("both.pem: holds a private key that is cut off"));
     let other = KeyPair::generate().expect("a key").serialize_pem();
-    assert_eq!(refusal(certificate.pem() + &other), "tls: private key does not match public key");
+    assert!(refusal(certificate.pem() + &other).starts_with("tls: private key does not match public key"));
 }

@@ -207,6 +207,12 @@ impl LinkShared {
                 tracing::warn!(to = %self.to, url, lane = kind.name(), %broken, "lost the link to a peer");
             } else if !self.is_down_told.swap(true, Ordering::Relaxed) {
                 tracing::warn!(to = %self.to, url, %broken, "a peer can't be reached");
+                let (link, url) = (self.inner.config.link.clone(), url.to_owned());
+                tokio::spawn(async move {
+                    if let Some(error) = link.refusal_by(&url).await {
+                        tracing::warn!(url, error, "a peer refuses this member's certificate");
+                    }
+                });
             } else {
                 tracing::debug!(to = %self.to, url, lane = kind.name(), %broken, "a peer can't be reached");
             }

@@ -1,12 +1,13 @@
 //! Fetches the description of a node and its readers.
 
 use std::collections::HashMap;
+use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tailwater_api::tail as wire;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -80,7 +81,16 @@ impl DescribeClient {
             }
             self.ask(url, cluster_id, (connect(url, &self.link).await?, Instant::now())).await
         };
-        tokio::time::timeout(timeout, asking).await.map_err(|_| DescribeFailed::Silent)?
+        let deadline = Instant::now() + timeout;
+        let answer = timeout_at(deadline, asking).await.map_err(|_| DescribeFailed::Silent)?;
+        // Only the status of a broken connection has a source.
+        let is_broken = matches!(&answer, Err(DescribeFailed::Failed(status)) if status.source().is_some());
+        if (is_broken || matches!(answer, Err(DescribeFailed::Connect(_))))
+            && let Ok(Some(reason)) = timeout_at(deadline, self.link.refusal_by(url)).await
+        {
+            return Err(DescribeFailed::Failed(tonic::Status::unavailable(format!("{url}: {reason}"))));
+        }
+        answer
     }
 
     /// Takes the connection to `url`, and closes all that are too old.

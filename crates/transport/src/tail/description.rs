@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_api::tail as wire;
-use tailwater_model::{CellTable, Cursor, KeyRange, Member, MemberId, NodeLoad, Position, Term};
+use tailwater_model::{CellTable, Cursor, ForwardingSecret, KeyRange, Member, MemberId, NodeLoad, Position, Term};
 
 use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range_out};
 
@@ -43,6 +43,8 @@ pub struct NodeDescription {
     pub format_level: u32,
     /// What this member knows about the etcd that its cell mirrors or has moved from. Empty if there is none.
     pub mirror: String,
+    /// Signs the client's name in calls that are forwarded to this node.
+    pub forwarding_secret: ForwardingSecret,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -140,6 +142,7 @@ impl NodeDescription {
             load: Some(convert_load!(self.load.clone(), wire)),
             format_level: self.format_level,
             mirror: self.mirror.clone(),
+            forwarding_secret: self.forwarding_secret.0.clone(),
         }
     }
 
@@ -160,6 +163,7 @@ impl NodeDescription {
             load: convert_load!(node.load.unwrap_or_default(), tailwater_model),
             format_level: node.format_level,
             mirror: node.mirror,
+            forwarding_secret: ForwardingSecret(node.forwarding_secret),
         }
     }
 }
@@ -269,6 +273,7 @@ mod tests {
             },
             format_level: 2,
             mirror: "Following.".into(),
+            forwarding_secret: ForwardingSecret("secret".into()),
         }
     }
 

@@ -16,6 +16,7 @@ use tailwater_model::{CellTable, KeyRange, Revision, Slot, Slots};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Routes;
+use crate::auth::forwarded::name_client;
 use crate::caller::Answers;
 use crate::cell::{Seen, ticket};
 use crate::route::{Forwarder, READS, no_replica};
@@ -39,7 +40,7 @@ impl Client {
     pub(super) fn new(routes: Arc<Routes>, headers: &HeaderMap, common_name: Option<&str>) -> Self {
         let mut headers = headers.clone();
         headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("application/grpc"));
-        ticket::name_client(&mut headers, common_name);
+        name_client(&mut headers, common_name);
         Self { routes, headers }
     }
 

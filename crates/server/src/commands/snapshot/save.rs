@@ -44,7 +44,10 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::Snapshot
         };
         match opened.await {
             Ok(messages) => return Ok(messages),
-            Err(error) => failed = error.context(url.clone()),
+            Err(error) => {
+                let reason = link.refusal_by(&url).await.unwrap_or_else(|| error.root_cause().to_string());
+                failed = anyhow::anyhow!("{url}: {}", reason.strip_prefix(&format!("{url}: ")).unwrap_or(&reason));
+            }
         }
     }
     Err(failed)

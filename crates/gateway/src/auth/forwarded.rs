@@ -1,0 +1,109 @@
+//! Passes the user of a client's certificate on to a replica, which only sees the forwarding node's certificate.
+//!
+//! Clients and nodes may share an authority, so that certificate proves nothing. Between cells, the ticket proves that a
+//! node wrote the name. Within a cell, the node signs the name with the replica's [`ForwardingSecret`]. An older replica
+//! ignores both headers, and [`PROXIED`] makes the call anonymous there.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use ring::hmac;
+use tailwater_model::ForwardingSecret;
+
+use super::access::{self, Access};
+use super::{PROXIED, PeerIdentity, token_of};
+use crate::cell::ticket::TICKET;
+use crate::status::{Code, Fault};
+use crate::{Gateway, headers};
+
+/// The common name of the client's certificate, in base64.
+pub(crate) const CLIENT: HeaderName = HeaderName::from_static("tailwater-cell-client");
+/// The HMAC of [`CLIENT`], in base64.
+pub(crate) const SIGNATURE: HeaderName = HeaderName::from_static("tailwater-client-signature");
+/// Refuses a call before it has any effect. The replica has restarted, and the gateway will soon learn its new secret.
+pub(crate) const BAD_SIGNATURE: &str = "tailwater: the forwarded user name has no valid signature; try again";
+
+/// Signs and verifies names for one replica.
+pub(crate) struct NameKey {
+    pub(crate) secret: ForwardingSecret,
+    key: hmac::Key,
+}
+
+impl NameKey {
+    pub(crate) fn new(secret: &ForwardingSecret) -> Option<Self> {
+        (!secret.0.is_empty())
+            .then(|| Self { secret: secret.clone(), key: hmac::Key::new(hmac::HMAC_SHA256, &secret.0) })
+    }
+
+    /// Signs the name in headers that have been through [`name_client`].
+    pub(crate) fn sign(&self, headers: &mut HeaderMap) {
+        if let Some(name) = headers::find(headers, &CLIENT).filter(|_| !headers::has(headers, &TICKET)) {
+            let signature = BASE64.encode(hmac::sign(&self.key, name.as_bytes()));
+            headers.insert(SIGNATURE, HeaderValue::try_from(signature).expect("base64 is a header's value"));
+        }
+    }
+
+    fn has_signed(&self, headers: &HeaderMap) -> bool {
+        let signature = headers.get(SIGNATURE).and_then(|text| BASE64.decode(text).ok());
+        let both = headers.get(CLIENT).zip(signature);
+        both.is_some_and(|(name, signature)| hmac::verify(&self.key, name.as_bytes(), &signature).is_ok())
+    }
+}
+
+/// Names the client's certificate in a call's headers, in place of anything that the client has claimed. Every call must
+/// pass here before it is forwarded.
+pub(crate) fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
+    headers.remove(SIGNATURE);
+    match common_name.map(|name| HeaderValue::try_from(BASE64.encode(name))) {
+        Some(Ok(name)) => headers.insert(CLIENT, name),
+        _ => headers.remove(CLIENT),
+    };
+}
+
+/// Makes a call look as if it came from the client that it names. The name must be known to come from a node.
+pub(crate) fn believe_name(head: &mut Parts) {
+    let name = headers::find(&head.headers, &CLIENT).and_then(|name| String::from_utf8(BASE64.decode(name).ok()?).ok());
+    if let Some(name) = name {
+        head.extensions.insert(PeerIdentity { common_name: Some(name.into()) });
+        head.headers.remove(PROXIED);
+    }
+}
+
+impl Gateway {
+    /// Believes the name in a call that has a [`SIGNATURE`], if that is valid.
+    pub(crate) fn accept_signed_name<B>(&self, request: Request<B>) -> Result<Request<B>, Fault> {
+        let (mut head, body) = request.into_parts();
+        if self.name_key().is_some_and(|key| key.has_signed(&head.headers)) {
+            believe_name(&mut head);
+        } else if self.auth().rules.is_enabled()
+            && token_of(&head.headers).is_none()
+            && !matches!(access::of(head.uri.path()), Access::Anybody)
+        {
+            return Err(Fault::Other(Code::Unavailable, BAD_SIGNATURE.to_owned()));
+        }
+        head.headers.remove(SIGNATURE);
+        Ok(Request::from_parts(head, body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_holds_for_one_name_at_one_replica() {
+        let key = |secret: &'static str| NameKey::new(&ForwardingSecret(secret.into()));
+        assert!(key("").is_none());
+        let (one, other, mut headers) = (key("one").expect("a key"), key("other").expect("a key"), HeaderMap::new());
+        name_client(&mut headers, Some("alice"));
+        assert!(!one.has_signed(&headers));
+        one.sign(&mut headers);
+        assert!(one.has_signed(&headers) && !other.has_signed(&headers));
+        headers.insert(CLIENT, HeaderValue::from_static("cm9vdA"));
+        assert!(!one.has_signed(&headers));
+        name_client(&mut headers, None);
+        one.sign(&mut headers);
+        assert!(headers.is_empty());
+    }
+}

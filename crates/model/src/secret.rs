@@ -1,0 +1,17 @@
+//! The secret by which a replica recognizes calls that another node has forwarded.
+
+use std::fmt;
+
+use bytes::Bytes;
+
+/// A random secret of one process. It travels only on peer ports, so whoever knows it is a node. It is empty for nodes of
+/// older releases.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct ForwardingSecret(pub Bytes);
+
+/// Keeps the secret out of logs.
+impl fmt::Debug for ForwardingSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ForwardingSecret").finish_non_exhaustive()
+    }
+}
