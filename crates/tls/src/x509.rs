@@ -9,7 +9,7 @@ pub(crate) mod signature;
 
 use std::fmt;
 
-use x509_parser::asn1_rs::{Any, Class, Tag};
+use x509_parser::asn1_rs::{Any, Class, Oid, Tag};
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name, X509Version};
 
 pub(crate) use self::extensions::{Constraints, Extensions, Policies};
@@ -111,6 +111,11 @@ impl fmt::Display for DistinguishedName {
 /// Prepares text from a certificate for a message.
 pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(SHOWN_CHARS_MAX).collect::<String>())
+}
+
+/// Formats an OID. That takes quadratic time, so an absurdly long one is not spelled out.
+fn dotted(oid: &Oid<'_>) -> String {
+    if oid.as_bytes().len() > SHOWN_CHARS_MAX { "an overlong OID".into() } else { oid.to_id_string() }
 }
 
 /// Decodes any of the string types that Go allows in a name.

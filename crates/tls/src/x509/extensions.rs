@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use x509_parser::asn1_rs::Oid;
 use x509_parser::extensions::{BasicConstraints, GeneralName, GeneralSubtree, ParsedExtension, X509Extension};
 
-use super::elements;
 use super::name::Name;
+use super::{dotted, elements};
 
 /// The extensions below 2.5.29 that must be readable: key IDs, usages, names, constraints and policies.
 const UNDERSTOOD: [u8; 12] = [14, 15, 17, 19, 30, 31, 32, 33, 35, 36, 37, 54];
@@ -52,7 +52,7 @@ impl Extensions {
     pub(super) fn read(all: &[X509Extension<'_>]) -> Result<Self, String> {
         let (mut read, mut seen) = (Self::default(), BTreeSet::new());
         for extension in all {
-            let oid = || extension.oid.to_id_string().chars().take(super::SHOWN_CHARS_MAX).collect::<String>();
+            let oid = || dotted(&extension.oid);
             let is_understood =
                 read.add(extension).filter(|_| seen.insert(extension.oid.as_bytes())).ok_or_else(oid)?;
             if extension.critical && !is_understood {

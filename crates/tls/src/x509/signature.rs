@@ -11,7 +11,7 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use self::Algorithm::{Ecdsa, Ed25519, Pkcs1, Pss};
 use self::Hash::{Sha256, Sha384, Sha512};
-use super::elements;
+use super::{dotted, elements};
 
 /// The handshake signatures, best first. TLS 1.3 allows each with one kind of key at most.
 pub(crate) const SCHEMES: [(SignatureScheme, Algorithm, Option<KeyKind>); 10] = [
@@ -62,7 +62,7 @@ pub(crate) enum KeyKind {
 impl Algorithm {
     /// Returns `None` for MD5, SHA-1 and anything unknown.
     pub(super) fn of_certificate(id: &AlgorithmIdentifier<'_>) -> Option<Self> {
-        Some(match id.algorithm.to_id_string().as_str() {
+        Some(match dotted(&id.algorithm).as_str() {
             "1.2.840.113549.1.1.10" => Pss(pss_hash(&id.parameters.as_ref()?.try_into().ok()?)?),
             "1.2.840.113549.1.1.11" => Pkcs1(Sha256),
             "1.2.840.113549.1.1.12" => Pkcs1(Sha384),
@@ -79,10 +79,10 @@ impl Algorithm {
 /// The mask must use MGF1 with the same hash, and the salt must be as long as the hash.
 fn pss_hash(parameters: &RsaSsaPssParams<'_>) -> Option<Hash> {
     let (hash, mask) = (parameters.hash_algorithm_oid(), parameters.mask_gen_algorithm().ok()?);
-    if mask.mgf.to_id_string() != "1.2.840.113549.1.1.8" || mask.hash != *hash || parameters.trailer_field() != 1 {
+    if dotted(&mask.mgf) != "1.2.840.113549.1.1.8" || mask.hash != *hash || parameters.trailer_field() != 1 {
         return None;
     }
-    match (hash.to_id_string().as_str(), parameters.salt_length()) {
+    match (dotted(hash).as_str(), parameters.salt_length()) {
         ("2.16.840.1.101.3.4.2.1", 32) => Some(Sha256),
         ("2.16.840.1.101.3.4.2.2", 48) => Some(Sha384),
         ("2.16.840.1.101.3.4.2.3", 64) => Some(Sha512),
@@ -94,14 +94,14 @@ impl PublicKey {
     /// Returns `None` for a key that Go can't read.
     pub(crate) fn read(info: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         let (bytes, parameters) = (info.subject_public_key.data.to_vec(), info.algorithm.parameters.as_ref());
-        let kind = match info.algorithm.algorithm.to_id_string().as_str() {
+        let kind = match dotted(&info.algorithm.algorithm).as_str() {
             "1.2.840.113549.1.1.1" => {
                 parameters.filter(|parameters| parameters.tag() == Tag::Null)?;
                 let bits = bit_length(elements(&bytes)?.first()?.data);
                 if (2048..=8192).contains(&bits) { KeyKind::Rsa } else { KeyKind::Unsupported }
             }
             // The lengths are those of uncompressed points.
-            "1.2.840.10045.2.1" => match (parameters?.as_oid().ok()?.to_id_string().as_str(), bytes.len()) {
+            "1.2.840.10045.2.1" => match (dotted(&parameters?.as_oid().ok()?).as_str(), bytes.len()) {
                 ("1.2.840.10045.3.1.7", 65) => KeyKind::P256,
                 ("1.3.132.0.34", 97) => KeyKind::P384,
                 ("1.3.132.0.35", 133) => KeyKind::P521,
