@@ -147,7 +147,7 @@ impl Search<'_> {
 
 /// A chain with both of these would contain a loop.
 fn is_same_entity(one: &Certificate, other: &Certificate) -> bool {
-    one.subject == other.subject && one.key == other.key && one.extensions.names == other.extensions.names
+    one.subject == other.subject && one.key == other.key && one.extensions.names_der == other.extensions.names_der
 }
 
 #[cfg(test)]

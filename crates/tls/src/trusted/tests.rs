@@ -200,3 +200,17 @@ fn the_search_for_a_chain_is_bounded() {
     let refusal = trusted.verify(&leaf, &others, leaf.not_before, Use::Client).expect_err("refused");
     assert!(refusal.message.contains("too many possible issuers"), "{refusal:?}");
 }
+
+#[test]
+fn only_its_alternative_names_tell_a_leaf_from_an_issuer_with_the_same_subject_and_key() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (trusted, issuer) = authority("same", |_| {});
+    let is_accepted = |change| {
+        let leaf = named("same", change).signed_by(issuer.key(), &issuer).expect("signed");
+        is_let_in(&clients(dir.path(), &[&trusted]), leaf.der(), &[])
+    };
+    assert!(!is_accepted(|_| {}));
+    assert!(is_accepted(|params| {
+        params.custom_extensions = vec![rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 17], vec![0x30, 0])];
+    }));
+}

@@ -22,6 +22,8 @@ pub(crate) struct Extensions {
     pub(crate) forbids_servers: bool,
     /// The subject's alternative names.
     pub(crate) names: Vec<Name>,
+    /// Their extension as it is encoded, with names of any kind.
+    pub(crate) names_der: Vec<u8>,
     pub(crate) constraints: Option<Constraints>,
     pub(crate) policies: Policies,
     /// The OID of a critical extension that is not understood in full.
@@ -79,6 +81,7 @@ impl Extensions {
             ParsedExtension::SubjectAlternativeName(names) => {
                 expect_parts(names.general_names.len())?;
                 self.names = known_names(names.general_names.iter(), Name::is_valid)?;
+                self.names_der = extension.value.to_vec();
                 return Some(!self.names.is_empty());
             }
             ParsedExtension::NameConstraints(found) => {
