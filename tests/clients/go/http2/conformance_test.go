@@ -27,8 +27,9 @@ func TestEveryRuleIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// An answer at this path waits for the body, so it does not come before the client has broken a rule.
-	rules := &config.Config{Host: host, Port: port, Path: "/v3/kv/range", Timeout: 5 * time.Second, MaxHeaderLen: 4000}
+	// This path is redirected. With any method that answer waits for the body, so it does not come before the client has
+	// broken a rule.
+	rules := &config.Config{Host: host, Port: port, Path: "/v3//kv/range", Timeout: 5 * time.Second, MaxHeaderLen: 4000}
 	kept, err := h2spec.Run(rules)
 	if err != nil {
 		t.Fatal(err)
