@@ -30,7 +30,7 @@ prepare-lint:
 	@scripts/prepare.sh lint
 
 prepare-rust-tests:
-	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 6 minutes on two cores, and 12 the first time after make run.'))
+	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 6 minutes on two cores, and 11 the first time after make run.'))
 	@scripts/prepare.sh test
 
 prepare-tests:

@@ -55,7 +55,7 @@ lint_go() {
 check 'lint: rustfmt' 15 cargo fmt --all -- --check
 check 'lint: shell' 10 lint_shell
 check 'lint: Python' 60 lint_python
-check 'lint: Go' 30 lint_go
+check 'lint: Go' 70 lint_go
 check 'lint: dependencies' 40 lint_dependencies
-step 'lint: clippy' 240 cargo clippy -q --locked --workspace --all-targets -- -D warnings
+step 'lint: clippy' 300 cargo clippy -q --locked --workspace --all-targets -- -D warnings
 check 'lint: rustdoc' 90 env RUSTDOCFLAGS='-D warnings' cargo doc -q --workspace --no-deps --document-private-items

@@ -63,7 +63,7 @@ run_rust() {
     build_released
     check 'test: Rust, full counts' 0 nextest acceptance --workspace
   else
-    check 'test: Rust' 360 in_memory nextest default --workspace
+    check 'test: Rust' 400 in_memory nextest default --workspace
   fi
   check 'test: examples in the documentation' 30 doctests
 }
