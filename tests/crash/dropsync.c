@@ -163,11 +163,11 @@ static void sync_directory(const char *relative) {
             if (fd >= 0) close(fd);
             if (stat(inode, &have)) continue;
         }
-        if (!lstat(to, &old)) {
-            if (old.st_ino == have.st_ino) continue;
-            REAL(unlink)(to);
-        }
-        if (link(inode, to)) { fprintf(stderr, "dropsync: %s: %s\n", to, strerror(errno)); abort(); }
+        if (!lstat(to, &old) && old.st_ino == have.st_ino) continue;
+        /* A kill must leave the old file or the new one under the name, as a rename on a disk does. */
+        char next[PATH_MAX + 64];
+        snprintf(next, sizeof next, "%s/next", shadow);
+        if (link(inode, next) || rename(next, to)) { fprintf(stderr, "dropsync: %s: %s\n", to, strerror(errno)); abort(); }
     }
     closedir(dir);
 }
@@ -178,8 +178,10 @@ static void synced(int fd) {
     int saved = errno;
     const char *relative = below(fd, buffer);
     if (relative && delay_micros) usleep(delay_micros);
-    if (relative && !ignore_syncs && !fstat(fd, &st)) {
+    if (relative && !ignore_syncs) {
         pthread_mutex_lock(&lock);
+        /* The size is read under the lock, so that it covers every write that is noted as dirty. */
+        if (fstat(fd, &st)) abort();
         if (S_ISDIR(st.st_mode)) {
             sync_directory(relative);
         } else if (S_ISREG(st.st_mode)) {
@@ -191,32 +193,36 @@ static void synced(int fd) {
     errno = saved;
 }
 
-/* A new file takes an inode that an older one may have had. */
+/* A new file takes an inode that an older one may have had. Call this with the lock held. */
 static void created(int fd) {
     char buffer[PATH_MAX], path[PATH_MAX + 64];
     struct stat st;
-    int saved = errno;
     if (below(fd, buffer) && !fstat(fd, &st) && S_ISREG(st.st_mode)) {
-        pthread_mutex_lock(&lock);
         inode_path(path, st.st_ino);
         REAL(unlink)(path);
         find_dirty(st.st_ino, 1)->from = 0;
-        pthread_mutex_unlock(&lock);
     }
-    errno = saved;
 }
 
-static int opened(int fd, int flags, int existed) {
-    if (fd >= 0 && (flags & O_CREAT) && !existed) created(fd);
-    else if (fd >= 0 && (flags & O_TRUNC)) wrote(fd, 0);
+/* A file is created under the lock. A sync of its directory would otherwise give it the older file's contents. */
+static int open_at(int at, const char *path, int flags, mode_t mode) {
+    int is_new = (flags & O_CREAT) && faccessat(at, path, F_OK, 0);
+    if (is_new) pthread_mutex_lock(&lock);
+    int fd = REAL(openat64)(at, path, flags, mode), saved = errno;
+    if (is_new) {
+        if (fd >= 0) created(fd);
+        pthread_mutex_unlock(&lock);
+    } else if (fd >= 0 && (flags & O_TRUNC)) {
+        wrote(fd, 0);
+    }
+    errno = saved;
     return fd;
 }
 
 #define OPEN(name) \
     int name(const char *path, int flags, ...) { \
         va_list arguments; va_start(arguments, flags); mode_t mode = va_arg(arguments, mode_t); va_end(arguments); \
-        int existed = !(flags & O_CREAT) || !access(path, F_OK); \
-        return opened(REAL(name)(path, flags, mode), flags, existed); \
+        return open_at(AT_FDCWD, path, flags, mode); \
     }
 OPEN(open)
 OPEN(open64)
@@ -224,8 +230,7 @@ OPEN(open64)
 #define OPENAT(name) \
     int name(int at, const char *path, int flags, ...) { \
         va_list arguments; va_start(arguments, flags); mode_t mode = va_arg(arguments, mode_t); va_end(arguments); \
-        int existed = !(flags & O_CREAT) || !faccessat(at, path, F_OK, 0); \
-        return opened(REAL(name)(at, path, flags, mode), flags, existed); \
+        return open_at(at, path, flags, mode); \
     }
 OPENAT(openat)
 OPENAT(openat64)

@@ -88,7 +88,7 @@ impl SyncedDisk {
     /// Discards unsynced data, except for the remains of torn writes. Call this after killing the server.
     pub fn cut(&self, cut: &mut Cut<'_>) -> anyhow::Result<()> {
         let tree = self.shadow().join("tree");
-        cut.tear(&self.root, &tree)?;
+        cut.tear(&self.root, &tree, &self.shadow().join("ino"))?;
         std::fs::remove_dir_all(&self.root)?;
         crate::copy_tree(&tree, &self.root)
     }
@@ -96,16 +96,21 @@ impl SyncedDisk {
 
 impl Cut<'_> {
     /// Adds part of the unsynced data to some of the synced files. In the raft log, whose records have checksums for
-    /// this case, the added bytes may also be corrupt.
-    fn tear(&mut self, written: &Path, synced: &Path) -> anyhow::Result<()> {
+    /// this case, the added bytes may also be corrupt. `inodes` holds the synced contents by inode number.
+    fn tear(&mut self, written: &Path, synced: &Path, inodes: &Path) -> anyhow::Result<()> {
         for entry in std::fs::read_dir(synced)? {
             let entry = entry?;
             let original = written.join(entry.file_name());
             if entry.file_type()?.is_dir() {
-                self.tear(&original, &entry.path())?;
+                self.tear(&original, &entry.path(), inodes)?;
                 continue;
             }
             let Ok(mut file) = std::fs::File::open(&original) else { continue };
+            // After a rename that wasn't synced, the name leads to another file. No disk mixes the bytes of the two.
+            let kept = std::fs::metadata(inodes.join(file.metadata()?.ino().to_string())).ok();
+            if kept.map(|kept| kept.ino()) != Some(entry.metadata()?.ino()) {
+                continue;
+            }
             let is_raft_log = original.parent().is_some_and(|parent| parent.ends_with("raft"));
             let have = match is_raft_log {
                 // Both files end in preallocated zeros, so unsynced data starts before the end of the file.
@@ -138,4 +143,49 @@ fn first_difference(one: &[u8], other: &[u8]) -> Option<u64> {
 /// Returns the length of a file without its trailing zeros, which may be preallocated space.
 pub fn written_end(path: &Path) -> std::io::Result<u64> {
     Ok(std::fs::read(path)?.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+    use std::fs;
+    use std::io::Write;
+
+    use rand::SeedableRng;
+
+    use super::*;
+
+    /// Returns what 20 power cuts leave of a file that held "old" when `change` was made without a sync.
+    fn after_cuts(change: impl Fn(&Path)) -> Vec<String> {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("file");
+        let disk = SyncedDisk::new(root.path().to_owned(), false).unwrap();
+        let mut random = StdRng::seed_from_u64(1);
+        let cut_once = |_| {
+            fs::write(&file, "old").unwrap();
+            disk.reset().unwrap();
+            change(&file);
+            disk.cut(&mut Cut { random: &mut random }).unwrap();
+            fs::read_to_string(&file).unwrap()
+        };
+        (0..20).map(cut_once).collect()
+    }
+
+    #[test]
+    fn a_cut_keeps_a_part_of_what_was_appended() {
+        let left = after_cuts(|file| fs::File::options().append(true).open(file).unwrap().write_all(b"er").unwrap());
+        assert!(left.iter().all(|text| ["old", "olde", "older"].contains(&text.as_str())), "{left:?}");
+        assert!(left.iter().any(|text| text == "old") && left.iter().any(|text| text == "olde"), "{left:?}");
+    }
+
+    /// The server replaces small files by renaming, and rightly rejects one that mixes two versions.
+    #[test]
+    fn a_cut_does_not_mix_a_file_with_its_replacement() {
+        let left = after_cuts(|file| {
+            fs::write(file.with_extension("new"), "new and longer").unwrap();
+            fs::rename(file.with_extension("new"), file).unwrap();
+        });
+        assert_eq!(left, ["old"; 20]);
+    }
 }
