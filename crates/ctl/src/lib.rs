@@ -48,11 +48,18 @@ fn is_etcdctl(program: &OsStr) -> bool {
     Path::new(program).file_name().is_some_and(|name| name == "etcdctl")
 }
 
-/// Whether [`run`] should handle a command line: either the program was invoked as `etcdctl`, or its first argument is
-/// one of this crate's commands.
+/// Whether [`run`] should handle a command line: either the program was invoked as `etcdctl`, or `first`, the
+/// argument at [`command_position`], is one of this crate's commands.
 #[must_use]
 pub fn is_meant_by(program: &OsStr, first: Option<&OsStr>) -> bool {
     is_etcdctl(program) || first.is_some_and(|first| OWN_NAMES.iter().any(|name| first == *name))
+}
+
+/// Returns the index of the argument that names the command, after any of etcdctl's global flags.
+#[must_use]
+pub fn command_position(arguments: &[OsString]) -> Option<usize> {
+    let arguments: Vec<_> = arguments.iter().cloned().map(OsString::into_vec).collect();
+    command::Path::new("tailwater", &ETCDCTL).words(&arguments).first().copied()
 }
 
 /// Runs a command line and returns the exit code. `arguments` excludes the program name.

@@ -2,6 +2,7 @@
 //! file into our own command line, and reports mistakes with etcd's messages.
 
 pub(crate) mod config_file;
+mod misspelt_key;
 mod table;
 mod value;
 pub(crate) mod variables;
@@ -12,6 +13,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
+pub(crate) use self::misspelt_key::check_founding;
 use self::table::{Kind, Meaning, Row};
 pub(crate) use self::value::boolean;
 use crate::config::CLIENT_URL_DEFAULT;
@@ -52,6 +54,7 @@ pub(crate) enum Note {
     Unrecognized { variable: String },
     Ignored { variable: String, why: String },
     Unknown { key: String },
+    Misspelt { key: String, meant: String },
     Meaningless { flag: String, why: &'static str },
     Renamed { flag: String, to: &'static str },
     File { path: String },
@@ -72,6 +75,9 @@ impl Note {
                 tracing::warn!(environment_variable = variable, why, "ignoring an environment variable");
             }
             Self::Unknown { key } => tracing::warn!(key, "the configuration file has a key that is not known"),
+            Self::Misspelt { key, meant } => {
+                tracing::warn!(key, right_key = meant, "the configuration file has a key that is not known");
+            }
             Self::Meaningless { flag, why } => tracing::warn!(flag, why, "this flag means nothing here"),
             Self::Renamed { flag, to } => tracing::warn!(flag, to, "this flag has another name now"),
             Self::File { path } => tracing::info!(
@@ -256,7 +262,7 @@ fn from_file(path: &str, load: impl Fn(&str) -> std::io::Result<Vec<u8>>) -> Res
     })?;
     let read = config_file::read(&file).map_err(Refused::flags)?;
     let mut notes = vec![Note::File { path: path.to_owned() }];
-    notes.extend(read.unknown.into_iter().map(|key| Note::Unknown { key }));
+    notes.extend(read.unknown.into_iter().map(misspelt_key::note));
     for (name, text) in &read.flags {
         // etcd's sample configuration sets fallback options that etcd no longer has.
         let Some(row) = table::find(name).filter(|row| row.kind != Kind::Text) else { continue };

@@ -140,7 +140,20 @@ pub(crate) fn parse(program: &str, arguments: impl Iterator<Item = OsString>) ->
     if etcd_name::is_meant_by(program) {
         return parse_as_etcd(&arguments, &environment);
     }
-    parse_as_tailwater(&arguments, &environment)
+    parse_as_tailwater(&with_command_first(arguments), &environment)
+}
+
+/// Moves flags that stand before the command behind it, as in `tailwater --endpoints=… snapshot save`.
+fn with_command_first(mut arguments: Vec<String>) -> Vec<String> {
+    let position = tailwater_ctl::command_position(&arguments.iter().map(OsString::from).collect::<Vec<_>>());
+    let Some(start) = position.filter(|start| *start > 0) else { return arguments };
+    let root = Cli::command();
+    let (mut command, mut end) = (&root, start);
+    while let Some(below) = arguments.get(end).and_then(|word| command.find_subcommand(word)) {
+        (command, end) = (below, end + 1);
+    }
+    arguments[..end].rotate_left(start);
+    arguments
 }
 
 fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed {
@@ -349,6 +362,19 @@ mod tests {
         assert_eq!(flags(&[], &both).expect("valid").name, "ours");
         assert_eq!(flags(&["--name", "flag"], &both).expect("valid").name, "flag");
         assert_eq!(flags(&[], &[("ETCD_NAME", "")]).expect("valid").name, "default");
+    }
+
+    #[test]
+    fn flags_may_stand_before_the_command() {
+        for (line, expected) in [
+            ("--endpoints=a status -w json", "status --endpoints=a -w json"),
+            ("--endpoints status --cacert=c snapshot save f", "snapshot save --endpoints status --cacert=c f"),
+            ("--endpoints=a nope", "--endpoints=a nope"),
+            ("--help serve", "--help serve"),
+            ("serve --name status", "serve --name status"),
+        ] {
+            assert_eq!(with_command_first(line.split(' ').map(str::to_owned).collect()).join(" "), expected);
+        }
     }
 
     #[test]

@@ -54,7 +54,8 @@ pub fn run() -> ExitCode {
         Parsed::Bench(flags) => return bench::run(*flags),
         Parsed::Exit(code) => return code,
     };
-    let config = match bootstrap::find(&mut flags).and_then(|()| Config::from_flags(&flags)) {
+    let found = etcd_name::check_founding(&flags, &notes).and_then(|()| bootstrap::find(&mut flags));
+    let config = match found.and_then(|()| Config::from_flags(&flags)) {
         Ok(config) => config,
         Err(reason) if as_etcd => return etcd_name::refuse(&reason),
         Err(reason) => return flags::refuse(&reason),
@@ -86,7 +87,11 @@ fn run_client() -> Option<ExitCode> {
     if let Some(code) = completion::run(&program, &arguments) {
         return Some(code);
     }
-    let is_meant = tailwater_ctl::is_meant_by(&program, arguments.first().map(OsString::as_os_str));
+    // Under the name `etcd` the flags are the server's, and a value such as `--name member` is no command.
+    let is_etcd = etcd_name::is_meant_by(&program.to_string_lossy());
+    let position = if is_etcd { Some(0) } else { tailwater_ctl::command_position(&arguments) };
+    let is_meant =
+        tailwater_ctl::is_meant_by(&program, position.and_then(|at| arguments.get(at)).map(OsString::as_os_str));
     is_meant.then(|| {
         telemetry::start_log(&telemetry::LogConfig::default());
         tailwater_ctl::run(&program, arguments)

@@ -53,14 +53,16 @@ async fn run(mut call: Call) -> Result<(), Failure> {
     let settings = Settings::read(&mut call)?;
     let client = settings.client().await?;
     let is_interactive = call.flags.bool("interactive");
-    let ask = |text: &str| if is_interactive { settings::write(text) } else { Ok(()) };
+    let read = |part: &str, prompt: &str| {
+        if is_interactive {
+            settings::write(prompt)?;
+        }
+        lines()?.ok_or_else(|| ended_early(call.path.program, part))
+    };
 
-    ask("compares:\n")?;
-    let compare = lines()?.iter().map(|line| comparison(line)).collect::<Result<_, _>>()?;
-    ask("success requests (get, put, del):\n")?;
-    let success = requests(&lines()?).await?;
-    ask("failure requests (get, put, del):\n")?;
-    let failure = requests(&lines()?).await?;
+    let compare = read("compares", "compares:\n")?.iter().map(|line| comparison(line)).collect::<Result<_, _>>()?;
+    let success = requests(&read("success requests", "success requests (get, put, del):\n")?).await?;
+    let failure = requests(&read("failure requests", "failure requests (get, put, del):\n")?).await?;
     let answer = client.txn(pb::TxnRequest { compare, success, failure }).await?;
     settings.print(&Answer::Txn(answer))
 }
@@ -69,16 +71,28 @@ fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(failure::INVALID_INPUT, message)
 }
 
-/// Reads lines from standard input up to the next empty line.
-fn lines() -> Result<Vec<String>, Failure> {
+/// The error for input that ends within `part`. Under the name `etcdctl` it is the one that scripts know.
+fn ended_early(program: &str, part: &str) -> Failure {
+    if program == "etcdctl" {
+        return invalid("EOF");
+    }
+    invalid(format!(
+        "the input ends before the empty line after the {part}, so nothing was sent. A txn has compares, success \
+         requests and failure requests, and each part ends with an empty line. For example:\n  \
+         printf 'mod(\"a\") = \"0\"\\n\\nput a 1\\n\\nget a\\n\\n' | {program} txn"
+    ))
+}
+
+/// Reads lines from standard input up to the next empty line. Returns `None` if the input ends first.
+fn lines() -> Result<Option<Vec<String>>, Failure> {
     let mut lines = Vec::new();
     loop {
         let (line, is_whole) = terminal::read_line()?;
         let line =
             String::from_utf8(line).map_err(|_| invalid("a line is not UTF-8; write such bytes as \"\\x00\""))?;
         match line.trim() {
-            _ if !is_whole => return Err(invalid("EOF")),
-            "" => return Ok(lines),
+            _ if !is_whole => return Ok(None),
+            "" => return Ok(Some(lines)),
             line => lines.push(line.to_owned()),
         }
     }

@@ -60,7 +60,7 @@ pub(crate) fn start(arguments: &[String]) -> Option<Started> {
     if !matches!(arguments.first()?.as_str(), "gateway" | "grpc-proxy") {
         return None;
     }
-    let started = match Proxy::try_parse_from(std::iter::once("etcd").chain(arguments.iter().map(String::as_str))) {
+    let started = match Proxy::try_parse_from(with_start_first(arguments)) {
         Ok(Proxy::GrpcProxy(Start::Start(flags))) => flags.translate().map(Started::Serve),
         Ok(Proxy::Gateway(Start::Start(flags))) => tcp::run(&flags).map(|()| Started::Exit(ExitCode::SUCCESS)),
         Err(error) => {
@@ -70,6 +70,17 @@ pub(crate) fn start(arguments: &[String]) -> Option<Started> {
         }
     };
     Some(started.unwrap_or_else(|reason| Started::Exit(refuse(&reason))))
+}
+
+/// Returns the whole command line, with `start` before the flags. etcd takes them on either side of it.
+fn with_start_first(arguments: &[String]) -> Vec<&str> {
+    let mut line: Vec<_> = std::iter::once("etcd").chain(arguments.iter().map(String::as_str)).collect();
+    let may_be_a_value = |at: &usize| line[at - 1].starts_with('-') && !line[at - 1].contains('=');
+    let start = (2..line.len()).filter(|&at| line[at] == "start").min_by_key(may_be_a_value);
+    if let Some(start) = start.filter(|_| line[2].starts_with('-')) {
+        line[2..=start].rotate_right(1);
+    }
+    line
 }
 
 impl Common {
@@ -95,4 +106,26 @@ impl Common {
 
 fn switch(text: &str) -> Result<bool, &'static str> {
     crate::etcd_name::boolean(text).ok_or("give true or false")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_may_stand_on_either_side_of_start() {
+        let serve_flags = |line: &str| match start(&line.split(' ').map(str::to_owned).collect::<Vec<_>>()) {
+            Some(Started::Serve(flags)) => flags,
+            _ => panic!("refused: {line}"),
+        };
+        let expected = serve_flags("grpc-proxy start --data-dir start --endpoints=a:1,b:2 --debug");
+        assert!(expected.contains(&"--follow-etcd=http://a:1,http://b:2".to_owned()), "{expected:?}");
+        for line in [
+            "grpc-proxy --data-dir start --debug --endpoints=a:1,b:2 start",
+            "grpc-proxy --endpoints a:1 start --endpoints b:2 --data-dir start --debug",
+            "grpc-proxy --debug start --endpoints=a:1,b:2 --data-dir start",
+        ] {
+            assert_eq!(serve_flags(line), expected, "{line}");
+        }
+    }
 }

@@ -116,3 +116,37 @@ fn arguments_and_variables_that_are_not_utf8_do_not_panic() {
     argument.arg(latin1);
     assert_eq!(outcome(argument), (Some(1), "error: argument 2 is not UTF-8\n".into()));
 }
+
+/// Without `follow-etcd`, the member would serve an empty store to the clients of an etcd.
+#[test]
+fn a_misspelt_key_of_our_own_founds_no_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (client, peer) = (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
+    let with = |line: &str| {
+        let text = format!(
+            "name: m\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}\n\
+             initial-advertise-peer-urls: {peer}\n{line}\n"
+        );
+        std::fs::write(dir.path().join("etcd.yml"), text).unwrap();
+        etcd(dir.path(), &["--config-file=etcd.yml"])
+    };
+    for key in ["follow_etcd", "FOLLOW_ETCD", "followEtcd"] {
+        let (code, text) = outcome(with(&format!("{key}: {client}")));
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.contains(key) && text.contains("write follow-etcd"), "{text}");
+        assert!(!dir.path().join("m.etcd").exists());
+    }
+    // etcd starts with the first line. The member exists by the second one.
+    for (line, meant) in [("max_txn_ops: 5", "max-txn-ops"), ("window_bytes: 5", "window-bytes")] {
+        let log = start(dir.path(), with(line)).log();
+        assert!(log.contains(&format!("\"right-key\":\"{meant}\"")), "{log}");
+        std::fs::remove_file(dir.path().join("log")).unwrap();
+    }
+}
+
+#[test]
+fn a_value_that_names_a_client_command_stays_a_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, text) = outcome(etcd(dir.path(), &["--auto-tls", "--name", "member", "--nope"]));
+    assert_eq!((code, text.lines().next()), (Some(2), Some("flag provided but not defined: -nope")));
+}

@@ -128,3 +128,38 @@ fn log_files_are_readable_but_never_world_writable() {
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, mode, "{umask}");
     }
 }
+
+#[test]
+fn client_flags_may_stand_before_the_command() {
+    let (server, dir) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let (address, file) = (format!("127.0.0.1:{}", server.port), dir.path().join("snapshot"));
+    let before = ["--endpoints", address.as_str()];
+    let printed = |command: &[&str]| {
+        let output = tailwater(&[&before, command].concat()).stdout(Stdio::piped()).output().unwrap();
+        assert!(output.status.success(), "{command:?}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_eq!(printed(&["put", "a", "b"]), "OK\n");
+    assert_eq!(printed(&["--hex", "-w", "simple", "get", "a"]), "\\x61\n\\x62\n");
+    assert!(printed(&["status"]).contains("default"));
+    printed(&["snapshot", "save", file.to_str().unwrap()]);
+    assert!(file.exists());
+}
+
+#[test]
+fn txn_says_what_it_expected_and_its_example_works() {
+    let (server, dir) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let txn = |input: &str| {
+        std::fs::write(dir.path().join("input"), input).unwrap();
+        let mut command = tailwater(&["txn", &format!("--endpoints=127.0.0.1:{}", server.port)]);
+        command.stdin(std::fs::File::open(dir.path().join("input")).unwrap());
+        outcome(command)
+    };
+    for (input, part) in [("", "compares"), ("\nput a b", "success requests"), ("\nput a b\n\n", "failure requests")] {
+        let (code, text) = txn(input);
+        assert_eq!(code, Some(3), "{text}");
+        assert!(text.contains(&format!("the empty line after the {part}")), "{text}");
+        let example = text.split('\'').nth(1).unwrap().replace("\\n", "\n");
+        assert_eq!(txn(&example), (Some(0), String::new()));
+    }
+}
