@@ -58,11 +58,13 @@ pub use cells::Cells;
 pub(crate) use cells::WeakCells;
 use position::Answered;
 pub use replica::ReplicaInfo;
-use replica::{Call, Replica};
+use replica::{Call, Replica, Unanswered};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Maximum number of replicas to try for one call.
 const ATTEMPTS_MAX: usize = 3;
+/// How long an update waits for its probes, if another replica can serve meanwhile.
+const PROBES_WITHIN: Duration = Duration::from_millis(250);
 /// How often, and after what pause, a call is sent again while the secret of a restarted replica is not known yet.
 const RESENDS_MAX: usize = 30;
 const RESEND_PAUSE: Duration = Duration::from_millis(100);
@@ -148,16 +150,17 @@ impl Forwarder {
     /// replicas continue. Must be called inside a tokio runtime, which then drives the connections.
     pub fn update(&self, found: Vec<ReplicaInfo>) {
         let replicas = self.replicas_for(found.iter());
-        found
-            .iter()
-            .zip(&replicas)
-            .for_each(|(info, replica)| replica.iter().for_each(|replica| replica.refresh(info)));
+        for (info, replica) in found.iter().zip(&replicas) {
+            let Some(replica) = replica else { continue };
+            replica.refresh(info);
+            replica.probe().into_iter().for_each(|probe| probe.mark_reachable());
+        }
         self.publish(replicas);
     }
 
-    /// Like [`Forwarder::update`], with the secret that lets each replica believe a client's name. A replica with TLS is
-    /// only ready once a connection to it has worked, which can take a few seconds to find out. `runtime` drives the
-    /// connections.
+    /// Like [`Forwarder::update`], with the secret that lets each replica believe a client's name. A replica is only
+    /// ready once a connection to it has worked. While none is ready, this waits a few seconds to find that out.
+    /// `runtime` drives the connections.
     pub async fn probe_and_update(&self, found: Vec<(ReplicaInfo, ForwardingSecret)>, runtime: &Handle) {
         let replicas = {
             let _inside = runtime.enter();
@@ -167,14 +170,16 @@ impl Forwarder {
         for ((info, secret), replica) in found.iter().zip(&replicas) {
             let Some(replica) = replica else { continue };
             replica.sign_names_with(secret);
-            probes.push(async move {
-                if info.is_ready {
-                    replica.probe().await;
-                }
-                replica.refresh(info);
-            });
+            replica.refresh(info);
+            let probe = replica.probe().filter(|_| info.is_ready);
+            probes.extend(probe.map(|probe| tokio::spawn(Arc::clone(probe).run_if_due())));
         }
-        join_all(probes).await;
+        // A probe that takes longer goes on by itself, so that a silent replica doesn't delay the news about the others.
+        let mut probes = join_all(probes);
+        let is_slow = tokio::time::timeout(PROBES_WITHIN, &mut probes).await.is_err();
+        if is_slow && !replicas.iter().flatten().any(|replica| replica.is_ready()) {
+            probes.await;
+        }
         self.publish(replicas);
     }
 
@@ -218,11 +223,11 @@ impl Forwarder {
         *self.shared.serving.borrow() && (self.has_replica() || is_any_cell_ready())
     }
 
-    /// If no replica is ready and TLS connections to one of them fail, says why.
+    /// If no replica is ready and connections to one of them fail, says why.
     #[must_use]
     pub fn connection_problem(&self) -> Option<String> {
-        let problem = self.shared.replicas.read().iter().find_map(|replica| replica.connection_problem())?;
-        (!self.has_replica()).then(|| format!("tailwater: no TLS connection to the replica {problem}"))
+        let problem = self.shared.replicas.read().iter().find_map(|replica| replica.probe()?.problem())?;
+        (!self.has_replica()).then(|| format!("tailwater: {problem}"))
     }
 
     fn has_replica(&self) -> bool {
@@ -317,7 +322,7 @@ impl Forwarder {
         if method.kind == Kind::BidiStream {
             let replica = self.pick(&[], &[]).ok_or_else(no_replica)?;
             let call = self.request(method.path, headers, body);
-            return Ok(self.deliver(replica.call(call).await?));
+            return Ok(self.deliver(replica.call(call).await.map_err(Unanswered::fault)?));
         }
         let message = grpc::collect_unary(body, self.shared.message_bytes_max).await?;
         self.forward_unary(method, headers, &message).await
@@ -335,6 +340,7 @@ impl Forwarder {
     }
 
     /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.
+    /// A write goes to another replica only if none of it was sent.
     async fn forward_message(
         &self,
         path: &'static str,
@@ -344,31 +350,33 @@ impl Forwarder {
         is_read: bool,
     ) -> Result<Response<Body>, Fault> {
         let (mut asked, mut resends) = (Vec::new(), 0);
-        let mut last = Err(no_replica());
-        while asked.len() < if is_read { ATTEMPTS_MAX } else { 1 } {
+        let mut last = None;
+        while asked.len() < ATTEMPTS_MAX {
             let Some(replica) = self.pick(ranges, &asked) else { break };
             asked.push(replica.id());
             let mut request = self.request(path, headers, Body::new(Full::new(framed(message))));
             if let Some(ticket) = &ticket {
                 request.headers_mut().insert(TICKET, ticket.clone());
             }
-            last = replica.call(request).await;
-            if resends < RESENDS_MAX && last.as_ref().is_ok_and(|call| has_bad_signature(call.response.headers())) {
+            let answer = last.insert(replica.call(request).await);
+            if resends < RESENDS_MAX && answer.as_ref().is_ok_and(|call| has_bad_signature(call.response.headers())) {
                 resends += 1;
                 asked.pop();
                 Box::pin(tokio::time::sleep(RESEND_PAUSE)).await;
                 continue;
             }
-            let is_final = match &last {
-                Ok(call) => !is_elsewhere(call.response.headers()),
+            let is_final = match answer {
+                Ok(call) => !is_read || !is_elsewhere(call.response.headers()),
                 // After its deadline the client is no longer waiting, so don't retry.
-                Err(fault) => *fault == Fault::DeadlineExceeded,
+                Err(Unanswered::Late) => true,
+                Err(Unanswered::BrokenOff | Unanswered::Unreached) => !is_read,
+                Err(Unanswered::Unsent) => false,
             };
             if is_final {
                 break;
             }
         }
-        last.map(|call| self.deliver(call))
+        last.ok_or_else(no_replica)?.map(|call| self.deliver(call)).map_err(Unanswered::fault)
     }
 
     /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and range

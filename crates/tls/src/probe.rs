@@ -1,4 +1,4 @@
-//! Finds out whether a server accepts our certificate.
+//! Finds out whether a server answers, and accepts our certificate.
 //!
 //! With TLS 1.3 a client's handshake ends before the server has checked its certificate. The refusal comes later, and the
 //! HTTP libraries report it as a broken connection. A second connection that only waits for an answer gets the reason.
@@ -16,14 +16,14 @@ const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// How long an error may be delayed for a better message.
 const REFUSAL_WITHIN: Duration = Duration::from_secs(1);
 
-impl ClientTls {
+impl Target {
     /// Connects to an HTTP/2 server, and waits for its first byte.
     ///
     /// # Errors
     /// The kind is [`io::ErrorKind::PermissionDenied`] if the server refuses us. The message then names our certificate.
-    pub async fn probe(&self, target: &Target) -> io::Result<()> {
+    pub async fn probe(&self, tls: Option<&ClientTls>) -> io::Result<()> {
         let is_alert = |error: &io::Error| error.to_string().starts_with(REMOTE_ERROR);
-        let error = match target.dial(Some(self), Protocol::Http2).await {
+        let error = match self.dial(tls, Protocol::Http2).await {
             Err(error) if is_alert(&error) => error,
             dialed => {
                 let mut stream = dialed?;
@@ -32,6 +32,7 @@ impl ClientTls {
                 match stream.read_u8().await {
                     Ok(_) => return Ok(()),
                     Err(error) if is_alert(&error) => error,
+                    Err(_) if !self.is_secure() => return Err(io::Error::other("the server closes the connection")),
                     Err(_) => io::Error::other(
                         "the server closes the connection after the TLS handshake, as for a revoked certificate or one \
                          for another address; see its log",
@@ -39,14 +40,17 @@ impl ClientTls {
                 }
             }
         };
-        let own = self.certificate_file().map_or("no certificate".into(), |file| file.to_string_lossy());
+        let own =
+            tls.and_then(ClientTls::certificate_file).map_or("no certificate".into(), |file| file.to_string_lossy());
         Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{error}. We present {own}")))
     }
+}
 
+impl ClientTls {
     /// Says why the server at `url` refuses us, if it uses TLS and does so. For use after a connection has broken.
     pub async fn refusal_by(&self, url: &str) -> Option<String> {
         let target = Target::of(url).filter(Target::is_secure)?;
-        let error = tokio::time::timeout(REFUSAL_WITHIN, Box::pin(self.probe(&target))).await.ok()?.err()?;
+        let error = tokio::time::timeout(REFUSAL_WITHIN, Box::pin(target.probe(Some(self)))).await.ok()?.err()?;
         (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
     }
 }

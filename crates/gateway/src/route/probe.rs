@@ -1,54 +1,109 @@
-//! Checks that a TLS connection to a replica's client URL works. Discovery can't tell, because it uses the peer port and
-//! other certificates.
+//! Checks that a connection to a replica's client URL works. Discovery can't tell: it uses the peer port and other
+//! certificates, and knows some replicas only through their source.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use tailwater_tls::{ClientTls, Target};
+use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A probe also waits for the replica's first byte.
 const TIMEOUT: Duration = Duration::from_secs(3);
+const SILENT: &str = "no answer in time";
 
 /// The probe of one replica. It is due at first, after a restart and after a broken connection, until it succeeds.
 pub(super) struct Probe {
+    url: String,
     target: Target,
-    tls: ClientTls,
+    tls: Option<ClientTls>,
     is_due: AtomicBool,
+    is_running: AtomicBool,
+    is_reachable: AtomicBool,
     problem: ArcSwapOption<String>,
 }
 
 impl Probe {
-    pub(super) fn new(target: Target, tls: ClientTls) -> Self {
-        Self { target, tls, is_due: AtomicBool::new(true), problem: ArcSwapOption::empty() }
+    pub(super) fn new(url: String, target: Target, tls: Option<ClientTls>) -> Self {
+        Self {
+            url,
+            target,
+            tls,
+            is_due: AtomicBool::new(true),
+            is_running: AtomicBool::new(false),
+            is_reachable: AtomicBool::new(false),
+            problem: ArcSwapOption::empty(),
+        }
     }
 
+    /// Whether the last probe succeeded, and no connection has failed since.
+    pub(super) fn is_reachable(&self) -> bool {
+        self.is_reachable.load(Ordering::Relaxed)
+    }
+
+    /// Takes the replica out of use until a probe succeeds.
+    pub(super) fn mark_unreachable(&self) {
+        self.is_reachable.store(false, Ordering::Relaxed);
+        self.make_due();
+    }
+
+    pub(super) fn mark_reachable(&self) {
+        self.problem.store(None);
+        self.is_reachable.store(true, Ordering::Relaxed);
+    }
+
+    /// Asks for a probe. The replica stays in use meanwhile.
     pub(super) fn make_due(&self) {
         self.is_due.store(true, Ordering::Relaxed);
     }
 
-    /// Why the last probe failed, if it did.
+    /// Why the last probe or connection attempt failed, if it did.
     pub(super) fn problem(&self) -> Option<String> {
         self.problem.load().as_deref().cloned()
     }
 
-    pub(super) async fn run_if_due(&self, url: &str) {
-        if !self.is_due.swap(false, Ordering::Relaxed) {
+    /// Opens a connection for calls. After one failure it fails at once until a probe succeeds, because the calls that
+    /// wait for a connection would otherwise each wait for an attempt of their own.
+    pub(super) async fn dial(&self) -> io::Result<Stream> {
+        if let Some(problem) = self.problem() {
+            return Err(io::Error::other(problem));
+        }
+        let dialed = tokio::time::timeout(CONNECT_TIMEOUT, self.target.dial(self.tls.as_ref(), Protocol::Http2)).await;
+        dialed.unwrap_or_else(|_| Err(io::Error::other(SILENT))).inspect_err(|error| self.fail(&error.to_string()))
+    }
+
+    /// Runs the probe if it is due and not running yet. Not cancel safe.
+    pub(super) async fn run_if_due(self: Arc<Self>) {
+        if self.is_running.swap(true, Ordering::Acquire) {
             return;
         }
-        let problem = match tokio::time::timeout(TIMEOUT, self.tls.probe(&self.target)).await {
-            Ok(Ok(())) => return self.problem.store(None),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
-                format!(
-                    "{error}; set --client-cert-file and --client-key-file to a certificate that the replica accepts"
-                )
+        if self.is_due.swap(false, Ordering::Relaxed) {
+            match self.run().await {
+                Ok(()) => self.mark_reachable(),
+                Err(error) => self.fail(&error),
             }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
-        };
-        self.make_due();
-        if self.problem.swap(Some(format!("{url}: {problem}").into())).is_none() {
-            tracing::warn!(url, error = problem, "no TLS connection to a replica");
+        }
+        self.is_running.store(false, Ordering::Release);
+    }
+
+    async fn run(&self) -> Result<(), String> {
+        let answer = tokio::time::timeout(TIMEOUT, self.target.probe(self.tls.as_ref())).await;
+        answer.map_err(|_| SILENT)?.map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied if self.target.is_secure() => format!(
+                "{error}; set --client-cert-file and --client-key-file to a certificate that the replica accepts"
+            ),
+            _ => error.to_string(),
+        })
+    }
+
+    fn fail(&self, error: &str) {
+        self.mark_unreachable();
+        let missing = if self.target.is_secure() { "TLS connection" } else { "connection" };
+        let problem = format!("no {missing} to the replica {}: {error}", self.url);
+        if self.problem.swap(Some(problem.into())).is_none() {
+            tracing::warn!(url = self.url, error, "no {missing} to a replica");
         }
     }
 }

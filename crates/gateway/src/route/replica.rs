@@ -1,6 +1,7 @@
 //! One replica that calls may be forwarded to.
 
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,13 +12,13 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
-use tailwater_tls::{ClientTls, Protocol, Stream, Target};
+use tailwater_tls::{ClientTls, Stream, Target};
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
 
 use super::position::Place;
 use super::probe::Probe;
-use super::socket::{Batched, batched};
+use super::socket::{Batched, batched, keep_alive};
 use crate::Gateway;
 use crate::auth::PROXIED;
 use crate::auth::forwarded::{NameKey, believe_name};
@@ -31,7 +32,6 @@ const STREAM_WINDOW_BYTES: u32 = 64 << 10;
 /// The flow control window of a whole connection. It exceeds the sum of the stream windows, so that stalled clients
 /// never block others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -64,17 +64,24 @@ enum Link {
     Served(Serve),
 }
 
-/// Why a call got no response. Only a broken connection indicates a problem with the replica. The other causes affect
+/// Why a call got no response. Only a failed connection indicates a problem with the replica. The other causes affect
 /// just this call, so the replica stays in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unanswered {
+pub(super) enum Unanswered {
     /// The client's deadline passed before the replica responded.
     Late,
     /// One side reset the call, but the connection still works.
     BrokenOff,
-    /// The connection broke or couldn't be established.
+    /// The connection broke. The replica may have received the call.
     Unreached,
+    /// No connection could be established, so no byte of the call has left.
+    Unsent,
 }
+
+/// Marks the error of a connection attempt, so that it can be told from a connection that broke later.
+#[derive(Debug, thiserror::Error)]
+#[error("no connection")]
+struct NotConnected(#[source] io::Error);
 
 impl Unanswered {
     fn of(error: &(dyn Error + 'static)) -> Self {
@@ -83,6 +90,9 @@ impl Unanswered {
             if cause.is::<tonic::TimeoutExpired>() {
                 return Some(Self::Late);
             }
+            if cause.is::<NotConnected>() {
+                return Some(Self::Unsent);
+            }
             let error = cause.downcast_ref::<h2::Error>()?;
             Some(if error.is_io() || error.is_go_away() { Self::Unreached } else { Self::BrokenOff })
         });
@@ -90,11 +100,11 @@ impl Unanswered {
     }
 
     /// Returns the error for the client.
-    fn fault(self) -> Fault {
+    pub(super) fn fault(self) -> Fault {
         let text = match self {
             Self::Late => return Fault::DeadlineExceeded,
             Self::BrokenOff => "tailwater: the replica broke off the call",
-            Self::Unreached => "tailwater: the replica can't be reached",
+            Self::Unreached | Self::Unsent => "tailwater: the replica can't be reached",
         };
         Fault::Other(Code::Unavailable, text.to_owned())
     }
@@ -107,8 +117,8 @@ pub(super) struct Replica {
     ranges: Vec<KeyRange>,
     scope: Scope,
     link: Link,
-    /// Only for a URL with TLS.
-    probe: Option<Probe>,
+    /// Only for a remote replica.
+    probe: Option<Arc<Probe>>,
     /// `None` for a replica of an older release.
     name_key: ArcSwapOption<NameKey>,
     turn: AtomicUsize,
@@ -149,11 +159,10 @@ impl Replica {
     pub(super) fn new(info: &ReplicaInfo, tls: Option<&ClientTls>) -> Option<Self> {
         let target = Target::of(&info.url)?;
         let endpoint = Endpoint::from_shared(target.origin()).ok()?;
-        let probe = tls.filter(|_| target.is_secure()).map(|tls| Probe::new(target.clone(), tls.clone()));
-        let tls = tls.cloned();
-        let connector = tower::service_fn(move |_: Uri| dial(target.clone(), tls.clone()));
+        let probe = Arc::new(Probe::new(info.url.clone(), target, tls.cloned()));
+        let dialer = Arc::clone(&probe);
+        let connector = tower::service_fn(move |_: Uri| dial(Arc::clone(&dialer)));
         let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -166,7 +175,7 @@ impl Replica {
             link: Link::Remote(
                 (0..CONNECTIONS).map(|_| endpoint.connect_with_connector_lazy(connector.clone())).collect(),
             ),
-            probe,
+            probe: Some(probe),
             name_key: ArcSwapOption::empty(),
             turn: AtomicUsize::new(0),
             is_member: AtomicBool::new(info.is_member),
@@ -211,29 +220,22 @@ impl Replica {
         }
     }
 
-    /// Checks that a TLS connection works, unless that is known. The next [`Replica::refresh`] takes over the result.
-    pub(super) async fn probe(&self) {
-        if let Some(probe) = &self.probe {
-            probe.run_if_due(&self.url).await;
-        }
-    }
-
-    pub(super) fn connection_problem(&self) -> Option<String> {
-        self.probe.as_ref()?.problem()
+    pub(super) fn probe(&self) -> Option<&Arc<Probe>> {
+        self.probe.as_ref()
     }
 
     pub(super) fn sign_names_with(&self, secret: &ForwardingSecret) {
         let old = self.name_key.swap(NameKey::new(secret).map(Arc::new));
         if old.is_some_and(|old| old.secret != *secret) {
             // The replica has restarted, perhaps with other TLS files.
-            self.probe.iter().for_each(Probe::make_due);
+            self.probe.iter().for_each(|probe| probe.make_due());
         }
     }
 
     /// Updates the properties that can change.
     pub(super) fn refresh(&self, info: &ReplicaInfo) {
         self.is_member.store(info.is_member, Ordering::Relaxed);
-        self.is_ready.store(info.is_ready && self.connection_problem().is_none(), Ordering::Relaxed);
+        self.is_ready.store(info.is_ready, Ordering::Relaxed);
         self.streams.store(info.streams, Ordering::Relaxed);
     }
 
@@ -254,7 +256,9 @@ impl Replica {
         match &self.link {
             Link::Here(gateway) => gateway.unready().is_none(),
             Link::Served(_) => true,
-            Link::Remote(_) => self.is_ready.load(Ordering::Relaxed),
+            Link::Remote(_) => {
+                self.is_ready.load(Ordering::Relaxed) && self.probe().is_some_and(|probe| probe.is_reachable())
+            }
         }
     }
 
@@ -277,11 +281,8 @@ impl Replica {
     /// Sends a call and returns once the response headers arrive.
     ///
     /// # Errors
-    /// Fails with UNAVAILABLE if the replica is unreachable or resets the call. The replica may already have started to
-    /// process the call. An unreachable replica is marked as not ready until the next update.
-    ///
-    /// Fails with DEADLINE_EXCEEDED if the client's deadline has passed.
-    pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Fault> {
+    /// See [`Unanswered`]. After a failed connection, the replica is not ready until a probe succeeds.
+    pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Unanswered> {
         let guard = ActiveCall::begin(&self.active);
         let channels = match &self.link {
             Link::Here(gateway) => return Ok(Call { response: Box::pin(gateway.call(named(request))).await, guard }),
@@ -301,11 +302,10 @@ impl Replica {
             Err(error) => {
                 let why = Unanswered::of(&error);
                 tracing::debug!(url = self.url, %error, ?why, "a replica did not answer a call");
-                if why == Unanswered::Unreached {
-                    self.is_ready.store(false, Ordering::Relaxed);
-                    self.probe.iter().for_each(Probe::make_due);
+                if matches!(why, Unanswered::Unreached | Unanswered::Unsent) {
+                    self.probe.iter().for_each(|probe| probe.mark_unreachable());
                 }
-                Err(why.fault())
+                Err(why)
             }
         }
     }
@@ -318,8 +318,10 @@ fn named(request: Request<Body>) -> Request<Body> {
     Request::from_parts(head, body)
 }
 
-async fn dial(target: Target, tls: Option<ClientTls>) -> std::io::Result<TokioIo<Batched<Stream>>> {
-    target.dial(tls.as_ref(), Protocol::Http2).await.map(batched).map(TokioIo::new)
+async fn dial(probe: Arc<Probe>) -> Result<TokioIo<Batched<Stream>>, NotConnected> {
+    let stream = probe.dial().await.map_err(NotConnected)?;
+    keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT).map_err(NotConnected)?;
+    Ok(TokioIo::new(batched(stream)))
 }
 
 #[cfg(test)]
@@ -341,6 +343,7 @@ mod tests {
             (wrapped(tonic::TimeoutExpired(())), Unanswered::Late),
             (wrapped(h2::Error::from(h2::Reason::CANCEL)), Unanswered::BrokenOff),
             (wrapped(tonic::ConnectError(Box::new(refused))), Unanswered::Unreached),
+            (wrapped(NotConnected(io::ErrorKind::TimedOut.into())), Unanswered::Unsent),
         ] {
             assert_eq!(Unanswered::of(&error), expected, "{error:?}");
         }

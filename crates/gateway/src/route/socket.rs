@@ -1,4 +1,4 @@
-//! Batches the writes of a connection to a replica.
+//! The socket of a connection to a replica: keeps it alive, and batches its writes.
 //!
 //! h2 writes and flushes each message of 256 bytes or more by itself. That would cost both nodes a system call per
 //! request. So h2 writes to memory, and a task sends whatever has gathered there. No timer holds anything back.
@@ -6,9 +6,12 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::BufMut as _;
 use futures_util::FutureExt as _;
+use socket2::{SockRef, TcpKeepalive};
+use tailwater_tls::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, Join, ReadBuf, ReadHalf};
 use tokio::task::JoinSet;
 
@@ -22,6 +25,21 @@ pub(super) type Batched<S> = Join<Reader<S>, DuplexStream>;
 pub(super) struct Reader<S> {
     socket: ReadHalf<S>,
     _writer: JoinSet<io::Result<()>>,
+}
+
+/// Sends a TCP keepalive after each `interval` of silence, so that firewalls remember an idle connection. The connection
+/// fails after a further `timeout` without an acknowledgement. HTTP/2 pings can't do this, because a replica disconnects
+/// clients that ping without an open call.
+pub(super) fn keep_alive(stream: &Stream, interval: Duration, timeout: Duration) -> io::Result<()> {
+    let socket = match stream {
+        Stream::Plain(socket) => SockRef::from(socket),
+        Stream::Tls(stream) => SockRef::from(stream.get_ref().0),
+        Stream::Local { .. } => return Ok(()),
+    };
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(Duration::from_secs(1)))?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(interval + timeout))?;
+    Ok(())
 }
 
 /// Starts the writing task. It ends when the socket fails, and all later writes fail too.
@@ -61,6 +79,18 @@ mod tests {
     use tokio::io::{BufWriter, duplex};
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_sends_keepalives() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = Stream::Plain(tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        keep_alive(&stream, Duration::from_secs(5), Duration::from_secs(3)).unwrap();
+        let Stream::Plain(socket) = &stream else { unreachable!() };
+        let socket = SockRef::from(socket);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(5));
+        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(8)));
+    }
 
     #[tokio::test]
     async fn waiting_writes_leave_together_even_if_the_socket_buffers() {

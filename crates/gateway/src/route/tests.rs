@@ -68,6 +68,51 @@ async fn an_unreachable_replica_is_marked_not_ready() {
     assert!(!forwarder.is_ready());
 }
 
+async fn put_through(forwarder: &Forwarder) -> Response<Body> {
+    let request = Request::post("/etcdserverpb.KV/Put").body(Body::from(framed(&Bytes::new())));
+    forwarder.call(request.unwrap()).await
+}
+
+/// Adds a replica that is only chosen after the others, and counts its calls.
+fn add_spare(forwarder: &Forwarder) -> Arc<AtomicUsize> {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = calls.clone();
+    forwarder.add_served(9, move |_| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        Box::pin(async { Response::new(Body::empty()) })
+    });
+    forwarder.shared.replicas.read().last().unwrap().refresh(&ReplicaInfo { is_member: true, ..info(9, &[]) });
+    calls
+}
+
+#[tokio::test]
+async fn a_write_goes_elsewhere_if_no_connection_could_be_made() {
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let forwarder = Forwarder::new(1 << 20, None);
+    forwarder.update(vec![ReplicaInfo { url: format!("http://{}", closed.local_addr().unwrap()), ..info(1, &[]) }]);
+    let calls = add_spare(&forwarder);
+    assert_eq!(picked(&forwarder, &[]), Some(1));
+    assert_eq!(put_through(&forwarder).await.headers().get("grpc-status"), None);
+    assert_eq!((calls.load(Ordering::Relaxed), picked(&forwarder, &[])), (1, Some(9)));
+}
+
+/// The first replica may have applied it.
+#[tokio::test]
+async fn a_write_is_not_sent_again_after_its_connection_broke() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let forwarder = Forwarder::new(1 << 20, None);
+    forwarder.update(vec![ReplicaInfo { url: format!("http://{}", listener.local_addr().unwrap()), ..info(1, &[]) }]);
+    let calls = add_spare(&forwarder);
+    let receive_and_close = async {
+        let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        connection.accept().await.unwrap().unwrap();
+    };
+    let (answer, ()) = tokio::join!(put_through(&forwarder), receive_and_close);
+    assert_eq!(answer.headers()["grpc-status"], "14");
+    assert_eq!(calls.load(Ordering::Relaxed), 0);
+}
+
 #[test]
 fn only_replica_specific_errors_are_retried_elsewhere() {
     let headers = |code: &'static str, text: &'static str| {

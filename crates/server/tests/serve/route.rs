@@ -533,3 +533,32 @@ fn oversized_headers_are_not_forwarded() {
         assert_eq!(call("X".repeat(64_000)).status, 200);
     }
 }
+
+/// The member reports the fanout as ready, but the gateway has no way to the URL that it advertises.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_avoids_a_fanout_until_it_can_connect() {
+    let (peer, advertised) = (format!("http://127.0.0.1:{}", free_port()), format!("127.0.0.1:{}", free_port()));
+    let listen = [format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")];
+    let member = Server::start(&[&listen[0], &listen[1]]);
+    let (upstream, advertise) = (format!("--upstream={peer}"), format!("--advertise-client-urls=http://{advertised}"));
+    let fanout = Server::start_bare(&["--roles=fanout,gateway", &upstream, &advertise]);
+    let gateway = Server::start_bare(&["--roles=gateway", &upstream]);
+    let mut tier = Tier { member, fanouts: vec![fanout], gateway };
+    tier.gateway.wait_for("no connection to a replica");
+    let mut kv = tier.gateway.kv().await;
+    for _ in 0..20 {
+        kv.put(put("a", "b")).await.unwrap();
+    }
+    tier.until_ready(1.0);
+    assert_eq!(id_of(&tier.gateway).await, id_of(&tier.member).await);
+
+    let (listener, port) = (tokio::net::TcpListener::bind(&advertised).await.unwrap(), tier.fanouts[0].port);
+    tokio::spawn(async move {
+        while let Ok((mut gateway, _)) = listener.accept().await {
+            let mut fanout = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut gateway, &mut fanout).await });
+        }
+    });
+    tier.until_ready(2.0);
+    assert_eq!(id_of(&tier.gateway).await, id_of(&tier.fanouts[0]).await);
+}

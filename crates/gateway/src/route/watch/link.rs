@@ -18,10 +18,10 @@ use tailwater_model::{KeyRange, Slot};
 use super::{End, end_of};
 use crate::body::framed;
 use crate::route::cells::Client;
-use crate::route::replica::{ActiveCall, Replica};
+use crate::route::replica::{ActiveCall, Replica, Unanswered};
 use crate::route::requests::{RequestSender, channel};
 use crate::route::{ATTEMPTS_MAX, Forwarder, WATCH, is_elsewhere, no_replica};
-use crate::status::{Code, Fault};
+use crate::status::Code;
 
 /// Maximum size of a response from a replica. It is large because a revision is never split.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -51,9 +51,9 @@ impl Link {
             let (requests, body) = channel();
             let mut call = match replica.call(forwarder.request(WATCH, headers, Body::new(body))).await {
                 Ok(call) => call,
-                Err(fault @ Fault::DeadlineExceeded) => return Err(end_of(&fault)),
-                Err(fault) => {
-                    last = end_of(&fault);
+                Err(why @ Unanswered::Late) => return Err(end_of(&why.fault())),
+                Err(why) => {
+                    last = end_of(&why.fault());
                     continue;
                 }
             };
@@ -98,7 +98,7 @@ impl Link {
         async move {
             let wanted = forwarder.shared.answered.place();
             let mut call =
-                replica.call(forwarder.request(CHECK, &headers, body)).await.map_err(|fault| end_of(&fault))?;
+                replica.call(forwarder.request(CHECK, &headers, body)).await.map_err(|why| end_of(&why.fault()))?;
             if let Some(end) = status_of(call.response.headers()).filter(|(code, _)| *code != 0) {
                 return Err(end);
             }
