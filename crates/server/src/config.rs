@@ -410,7 +410,9 @@ impl Config {
             age_grace: self.connection_age_grace,
             streams_max: self.max_concurrent_streams,
             keepalive: self.keepalive,
-            has_named_users: self.tls.client.client_cert_auth,
+            // Replicas believe a gateway's names, so those never come from the system's authorities.
+            has_named_users: self.tls.client.client_cert_auth
+                && (self.roles != Roles::Gateway || self.tls.client.trusted_ca_file.is_some()),
         }
     }
 }

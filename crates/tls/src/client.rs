@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -14,7 +14,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{TlsConnector, TlsStream, client};
 
 use crate::connect::connect;
-use crate::files::{self, TlsError};
+use crate::files::TlsError;
+use crate::own::OwnCertificate;
 use crate::rejection::in_words;
 use crate::reload::Reloading;
 use crate::stream::Duplex;
@@ -91,9 +92,12 @@ impl ClientTls {
             return Ok(state.current());
         }
         let config = self.config.clone();
-        let shown = [&config.client_cert_file, &config.client_key_file, &config.cert_file, &config.key_file];
-        let files: Vec<PathBuf> = shown.into_iter().chain([&config.trusted_ca_file]).flatten().cloned().collect();
-        let read = Arc::new(Reloading::new(files, move || load(&config))?);
+        let own = match config.client_cert_file.is_some() || config.client_key_file.is_some() {
+            true => OwnCertificate::new(config.client_cert_file.clone(), config.client_key_file.clone(), Use::Client)?,
+            false => OwnCertificate::new(config.cert_file.clone(), config.key_file.clone(), Use::Client)?,
+        };
+        let files = Vec::from_iter(config.trusted_ca_file.clone());
+        let read = Arc::new(Reloading::new(files, move || load(&config, own.clone()))?);
         let current = read.current();
         *state = Some(read);
         Ok(current)
@@ -170,21 +174,14 @@ pub fn loopback(host: &str) -> Option<IpAddr> {
     host.eq_ignore_ascii_case("localhost").then_some(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-fn load(config: &TlsConfig) -> Result<State, TlsError> {
-    let own = match config.client_cert_file.is_some() || config.client_key_file.is_some() {
-        true => files::pair(config.client_cert_file.as_ref(), config.client_key_file.as_ref(), Use::Client)?,
-        false => files::pair(config.cert_file.as_ref(), config.key_file.as_ref(), Use::Client)?,
-    };
+fn load(config: &TlsConfig, own: Arc<OwnCertificate>) -> Result<State, TlsError> {
     let provider = config.provider();
     let servers = Arc::new(Servers::new(config)?);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions.supported())?
         .dangerous()
         .with_custom_certificate_verifier(servers.clone());
-    let mut made = match own {
-        Some(own) => builder.with_client_cert_resolver(own),
-        None => builder.with_no_client_auth(),
-    };
+    let mut made = builder.with_client_cert_resolver(own);
     made.resumption = Resumption::disabled();
     let with = |protocol: &[u8]| {
         let mut with = made.clone();

@@ -134,7 +134,12 @@ pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<Vec<Certifica
         ));
     }
     if found.is_empty() {
-        return Err(content(path, "holds no certificate in PEM form"));
+        let remedy = pem::blocks(bytes).iter().find_map(|block| match block.label.as_str() {
+            "PKCS7" => Some(", but PKCS #7, which `openssl pkcs7 -print_certs -in FILE -out NEW` converts"),
+            "TRUSTED CERTIFICATE" => Some(" without trust settings, which `openssl x509 -in FILE -out NEW` removes"),
+            _ => None,
+        });
+        return Err(content(path, format!("holds no certificate in PEM form{}", remedy.unwrap_or_default())));
     }
     Ok(found)
 }
@@ -182,7 +187,9 @@ pub(crate) fn roots(path: Option<&PathBuf>) -> Result<Trusted, TlsError> {
     if certificates.is_empty() {
         return Err(TlsError::NoRoots);
     }
-    Ok(Trusted { certificates, source: "a CA file or the system's authorities".into() })
+    let source = "the system's authorities, or set this link's CA file: --cacert, --trusted-ca-file, \
+                  --peer-trusted-ca-file or --follow-etcd-ca-file";
+    Ok(Trusted { certificates, source: source.into() })
 }
 
 /// Reads the serial numbers of all revocation lists in a file, big endian and without leading zeros.
@@ -194,9 +201,14 @@ pub(crate) fn revoked(path: Option<&PathBuf>) -> Result<BTreeSet<Vec<u8>>, TlsEr
 /// Parses the revoked serial numbers in a file's content.
 pub(crate) fn revoked_in(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let unreadable = || content(path, "is not a revocation list in DER or PEM form");
-    let blocks = pem::blocks(bytes).into_iter().filter(|block| block.label == "X509 CRL" || block.der.is_none());
+    let blocks = pem::blocks(bytes).into_iter().filter(|block| block.label.ends_with("CRL") || block.der.is_none());
     let blocks: Option<Vec<_>> = blocks.map(|block| block.der).collect();
     let lists = blocks.ok_or_else(|| content(path, "holds a revocation list that is cut off or damaged"))?.concat();
+    // Every list in DER form names its algorithm with a SEQUENCE that begins with an OID. Text has no such bytes.
+    if !lists.is_empty() && bytes.windows(3).any(|bytes| matches!(bytes, [0x30, 5..0x80, 0x06])) {
+        let remedy = "`openssl crl -inform DER -in FILE` converts one to PEM";
+        return Err(content(path, format!("mixes revocation lists in PEM and DER form; {remedy}")));
+    }
     // Anything that isn't PEM is treated as DER, the format that etcd uses.
     let (mut rest, mut serials) = (if lists.is_empty() { bytes } else { &lists }, BTreeSet::new());
     loop {

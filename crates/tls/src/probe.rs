@@ -13,6 +13,8 @@ use crate::{ClientTls, Protocol, Target};
 
 /// The preface of HTTP/2, and an empty SETTINGS frame.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// How a TLS server begins its answer to plain text. An HTTP/2 server begins with 0.
+const ALERT_RECORD: u8 = 21;
 /// How long an error may be delayed for a better message.
 const REFUSAL_WITHIN: Duration = Duration::from_secs(1);
 
@@ -30,12 +32,13 @@ impl Target {
                 // After a refusal the write may fail, but only the read tells why.
                 stream.write_all(GREETING).await.and(stream.flush().await).ok();
                 match stream.read_u8().await {
+                    Ok(ALERT_RECORD) => return Err(io::Error::other("the server expects TLS; use an https: URL")),
                     Ok(_) => return Ok(()),
                     Err(error) if is_alert(&error) => error,
                     Err(_) if !self.is_secure() => return Err(io::Error::other("the server closes the connection")),
                     Err(_) => io::Error::other(
-                        "the server closes the connection after the TLS handshake, as for a revoked certificate or one \
-                         for another address; see its log",
+                        "the server closes the connection after the TLS handshake: it isn't ready yet, or it refuses a \
+                         revoked certificate or one for another address; see its log",
                     ),
                 }
             }

@@ -36,8 +36,8 @@ pub(crate) enum Cause {
     Hello(io::Error),
     /// The handshake failed.
     Io(io::Error),
-    /// This serial number is on the revocation list.
-    Revoked(Vec<u8>),
+    /// This certificate of the chain is on the revocation list.
+    Revoked(PeerCertificate),
     /// The certificate is not valid for the source address. Holds the error message.
     Address(String),
     /// The handshake timed out.
@@ -103,10 +103,14 @@ impl fmt::Display for Rejected {
                 _ => io_words(error, f),
             },
             Cause::Io(error) => io_words(error, f),
-            Cause::Revoked(serial) => {
+            Cause::Revoked(revoked) => {
                 f.write_str("transport: certificate serial ")?;
-                serial.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-                write!(f, " revoked; {subject} needs a new certificate")
+                revoked.serial.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+                if self.refusal.peer.as_ref().is_none_or(|peer| peer.serial == revoked.serial) {
+                    return write!(f, " revoked; {subject} needs a new certificate");
+                }
+                let issuer = quoted(&revoked.common_name);
+                write!(f, " revoked; it is the authority {issuer}, so {subject} needs a certificate from another one")
             }
             Cause::Address(reason) => write!(
                 f,
@@ -220,6 +224,23 @@ mod tests {
             "tls: peer is incompatible: no signature schemes in common"
         );
         assert_eq!(text(Cause::Io(io::ErrorKind::UnexpectedEof.into())), "EOF");
-        assert!(text(Cause::Revoked(vec![0x0b, 0xff])).starts_with("transport: certificate serial 0bff revoked; "));
+        let revoked = PeerCertificate { serial: vec![0x0b, 0xff], ..Default::default() };
+        assert!(text(Cause::Revoked(revoked)).starts_with("transport: certificate serial 0bff revoked; "));
+    }
+
+    #[test]
+    fn a_revoked_intermediate_is_named() {
+        let named = |name: &str, serial| PeerCertificate {
+            common_name: name.into(),
+            serial: vec![serial],
+            ..Default::default()
+        };
+        let cause = Cause::Revoked(named("issuing", 2));
+        let refusal = Refusal { server_name: String::new(), peer: Some(named("alice", 1)), cause };
+        assert_eq!(
+            Rejected::new(([127, 0, 0, 1], 1).into(), refusal.into()).to_string(),
+            "transport: certificate serial 02 revoked; it is the authority \"issuing\", so \"alice\" needs a \
+             certificate from another one"
+        );
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
@@ -13,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, server};
 
 use crate::files::{self, TlsError};
+use crate::own::OwnCertificate;
 use crate::rejection::{Cause, Refusal};
 use crate::reload::Reloading;
 use crate::trusted::Use;
@@ -25,14 +25,10 @@ const BUFFER_BYTES_MAX: usize = 32 << 10;
 /// Accepts TLS connections using the current certificate files. Clones share the loaded state.
 #[derive(Clone)]
 pub struct ServerTls {
-    state: Arc<Reloading<State>>,
+    /// Reloaded when the CA file changes.
+    config: Arc<Reloading<ServerConfig>>,
+    revoked: Arc<Reloading<BTreeSet<Vec<u8>>>>,
     check_remote_address: bool,
-}
-
-/// The configuration loaded from the files.
-struct State {
-    config: Arc<ServerConfig>,
-    revoked: BTreeSet<Vec<u8>>,
 }
 
 impl fmt::Debug for ServerTls {
@@ -47,15 +43,18 @@ impl ServerTls {
     /// # Errors
     /// Fails if the files can't be used, or the configuration has conflicting options.
     pub fn new(config: &TlsConfig) -> Result<Self, TlsError> {
-        let files: Vec<PathBuf> = [&config.cert_file, &config.key_file, &config.trusted_ca_file, &config.crl_file]
-            .into_iter()
-            .flatten()
-            .cloned()
-            .collect();
-        let check_remote_address = config.check_remote_address;
-        let config = config.clone();
-        let state = Arc::new(Reloading::new(files, move || load(&config))?);
-        Ok(Self { state, check_remote_address })
+        if config.cert_file.is_none() && config.key_file.is_none() {
+            return Err(TlsError::Pair { key: String::new(), cert: String::new() });
+        }
+        let own = OwnCertificate::new(config.cert_file.clone(), config.key_file.clone(), Use::Server)?;
+        let (kept, list) = (config.clone(), config.crl_file.clone());
+        let made = Reloading::new(Vec::from_iter(config.trusted_ca_file.clone()), move || load(&kept, own.clone()))?;
+        let revoked = Reloading::new(Vec::from_iter(list.clone()), move || files::revoked(list.as_ref()))?;
+        Ok(Self {
+            config: Arc::new(made),
+            revoked: Arc::new(revoked),
+            check_remote_address: config.check_remote_address,
+        })
     }
 
     /// Performs the handshake, and drops the stream on failure. `remote` is the client's address, if it has one.
@@ -68,12 +67,11 @@ impl ServerTls {
         let hello = hello.map_err(|error| Refusal::early(Cause::Hello(error)))?;
         let server_name = hello.client_hello().server_name().unwrap_or_default().to_owned();
         let refusal = |cause, peer| Box::new(Refusal { server_name: server_name.clone(), peer, cause });
-        let state = self.state.current();
         let bounded = |connection: &mut rustls::ServerConnection| connection.set_buffer_limit(Some(BUFFER_BYTES_MAX));
-        let stream = explained(hello.into_stream_with(state.config.clone(), bounded)).await;
+        let stream = explained(hello.into_stream_with(self.config.current(), bounded)).await;
         let stream = stream.map_err(|error| refusal(Cause::Io(error), None))?;
         let peer = shown(&stream);
-        if let Some(revoked) = state.revoked_of(&stream) {
+        if let Some(revoked) = self.revoked_of(&stream) {
             return Err(refusal(Cause::Revoked(revoked), peer));
         }
         if self.check_remote_address
@@ -84,17 +82,12 @@ impl ServerTls {
         }
         Ok((stream, peer))
     }
-}
 
-impl State {
-    /// Returns the serial number of the first presented certificate that is revoked, if any.
-    fn revoked_of<S>(&self, stream: &server::TlsStream<S>) -> Option<Vec<u8>> {
-        if self.revoked.is_empty() {
-            return None;
-        }
+    /// Returns the first presented certificate that is revoked, if any.
+    fn revoked_of<S>(&self, stream: &server::TlsStream<S>) -> Option<PeerCertificate> {
+        let revoked = Some(self.revoked.current()).filter(|revoked| !revoked.is_empty())?;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let serials = shown.iter().filter_map(|shown| Some(PeerCertificate::read(shown)?.serial));
-        serials.into_iter().find(|serial| self.revoked.contains(serial))
+        shown.iter().filter_map(|shown| PeerCertificate::read(shown)).find(|shown| revoked.contains(&shown.serial))
     }
 }
 
@@ -104,9 +97,7 @@ fn shown<S>(stream: &server::TlsStream<S>) -> Option<PeerCertificate> {
     Some(PeerCertificate::read(first).unwrap_or_default())
 }
 
-fn load(config: &TlsConfig) -> Result<State, TlsError> {
-    let pair = files::pair(config.cert_file.as_ref(), config.key_file.as_ref(), Use::Server)?;
-    let pair = pair.ok_or_else(|| TlsError::Pair { key: String::new(), cert: String::new() })?;
+fn load(config: &TlsConfig, own: Arc<OwnCertificate>) -> Result<ServerConfig, TlsError> {
     // Reject conflicting name rules even if client certificates are off, because they are always a mistake.
     Names::of(config)?;
     let provider = config.provider();
@@ -117,10 +108,10 @@ fn load(config: &TlsConfig) -> Result<State, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions.supported())?
         .with_client_cert_verifier(verifier);
-    let mut made = builder.with_cert_resolver(pair);
+    let mut made = builder.with_cert_resolver(own);
     made.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Disable resumption, because a resumed session skips the certificate check.
     made.session_storage = Arc::new(NoServerSessionStorage {});
     made.send_tls13_tickets = 0;
-    Ok(State { config: Arc::new(made), revoked: files::revoked(config.crl_file.as_ref())? })
+    Ok(made)
 }

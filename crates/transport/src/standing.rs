@@ -13,6 +13,7 @@ use tailwater_consensus::first_start::{Founder, Standing, State};
 use tailwater_model::MemberId;
 use tonic::{Code, Request, Response, Status};
 
+use crate::tail::ask_within;
 use crate::{DescribeFailed, LinkConfig, connect};
 
 /// Maximum request size. A request holds a name and a few URLs.
@@ -157,7 +158,7 @@ pub async fn ask_standing_as(
             Err(status) => Err(DescribeFailed::Failed(status)),
         }
     };
-    tokio::time::timeout(timeout, asking).await.map_err(|_| DescribeFailed::Silent)?
+    ask_within(timeout, url, link, asking).await
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ mod vouch;
 
 pub use codec::CodecError;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
+pub(crate) use describe::ask_within;
 pub use describe::{DescribeClient, DescribeFailed, describe};
 pub use description::{Description, NodeDescription, TurnedAway};
 pub use hash::{HashFailed, fetch_hash, fetch_hash_kv, fetch_snapshot};

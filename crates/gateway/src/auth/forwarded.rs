@@ -38,8 +38,8 @@ impl NameKey {
 
     /// Signs the name in headers that have been through [`name_client`].
     pub(crate) fn sign(&self, headers: &mut HeaderMap) {
-        if let Some(name) = headers::find(headers, &CLIENT).filter(|_| !headers::has(headers, &TICKET)) {
-            let signature = BASE64.encode(hmac::sign(&self.key, name.as_bytes()));
+        if needs_signature(headers) {
+            let signature = BASE64.encode(hmac::sign(&self.key, headers[CLIENT].as_bytes()));
             headers.insert(SIGNATURE, HeaderValue::try_from(signature).expect("base64 is a header's value"));
         }
     }
@@ -49,6 +49,11 @@ impl NameKey {
         let both = headers.get(CLIENT).zip(signature);
         both.is_some_and(|(name, signature)| hmac::verify(&self.key, name.as_bytes(), &signature).is_ok())
     }
+}
+
+/// Whether a call names a client, and has no ticket to prove that.
+pub(crate) fn needs_signature(headers: &HeaderMap) -> bool {
+    headers::has(headers, &CLIENT) && !headers::has(headers, &TICKET)
 }
 
 /// Names the client's certificate in a call's headers, in place of anything that the client has claimed. Every call must

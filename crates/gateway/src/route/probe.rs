@@ -92,7 +92,8 @@ impl Probe {
         let answer = tokio::time::timeout(TIMEOUT, self.target.probe(self.tls.as_ref())).await;
         answer.map_err(|_| SILENT)?.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied if self.target.is_secure() => format!(
-                "{error}; set --client-cert-file and --client-key-file to a certificate that the replica accepts"
+                "{error}; set --client-cert-file and --client-key-file to a certificate that the replica accepts, \
+                 or replace that file"
             ),
             _ => error.to_string(),
         })

@@ -2,14 +2,14 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
 use tailwater_tls::{ClientTls, Stream, Target};
@@ -21,7 +21,7 @@ use super::probe::Probe;
 use super::socket::{Batched, batched, keep_alive};
 use crate::Gateway;
 use crate::auth::PROXIED;
-use crate::auth::forwarded::{NameKey, believe_name};
+use crate::auth::forwarded::{NameKey, believe_name, needs_signature};
 use crate::caller::Answering;
 use crate::status::{Code, Fault};
 
@@ -121,6 +121,8 @@ pub(super) struct Replica {
     probe: Option<Arc<Probe>>,
     /// `None` for a replica of an older release.
     name_key: ArcSwapOption<NameKey>,
+    /// The warning about a missing `name_key`.
+    too_old: Once,
     turn: AtomicUsize,
     is_member: AtomicBool,
     is_ready: AtomicBool,
@@ -177,6 +179,7 @@ impl Replica {
             ),
             probe: Some(probe),
             name_key: ArcSwapOption::empty(),
+            too_old: Once::new(),
             turn: AtomicUsize::new(0),
             is_member: AtomicBool::new(info.is_member),
             is_ready: AtomicBool::new(false),
@@ -204,6 +207,7 @@ impl Replica {
             link,
             probe: None,
             name_key: ArcSwapOption::empty(),
+            too_old: Once::new(),
             turn: AtomicUsize::new(0),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
@@ -229,6 +233,16 @@ impl Replica {
         if old.is_some_and(|old| old.secret != *secret) {
             // The replica has restarted, perhaps with other TLS files.
             self.probe.iter().for_each(|probe| probe.make_due());
+        }
+    }
+
+    fn sign_name(&self, headers: &mut HeaderMap) {
+        match &*self.name_key.load() {
+            Some(key) => key.sign(headers),
+            None if needs_signature(headers) => self.too_old.call_once(|| {
+                tracing::warn!(url = self.url, "a replica is too old to take a certificate's user; upgrade it");
+            }),
+            None => {}
         }
     }
 
@@ -291,7 +305,7 @@ impl Replica {
         };
         // The replica sees this process's certificate, which must not be used to identify the user.
         request.headers_mut().entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
-        self.name_key.load().iter().for_each(|key| key.sign(request.headers_mut()));
+        self.sign_name(request.headers_mut());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut channel = channels[turn % CONNECTIONS].clone();
         let answered = async { channel.ready().await?.call(request.map(tonic::body::Body::new)).await }.await;
@@ -338,7 +352,7 @@ mod tests {
 
     #[test]
     fn only_a_broken_connection_means_that_a_replica_is_gone() {
-        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         for (error, expected) in [
             (wrapped(tonic::TimeoutExpired(())), Unanswered::Late),
             (wrapped(h2::Error::from(h2::Reason::CANCEL)), Unanswered::BrokenOff),

@@ -123,6 +123,14 @@ impl TlsSides {
             tracing::warn!(cipher_suites = self.unserved_suites.join(","), "ignoring unsupported cipher suites");
         }
         self.warn_of_plain_urls();
+        for (side, flag) in [(&self.client, "--trusted-ca-file"), (&self.peer, "--peer-trusted-ca-file")] {
+            if side.client_cert_auth && side.trusted_ca_file.is_none() && side.has_certificate() {
+                tracing::warn!(
+                    flag,
+                    "without a CA file, any of the system's authorities can admit a client; set this flag"
+                );
+            }
+        }
         for (dir, hosts) in &self.made {
             self_signed(dir, hosts, self.validity_years)?;
             tracing::info!(dir = %dir.display(), hosts = hosts.join(","), "using a self-signed certificate");

@@ -453,3 +453,27 @@ async fn load_generator_supports_certificates_and_logins() {
         assert!(!good && said.contains(reason), "{arguments:?}: {said}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unusable_file_does_not_hold_back_the_others() {
+    let home = tempfile::tempdir().unwrap();
+    let [kept, removed, bundle] = ["kept", "removed", "bundle"].map(|name| Authority::new(home.path(), name));
+    let text = |authority: &Authority| std::fs::read(authority.file()).unwrap();
+    let (own, list) = (kept.sign("node", &NODE), home.path().join("crl"));
+    replace(&bundle.file(), &[text(&kept), text(&removed)].concat());
+    replace(&list, &kept.revoke(99));
+    let server = start(home.path(), &bundle, &own, &[flag("client-crl-file", &list)]);
+    let clients = [(&kept, 1), (&kept, 2), (&removed, 3)].map(|(authority, serial)| {
+        kept.client(Some(&authority.sign(&format!("client-{serial}"), &Wanted { serial, ..CLIENT })))
+    });
+    let admitted = async || {
+        futures_util::future::join_all(clients.iter().map(async |tls| put(server.port, tls, "a").await.is_ok())).await
+    };
+    assert_eq!(admitted().await, [true, true, true]);
+    replace(&own.cert, &std::fs::read(kept.sign("next", &NODE).cert).unwrap());
+    replace(&bundle.file(), &text(&kept));
+    assert_eq!(admitted().await, [true, true, false], "the key doesn't match");
+    replace(&bundle.file(), b"");
+    replace(&list, &kept.revoke(2));
+    assert_eq!(admitted().await, [true, false, false], "the CA file is empty, too");
+}

@@ -34,6 +34,28 @@ fn every_revocation_list_of_a_file_counts() {
 }
 
 #[test]
+fn a_revocation_list_in_der_form_is_not_taken_for_text_around_pem() {
+    let (pem, der) = (revocation_list(5).pem().expect("PEM").into_bytes(), revocation_list(6).der().to_vec());
+    for parts in [[&pem[..], &der], [&der, &pem], [&pem, &der[..40]]] {
+        let error = revoked_in(Path::new("f"), &parts.concat()).expect_err("one list would be ignored");
+        assert!(error.to_string().starts_with("f: mixes revocation lists in PEM and DER form"), "{error}");
+    }
+    let text = format!("\u{feff}0\u{106} Zoë's 10 lists\n{}", String::from_utf8_lossy(&pem));
+    for file in [text.clone().into_bytes(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+        assert_eq!(revoked_in(Path::new("f"), &file).expect("one list"), BTreeSet::from([vec![5]]));
+    }
+}
+
+#[test]
+fn other_forms_of_certificates_get_a_command_that_converts_them() {
+    for (label, command) in [("PKCS7", "openssl pkcs7"), ("TRUSTED CERTIFICATE", "openssl x509")] {
+        let file = format!("-----BEGIN {label}-----\nAQID\n-----END {label}-----\n");
+        let error = certificates_in(Path::new("f"), file.as_bytes()).expect_err("no certificate").to_string();
+        assert!(error.contains(command), "{error}");
+    }
+}
+
+#[test]
 fn files_read_the_same_however_they_are_saved() {
     let key = KeyPair::generate().expect("a key");
     let certificate = CertificateParams::default().self_signed(&key).expect("signed");

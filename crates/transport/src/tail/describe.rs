@@ -52,6 +52,26 @@ pub async fn describe(
     DescribeClient { link: link.clone(), idle: Arc::default() }.describe(url, cluster_id, timeout).await
 }
 
+/// Waits for an answer of the node at `url`. If the connection breaks because that node refuses our certificate, the
+/// error says so.
+pub(crate) async fn ask_within<T>(
+    timeout: Duration,
+    url: &str,
+    link: &LinkConfig,
+    asking: impl Future<Output = Result<T, DescribeFailed>>,
+) -> Result<T, DescribeFailed> {
+    let deadline = Instant::now() + timeout;
+    let answer = timeout_at(deadline, asking).await.map_err(|_| DescribeFailed::Silent)?;
+    // Only the status of a broken connection has a source.
+    let is_broken = matches!(&answer, Err(DescribeFailed::Failed(status)) if status.source().is_some());
+    if (is_broken || matches!(answer, Err(DescribeFailed::Connect(_))))
+        && let Ok(Some(reason)) = timeout_at(deadline, link.refusal_by(url)).await
+    {
+        return Err(DescribeFailed::Failed(tonic::Status::unavailable(format!("{url}: {reason}"))));
+    }
+    answer
+}
+
 /// Fetches descriptions again and again, and keeps its connections in between. Clones share them.
 #[derive(Clone, Debug)]
 pub struct DescribeClient {
@@ -81,16 +101,7 @@ impl DescribeClient {
             }
             self.ask(url, cluster_id, (connect(url, &self.link).await?, Instant::now())).await
         };
-        let deadline = Instant::now() + timeout;
-        let answer = timeout_at(deadline, asking).await.map_err(|_| DescribeFailed::Silent)?;
-        // Only the status of a broken connection has a source.
-        let is_broken = matches!(&answer, Err(DescribeFailed::Failed(status)) if status.source().is_some());
-        if (is_broken || matches!(answer, Err(DescribeFailed::Connect(_))))
-            && let Ok(Some(reason)) = timeout_at(deadline, self.link.refusal_by(url)).await
-        {
-            return Err(DescribeFailed::Failed(tonic::Status::unavailable(format!("{url}: {reason}"))));
-        }
-        answer
+        ask_within(timeout, url, &self.link, asking).await
     }
 
     /// Takes the connection to `url`, and closes all that are too old.

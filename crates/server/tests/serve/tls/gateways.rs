@@ -248,3 +248,54 @@ fn a_file_of_the_wrong_kind_is_blamed_on_the_right_flag() {
         tailwater_testkit::wait_until(blamed, || gateway.log().contains(blamed));
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_without_a_ca_file_passes_on_no_user() {
+    let site = Site::start();
+    site.enable_auth().await;
+    let (port, public) = (free_port(), Authority::new(site.home.path(), "public"));
+    let system = site.home.path().join("system.crt");
+    std::fs::write(&system, [site.authority.file(), public.file()].map(|file| std::fs::read(file).unwrap()).concat())
+        .unwrap();
+    let arguments = [
+        "serve".to_owned(),
+        "--roles=gateway".to_owned(),
+        format!("--upstream={}", site.peer),
+        format!("--listen-client-urls=https://127.0.0.1:{port}"),
+        format!("--advertise-client-urls=https://127.0.0.1:{port}"),
+        flag("cert-file", &site.node.cert),
+        flag("key-file", &site.node.key),
+        "--client-cert-auth".to_owned(),
+    ];
+    let variable = format!("export SSL_CERT_FILE='{}'", system.display());
+    let mut gateway = Server::spawn_limited(&variable, port, site.home.path().join("gateway"), &arguments);
+    gateway.wait_ready();
+    let stranger = site.authority.client(Some(&public.sign("stranger", &CLIENT)));
+    let error = put(port, &stranger, "a").await.unwrap_err();
+    assert!(error.contains("user name is empty"), "{error}");
+    assert!(gateway.log().contains("without a CA file"), "{}", gateway.log());
+}
+
+#[test]
+fn a_founding_member_learns_why_its_certificate_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let authority = Authority::new(home.path(), "ca");
+    let peers = [(); 2].map(|()| format!("https://127.0.0.1:{}", free_port()));
+    let start = |at: usize, own: Files| {
+        let (port, dir) = (free_port(), home.path().join(format!("m{at}")));
+        let mut arguments = crate::support::serve_flags(port, &dir);
+        arguments.extend([
+            format!("--name=m{at}"),
+            format!("--listen-peer-urls={}", peers[at]),
+            format!("--initial-advertise-peer-urls={}", peers[at]),
+            format!("--initial-cluster=m0={},m1={}", peers[0], peers[1]),
+            flag("peer-cert-file", &own.cert),
+            flag("peer-key-file", &own.key),
+            flag("peer-trusted-ca-file", &authority.file()),
+        ]);
+        Server::spawn(port, dir.with_extension("log"), &arguments)
+    };
+    let _other = start(0, authority.sign("node", &NODE));
+    let own = authority.sign("server", &Wanted { usages: &[ExtendedKeyUsagePurpose::ServerAuth], ..NODE });
+    start(1, own.clone()).wait_for(&format!("We present {}", own.cert.display()));
+}
