@@ -63,10 +63,10 @@ impl Search<'_> {
     /// Tries each possible issuer of the chain's last certificate.
     fn extend(&mut self, chain: &[&Certificate]) -> Result<(), Invalid> {
         let last = chain[chain.len() - 1];
-        let trusted = self.trusted.certificates.iter().map(|issuer| (issuer, true));
-        let issuers = trusted.chain(self.presented.iter().map(|issuer| (issuer, false)));
+        let trusted = possible_issuers(&self.trusted.certificates, last).map(|issuer| (issuer, true));
+        let issuers = trusted.chain(possible_issuers(self.presented, last).map(|issuer| (issuer, false)));
         let (mut refusal, mut bad_signature) = (None, None);
-        for (issuer, is_trusted) in issuers.filter(|(issuer, _)| issuer.subject == last.issuer) {
+        for (issuer, is_trusted) in issuers {
             self.issuers_tried += 1;
             if self.issuers_tried > ISSUERS_MAX {
                 return Err(Invalid::too_many_issuers(chain[0]));
@@ -143,6 +143,19 @@ impl Search<'_> {
         }
         if policy::holds(chain) { Ok(()) } else { Err(Invalid::policies(chain[0])) }
     }
+}
+
+/// Returns the certificates that have the name of the issuer, in Go's order: first those with the right key ID, last
+/// those with a wrong one. The order decides which chains are found within [`ISSUERS_MAX`].
+fn possible_issuers<'a>(pool: &'a [Certificate], issued: &Certificate) -> std::vec::IntoIter<&'a Certificate> {
+    let mut found: Vec<_> = pool.iter().filter(|issuer| issuer.subject == issued.issuer).collect();
+    let wanted = &issued.extensions.issuer_key_id;
+    found.sort_by_key(|issuer| match &issuer.extensions.key_id {
+        id if id == wanted => 0,
+        id if id.is_empty() || wanted.is_empty() => 1,
+        _ => 2,
+    });
+    found.into_iter()
 }
 
 /// A chain with both of these would contain a loop.

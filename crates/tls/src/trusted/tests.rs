@@ -214,3 +214,18 @@ fn only_its_alternative_names_tell_a_leaf_from_an_issuer_with_the_same_subject_a
         params.custom_extensions = vec![rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 17], vec![0x30, 0])];
     }));
 }
+
+#[test]
+fn issuers_with_the_right_key_id_are_tried_first() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (real, issuer) =
+        authority("ca", |params| params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1]));
+    let client = sign(&issuer, &named("client", |params| params.use_authority_key_identifier_extension = true)).0;
+    let same_id: Change = |params| params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1]);
+    let other_id: Change = |_| {};
+    for (change, is_found) in [(other_id, true), (same_id, false)] {
+        let others: Vec<_> = (0..ISSUERS_MAX).map(|_| authority("ca", change).0).collect();
+        let trusted: Vec<_> = others.iter().chain([&real]).collect();
+        assert_eq!(is_let_in(&clients(dir.path(), &trusted), &client, &[]), is_found);
+    }
+}

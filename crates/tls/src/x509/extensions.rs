@@ -24,6 +24,9 @@ pub(crate) struct Extensions {
     pub(crate) names: Vec<Name>,
     /// Their extension as it is encoded, with names of any kind.
     pub(crate) names_der: Vec<u8>,
+    /// The IDs of the subject's and the issuer's key. Empty if absent.
+    pub(crate) key_id: Vec<u8>,
+    pub(crate) issuer_key_id: Vec<u8>,
     pub(crate) constraints: Option<Constraints>,
     pub(crate) policies: Policies,
     /// The OID of a critical extension that is not understood in full.
@@ -113,9 +116,12 @@ impl Extensions {
                 self.policies.inhibit_mapping = found.inhibit_policy_mapping;
             }
             ParsedExtension::InhibitAnyPolicy(found) => self.policies.inhibit_any = Some(found.skip_certs),
-            ParsedExtension::SubjectKeyIdentifier(_)
-            | ParsedExtension::AuthorityKeyIdentifier(_)
-            | ParsedExtension::AuthorityInfoAccess(_) => return (!extension.critical).then_some(true),
+            ParsedExtension::SubjectKeyIdentifier(id) if !extension.critical => self.key_id = id.0.to_vec(),
+            ParsedExtension::AuthorityKeyIdentifier(found) if !extension.critical => {
+                self.issuer_key_id = found.key_identifier.as_ref().map(|id| id.0.to_vec()).unwrap_or_default();
+            }
+            ParsedExtension::SubjectKeyIdentifier(_) | ParsedExtension::AuthorityKeyIdentifier(_) => return None,
+            ParsedExtension::AuthorityInfoAccess(_) => return (!extension.critical).then_some(true),
             ParsedExtension::CRLDistributionPoints(found) => expect_parts(found.points.len())?,
             _ if matches!(extension.oid.as_bytes(), [0x55, 0x1d, last] if UNDERSTOOD.contains(last)) => return None,
             _ if extension.oid == x509_parser::oid_registry::OID_PKIX_AUTHORITY_INFO_ACCESS => return None,
