@@ -30,7 +30,7 @@ prepare-lint:
 	@scripts/prepare.sh lint
 
 prepare-rust-tests:
-	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 6 minutes on two cores, and 11 the first time after make run.'))
+	@$(if $(filter test,$(MAKECMDGOALS)),$(if $(CRATE)$(ONLY),,echo 'make test takes about 6 minutes on two cores, and 11 to 16 the first time after make run.'))
 	@scripts/prepare.sh test
 
 prepare-tests:
@@ -42,7 +42,7 @@ build: prepare-release ## Build the server as a release has it, in target/releas
 
 # The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.
 quick: prepare
-	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 5 to 8 minutes on two cores ...'
+	@[ -e '$(TARGET)/quick/tailwater' ] || echo 'building tailwater; the first time takes 5 to 10 minutes on two cores ...'
 	$(ROCKSDB) cargo build --locked -p tailwater -p tailwater-features --bins
 	@mkdir -p '$(TARGET)/quick' && ln -sf ../debug/tailwater '$(TARGET)/quick/tailwater'
 
