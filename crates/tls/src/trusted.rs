@@ -71,7 +71,7 @@ impl Search<'_> {
             if self.issuers_tried > ISSUERS_MAX {
                 return Err(Invalid::too_many_issuers(chain[0]));
             }
-            if chain.iter().any(|known| is_same_entity(known, issuer)) {
+            if is_loop(chain, issuer) {
                 continue;
             }
             if let Err(invalid) = self.check_signature(issuer, last) {
@@ -158,9 +158,13 @@ fn possible_issuers<'a>(pool: &'a [Certificate], issued: &Certificate) -> std::v
     found.into_iter()
 }
 
-/// A chain with both of these would contain a loop.
-fn is_same_entity(one: &Certificate, other: &Certificate) -> bool {
-    one.subject == other.subject && one.key == other.key && one.extensions.names_der == other.extensions.names_der
+/// Whether the chain already has a certificate with the subject, key and alternative names of `issuer`. Go stops looking
+/// at the first with that subject and key if only one of the two has names. It then follows a loop to [`ISSUERS_MAX`].
+fn is_loop(chain: &[&Certificate], issuer: &Certificate) -> bool {
+    let names = &issuer.extensions.names_der;
+    let alike = chain.iter().filter(|known| known.subject == issuer.subject && known.key == issuer.key);
+    let known_names = alike.map(|known| &known.extensions.names_der);
+    known_names.take_while(|known| known.is_empty() == names.is_empty()).any(|known| known == names)
 }
 
 #[cfg(test)]

@@ -229,3 +229,18 @@ fn issuers_with_the_right_key_id_are_tried_first() {
         assert_eq!(is_let_in(&clients(dir.path(), &trusted), &client, &[]), is_found);
     }
 }
+
+#[test]
+fn a_loop_that_go_does_not_notice_ends_the_search() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (root, issuer) = authority("root", |_| {});
+    let key = KeyPair::generate().expect("a key");
+    let mut params = named("app", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
+    let looping = params.self_signed(&key).expect("signed").der().clone();
+    let signed = params.signed_by(&key, &issuer).expect("signed").der().clone();
+    params.subject_alt_names = vec![rcgen::SanType::DnsName("app".try_into().expect("a name"))];
+    let leaf = params.self_signed(&key).expect("signed").der().clone();
+    let clients = clients(dir.path(), &[&root]);
+    assert!(is_let_in(&clients, &leaf, &[signed.clone(), looping.clone()]));
+    assert!(!is_let_in(&clients, &leaf, &[looping, signed]));
+}
