@@ -104,13 +104,17 @@ pub(crate) async fn connect_counting(url: &str, config: &LinkConfig) -> Result<(
     Ok((open(url, config, CancellationToken::new(), received.clone()).await?, received))
 }
 
-/// Bytes received on a connection, including those of messages that are still incomplete.
+/// A count of received bytes, including those of messages that are still incomplete.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Received(Arc<AtomicU64>);
 
 impl Received {
     pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add(&self, bytes: u64) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -195,7 +199,7 @@ impl AsyncRead for Cuttable {
         }
         let before = into.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, into);
-        self.received.0.fetch_add((into.filled().len() - before) as u64, Ordering::Relaxed);
+        self.received.add((into.filled().len() - before) as u64);
         polled
     }
 }

@@ -21,6 +21,8 @@ mod listener;
 pub mod metrics;
 mod peer;
 mod port;
+#[cfg(test)]
+mod slow_link;
 mod standing;
 mod tail;
 mod write;

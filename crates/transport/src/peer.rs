@@ -6,6 +6,7 @@
 //! measure the round trip, and detect a peer that stays connected but stops reading.
 
 mod announced;
+mod arriving;
 pub(crate) mod lane;
 mod link;
 mod past;
@@ -22,18 +23,22 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tailwater_api::peer::Hello;
 use tailwater_consensus::{Consensus, Past, PeerTransport};
-use tailwater_model::{Member, MemberId};
+use tailwater_eventlog::{Staged, Staging};
+use tailwater_model::{Member, MemberId, Position};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
 use self::announced::Announced;
+pub(crate) use self::arriving::count_entries;
 use self::link::Link;
 pub use self::past::ComparisonService;
 pub use self::service::PeerService;
+use crate::endpoint::Received;
 use crate::led::find_led;
-use crate::{Directory, Greeter, LinkConfig, RefusalReason};
+use crate::tail::copy_counting;
+use crate::{CopyConfig, CopyFailed, Directory, Greeter, LinkConfig, RefusalReason};
 
 /// Maximum number of refusals to remember, so that each is logged only once.
 const REFUSALS_MAX: usize = 64;
@@ -194,6 +199,8 @@ pub(crate) struct Inner {
     /// Sender and reason of each refusal that was logged.
     refusals: Mutex<Vec<(u64, String)>>,
     announced: Announced,
+    /// See [`Peers::append_bytes_received`].
+    appended: Received,
 }
 
 impl Peers {
@@ -209,6 +216,7 @@ impl Peers {
             stopping: watch::channel(false).0,
             refusals: Mutex::default(),
             announced: Announced::default(),
+            appended: Received::default(),
         };
         Self { inner: Arc::new(inner), links: Arc::default() }
     }
@@ -261,7 +269,34 @@ impl Peers {
     /// Whether any other member has a connection to this one.
     #[must_use]
     pub fn is_reached(&self) -> bool {
-        self.inner.announced.any()
+        !self.reached_by().is_empty()
+    }
+
+    /// Returns the members that have a connection to this one, sorted. [`Peers::active`] is the other direction.
+    #[must_use]
+    pub fn reached_by(&self) -> Vec<MemberId> {
+        self.inner.announced.senders()
+    }
+
+    /// Returns how many bytes of raft entries and of [copies](Self::copy_member_state) have arrived, including those of
+    /// messages that are still incomplete. It grows while a member catches up, however slowly. No other traffic counts.
+    #[must_use]
+    pub fn append_bytes_received(&self) -> u64 {
+        self.inner.appended.bytes()
+    }
+
+    /// Like [`crate::copy_member_state`], but the data counts towards [`Peers::append_bytes_received`].
+    ///
+    /// # Errors
+    /// See [`CopyFailed`].
+    pub async fn copy_member_state(
+        &self,
+        urls: &[String],
+        staging: Staging,
+        position: Position,
+        config: &CopyConfig,
+    ) -> Result<Staged, CopyFailed> {
+        copy_counting(urls, staging, position, config, self.inner.appended.clone()).await
     }
 
     /// Records the URLs that a sender announced. They help if the member list lacks the sender or has a stale address.

@@ -23,6 +23,7 @@ use tower::ServiceExt as _;
 
 use crate::http_client::{CLUSTER_ID_HEADER, MemberView};
 use crate::listener::{Listener, Listening};
+use crate::peer::count_entries;
 use crate::{Acceptor, Caller, Directory};
 
 /// HTTP/2 receive windows, per stream and per connection.
@@ -92,7 +93,7 @@ impl PeerPort {
             + 'static,
         S::Future: Send + 'static,
     {
-        let service = service.map_request(|request: Request<Body>| request.map(tonic::body::Body::new));
+        let service = service.map_request(|request: Request<Body>| count_entries(request.map(tonic::body::Body::new)));
         self.router = self.router.route_service(&format!("/{}/{{*method}}", S::NAME), service);
         self
     }

@@ -25,6 +25,7 @@ mod uplink;
 mod vouch;
 
 pub use codec::CodecError;
+pub(crate) use copy::copy_counting;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
 pub(crate) use describe::ask_within;
 pub use describe::{DescribeClient, DescribeFailed, describe};

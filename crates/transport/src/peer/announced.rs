@@ -36,9 +36,12 @@ impl Announced {
         Announcement { streams: Arc::clone(&self.streams), number }
     }
 
-    /// Whether any stream is open.
-    pub(super) fn any(&self) -> bool {
-        !self.streams.lock().open.is_empty()
+    /// Returns the members that have an open stream, sorted.
+    pub(super) fn senders(&self) -> Vec<MemberId> {
+        let mut senders: Vec<_> = self.streams.lock().open.iter().map(|(_, from, _)| *from).collect();
+        senders.sort_unstable();
+        senders.dedup();
+        senders
     }
 
     /// Returns the level that a member announced last, or 1 if it has no open stream. Only the newest stream counts,

@@ -17,9 +17,10 @@ use tokio::time::Instant;
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 /// How often a batch requests an immediate acknowledgement, to measure the round-trip time.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
-/// Raft's `MsgAppend`, and the field that holds a message's type.
-const MSG_APPEND: u64 = 3;
-const TYPE_FIELD: u32 = 1;
+/// Raft's `MsgAppend`, and the tags of a message's type and of its entries.
+pub(super) const MSG_APPEND: u64 = 3;
+pub(super) const TYPE_TAG: u64 = (1 << 3 | wire::VARINT) as u64;
+pub(super) const ENTRY_TAG: u64 = (7 << 3 | wire::BYTES) as u64;
 
 /// The two lanes to a peer. Each has its own connection, so that the messages that maintain leadership never wait
 /// behind megabytes of appends.
@@ -34,9 +35,8 @@ pub(crate) enum LaneKind {
 impl LaneKind {
     /// Returns the lane for an encoded raft message. The message type is the first field and is omitted if it is 0.
     pub(crate) fn of(message: &[u8]) -> Self {
-        let tag = TYPE_FIELD << 3 | wire::VARINT;
         match message {
-            [first, kind, ..] if u32::from(*first) == tag && u64::from(*kind) == MSG_APPEND => Self::Append,
+            [first, kind, ..] if u64::from(*first) == TYPE_TAG && u64::from(*kind) == MSG_APPEND => Self::Append,
             _ => Self::Urgent,
         }
     }

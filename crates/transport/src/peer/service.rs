@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::announced::Announcement;
 use super::{Inner, Peers, hex};
+use crate::endpoint::Received;
 use crate::metrics as names;
 
 /// How long to wait for a stream's hello.
@@ -51,6 +52,7 @@ impl Peer for PeerService {
 
     async fn exchange(&self, request: Request<Streaming<PeerBatch>>) -> Result<Response<Self::ExchangeStream>, Status> {
         let remote = request.remote_addr();
+        let entries = request.extensions().get::<Received>().cloned().unwrap_or_default();
         let mut batches = request.into_inner();
         let first = tokio::time::timeout(HELLO_TIMEOUT, batches.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
@@ -79,6 +81,8 @@ impl Peer for PeerService {
             _announcement: announcement,
             received,
             failures,
+            entries,
+            entries_counted: 0,
             taken: 0,
             acknowledged: 0,
             delay: Box::pin(tokio::time::sleep(ACK_DELAY)),
@@ -97,6 +101,9 @@ struct Acks {
     _announcement: Announcement,
     received: Counter,
     failures: Counter,
+    /// Bytes of entries that have arrived, and how many of them are in the member's total.
+    entries: Received,
+    entries_counted: u64,
     /// Message bytes received.
     taken: u64,
     acknowledged: u64,
@@ -116,9 +123,16 @@ impl Acks {
         if self.taken == self.acknowledged {
             self.delay.as_mut().reset(Instant::now() + ACK_DELAY);
         }
+        self.count_entries();
         self.taken += bytes;
         self.received.increment(bytes);
         Ok(batch.ack_now || self.taken - self.acknowledged >= ACK_BYTES)
+    }
+
+    fn count_entries(&mut self) {
+        let new = self.entries.bytes() - self.entries_counted;
+        self.entries_counted += new;
+        self.inner.appended.add(new);
     }
 
     fn acknowledge(&mut self) -> PeerAck {
@@ -146,6 +160,7 @@ impl Stream for Acks {
                 Err(status) => return Poll::Ready(Some(Err(status))),
             }
         }
+        self.count_entries();
         if self.taken == self.acknowledged {
             return Poll::Pending;
         }

@@ -9,6 +9,7 @@ use std::time::Instant;
 use futures_util::{Stream, StreamExt as _};
 use tailwater_api::peer::peer_server::{Peer, PeerServer};
 use tailwater_api::peer::{PeerAck, PeerBatch};
+use tailwater_api::wire;
 use tailwater_model::{Position, Term};
 use tailwater_testkit::{PATIENCE, free_port, until};
 use tokio::io::AsyncWriteExt as _;
@@ -18,6 +19,7 @@ use super::*;
 use crate::port::{PeerPort, PortInfo, PortServer};
 
 mod level;
+mod slow;
 
 const CLUSTER: u64 = 0xc1;
 
@@ -136,14 +138,25 @@ fn introduce(nodes: &[&Node]) {
     nodes.iter().for_each(|node| node.peers.set_members(&members));
 }
 
-const APPEND: u8 = 3;
-const HEARTBEAT: u8 = 8;
+pub(super) const APPEND: u8 = 3;
+pub(super) const HEARTBEAT: u8 = 8;
 
 /// Builds a message from a raft type prefix, a number and padding.
 fn message(kind: u8, number: u32, len: usize) -> Bytes {
     let mut bytes = vec![0; len.max(6)];
     bytes[..2].copy_from_slice(&[8, kind]);
     bytes[2..6].copy_from_slice(&number.to_be_bytes());
+    bytes.into()
+}
+
+/// Encodes a message as raft does. Entries of these sizes follow the entry at `index`.
+pub(super) fn raft_message(kind: u8, index: u64, entries: &[usize]) -> Bytes {
+    let mut bytes = Vec::new();
+    for (field, value) in (1..).zip([kind.into(), 2, 1, u64::MAX, u64::MAX, index]) {
+        wire::put_uint_field(&mut bytes, field, value);
+    }
+    entries.iter().for_each(|len| wire::put_bytes_field(&mut bytes, 7, &vec![7; *len]));
+    wire::put_uint_field(&mut bytes, 8, index);
     bytes.into()
 }
 

@@ -2,15 +2,23 @@
 
 use std::time::{Duration, Instant};
 
+use http_body_util::BodyExt as _;
 use tailwater_api::tail as wire;
+use tailwater_api::tail::tail_client::TailClient;
 use tailwater_eventlog::{CopyStep, Staged, Staging, StateRow};
 use tailwater_model::{MemberId, Position, Revision, StorageError};
+use tonic::body::Body;
 use tonic::{Status, Streaming};
+use tower::ServiceExt as _;
 
-use super::codec::{PROTOCOL_VERSION, numbers_in, point_in, point_out};
+use super::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION, numbers_in, point_in, point_out};
+use super::metrics;
 use super::serving::bytes_of;
-use super::{metrics, uplink};
+use crate::endpoint::Received;
 use crate::{Backoff, ConnectError, LinkConfig, connect};
+
+/// Smaller pieces of a response aren't progress: they may only begin a copy, or tell the reader to wait.
+const DATA_BYTES_MIN: usize = 256;
 
 /// Settings for copying another member's state.
 #[derive(Clone, Debug)]
@@ -83,7 +91,18 @@ pub async fn copy_member_state(
     position: Position,
     config: &CopyConfig,
 ) -> Result<Staged, CopyFailed> {
-    let mut copy = Copy { staging: Some(staging), position, config, received: 0, reported: Instant::now() };
+    copy_counting(urls, staging, position, config, Received::default()).await
+}
+
+/// Like [`copy_member_state`], and adds the data to `arrived` while it arrives.
+pub(crate) async fn copy_counting(
+    urls: &[String],
+    staging: Staging,
+    position: Position,
+    config: &CopyConfig,
+    arrived: Received,
+) -> Result<Staged, CopyFailed> {
+    let mut copy = Copy { staging: Some(staging), position, config, arrived, received: 0, reported: Instant::now() };
     let mut backoff = Backoff::new(config.link.backoff.0, config.link.backoff.1);
     let mut reason = "none is known".to_owned();
     let mut failures = 0;
@@ -116,6 +135,7 @@ struct Copy<'a> {
     staging: Option<Staging>,
     position: Position,
     config: &'a CopyConfig,
+    arrived: Received,
     /// Row bytes received.
     received: u64,
     reported: Instant,
@@ -126,7 +146,9 @@ impl Copy<'_> {
     async fn attempt(&mut self, url: &str) -> Result<(), Broken> {
         let channel = connect(url, &self.config.link).await?;
         let request = self.request();
-        let mut client = uplink::client(channel);
+        let arrived = self.arrived.clone();
+        let channel = channel.map_response(move |answer| answer.map(|body| counted(body, arrived)));
+        let mut client = TailClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         let silence_max = self.config.silence_max;
         let answer = tokio::time::timeout(silence_max, client.copy(request)).await.map_err(|_| Broken::Silent)??;
         let mut messages = answer.into_inner();
@@ -214,6 +236,13 @@ impl Copy<'_> {
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
+}
+
+fn counted(body: Body, arrived: Received) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        arrived.add(frame.data_ref().filter(|data| data.len() >= DATA_BYTES_MIN).map_or(0, |data| data.len() as u64));
+        frame
+    }))
 }
 
 fn add(staging: &mut Staging, message: wire::CopyResponse) -> Result<(), StorageError> {

@@ -5,6 +5,9 @@ use tailwater_model::{KeyRange, MemberId};
 
 use super::*;
 use crate::LinkConfig;
+use crate::endpoint::Received;
+use crate::slow_link::SlowLink;
+use crate::tail::copy_counting;
 
 fn copy_config() -> CopyConfig {
     let link = LinkConfig { backoff: (Duration::from_millis(1), Duration::from_millis(20)), ..LinkConfig::default() };
@@ -30,6 +33,23 @@ fn assert_equal(copy: &EventLog, index: &KeyIndex, writer: &Writer) {
     assert_eq!(index.count(&KeyRange::all(), state.revision), live(copy).len());
     let own = copy.state_get(b"revision").unwrap().unwrap();
     assert_eq!(own, state.revision.to_string(), "the machine's state belongs to the numbers");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_shows_progress_within_a_large_message() {
+    let mut writer = Writer::new();
+    writer.fill(1, 500_000);
+    let node = Node::start(&writer, TailServiceConfig::default());
+    let ((target, _dir), link) = (receiver(), SlowLink::to(&node.url()).await);
+    let (urls, arrived) = ([link.url.clone()], Received::default());
+    let config = copy_config();
+    let copying = copy_counting(&urls, target.staging().unwrap(), Position(1), &config, arrived.clone());
+    let (staged, ()) = tokio::join!(copying, async {
+        link.pass(100_000).await;
+        tailwater_testkit::until("a part came", async || arrived.bytes() > 0).await;
+        link.pass(420_000).await;
+    });
+    assert_equal(&target, &target.replace(staged.unwrap()).unwrap(), &writer);
 }
 
 #[tokio::test(flavor = "multi_thread")]
