@@ -145,7 +145,7 @@ pub struct PeersConfig {
     /// Maximum size of a sent or received message. Must exceed the largest raft entry, which holds either a batch of
     /// commands or one request of the maximum size. Default 256 MiB.
     pub message_bytes_max: usize,
-    /// A peer is disconnected if it has data outstanding and acknowledges none of it for this long, even if its
+    /// A peer is disconnected if it has data outstanding and receives none of it for this long, even if its
     /// connection is alive. Default 20 s.
     pub ack_timeout: Duration,
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use parking_lot::Mutex;
+use prost::encoding::decode_varint;
 use tailwater_api::peer::{Hello, PeerBatch};
 use tailwater_api::wire;
 use tokio::time::Instant;
@@ -65,13 +66,17 @@ struct State {
     sent_bytes: usize,
     /// The cost of a huge first message, until it is acknowledged. It doesn't count against the limit.
     exempt_bytes: usize,
+    /// Message bytes queued in this session.
+    pushed: u64,
+    /// The [`head`] of the newest append with entries, and `pushed` after it, until that append is acknowledged.
+    newest: Option<(Bytes, u64)>,
     /// Message bytes sent in this session.
     taken: u64,
     /// When a batch last requested an immediate acknowledgement.
     probed: Option<Instant>,
     /// The current session number. Older sessions get no more messages.
     session: u64,
-    /// When a batch was last acknowledged.
+    /// When the last acknowledgement arrived.
     heard: Option<Instant>,
     /// Whether the other side has accepted this session's hello.
     is_open: bool,
@@ -98,9 +103,16 @@ impl Lane {
     }
 
     /// Queues a message. Returns `false` if the lane is full.
+    ///
+    /// While raft probes a member, it repeats its append at each heartbeat. A repeat is dropped while the original is in
+    /// flight, because it would fill a slow link. Later ones pass, because the member may have discarded the original.
     pub(crate) fn push(&self, message: Bytes) -> bool {
+        let head = head(&message);
         let waker = {
             let mut state = self.state.lock();
+            if state.newest.as_ref().is_some_and(|(newest, _)| Some(newest) == head.as_ref()) {
+                return true;
+            }
             let cost = message.len() + MESSAGE_OVERHEAD_BYTES;
             let held = state.waiting_bytes + state.sent_bytes;
             if held == 0 && cost > self.bytes_max / 2 {
@@ -108,6 +120,10 @@ impl Lane {
             }
             if held + cost > self.bytes_max + state.exempt_bytes {
                 return false;
+            }
+            state.pushed += message.len() as u64;
+            if let Some(head) = head {
+                state.newest = Some((head, state.pushed));
             }
             state.waiting_bytes += cost;
             state.waiting.push_back(message);
@@ -156,8 +172,9 @@ impl Lane {
             if sent.is_probe {
                 round_trip = Some(now.saturating_duration_since(sent.since));
             }
-            state.heard = Some(now);
         }
+        state.newest.take_if(|(_, end)| *end <= received_bytes);
+        state.heard = Some(now);
         round_trip
     }
 
@@ -226,6 +243,18 @@ impl State {
         }
         self.sent.push_back(Sent { end: self.taken, cost, since: now, is_probe });
         PeerBatch { hello: None, messages, ack_now: is_probe }
+    }
+}
+
+/// If a message is an append with entries, returns the fields before them: the term, and the entry that they follow.
+fn head(message: &Bytes) -> Option<Bytes> {
+    let mut rest = Some(&message[..]).filter(|message| LaneKind::of(message) == LaneKind::Append)?;
+    loop {
+        match decode_varint(&mut rest).ok()? {
+            ENTRY_TAG => return Some(message.slice(..message.len() - rest.len())),
+            TYPE_TAG..ENTRY_TAG => decode_varint(&mut rest).ok()?,
+            _ => return None,
+        };
     }
 }
 

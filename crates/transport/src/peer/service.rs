@@ -85,6 +85,7 @@ impl Peer for PeerService {
             entries_counted: 0,
             taken: 0,
             acknowledged: 0,
+            is_ack_due: false,
             delay: Box::pin(tokio::time::sleep(ACK_DELAY)),
         };
         let mut stopping = self.peers.inner.stopping.subscribe();
@@ -107,7 +108,8 @@ struct Acks {
     /// Message bytes received.
     taken: u64,
     acknowledged: u64,
-    /// The acknowledgement timer, started by the first unacknowledged batch.
+    is_ack_due: bool,
+    /// The acknowledgement timer, started by the first unacknowledged bytes.
     delay: Pin<Box<Sleep>>,
 }
 
@@ -120,23 +122,29 @@ impl Acks {
         if let Some(sink) = self.inner.sink() {
             batch.messages.iter().for_each(|message| sink.receive(message));
         }
-        if self.taken == self.acknowledged {
-            self.delay.as_mut().reset(Instant::now() + ACK_DELAY);
-        }
+        self.acknowledge_soon();
         self.count_entries();
         self.taken += bytes;
         self.received.increment(bytes);
         Ok(batch.ack_now || self.taken - self.acknowledged >= ACK_BYTES)
     }
 
-    fn count_entries(&mut self) {
+    /// Returns whether entries have arrived since the last call.
+    fn count_entries(&mut self) -> bool {
         let new = self.entries.bytes() - self.entries_counted;
         self.entries_counted += new;
         self.inner.appended.add(new);
+        new > 0
+    }
+
+    fn acknowledge_soon(&mut self) {
+        if !std::mem::replace(&mut self.is_ack_due, true) {
+            self.delay.as_mut().reset(Instant::now() + ACK_DELAY);
+        }
     }
 
     fn acknowledge(&mut self) -> PeerAck {
-        self.acknowledged = self.taken;
+        (self.acknowledged, self.is_ack_due) = (self.taken, false);
         PeerAck { received_bytes: self.taken }
     }
 }
@@ -160,8 +168,11 @@ impl Stream for Acks {
                 Err(status) => return Poll::Ready(Some(Err(status))),
             }
         }
-        self.count_entries();
-        if self.taken == self.acknowledged {
+        // Within a large batch, repeat the last acknowledgement, so that the sender sees progress.
+        if self.count_entries() {
+            self.acknowledge_soon();
+        }
+        if !self.is_ack_due {
             return Poll::Pending;
         }
         std::task::ready!(self.delay.as_mut().poll(context));

@@ -35,3 +35,26 @@ async fn entries_are_counted_while_they_arrive() {
     link.pass(70_000).await;
     until("the rest came", async || two.peers.append_bytes_received() == 100_000).await;
 }
+
+#[tokio::test]
+async fn an_append_is_repeated_only_after_the_original_has_arrived() {
+    let (one, two, _link) = far_apart(|_| {}).await;
+    let (probe, longer, next) =
+        (raft_message(APPEND, 1, &[9]), raft_message(APPEND, 1, &[9, 9]), raft_message(APPEND, 2, &[9]));
+    let empty = raft_message(APPEND, 2, &[]);
+    for round in [&[&probe, &probe, &longer][..], &[&probe, &next, &empty, &empty]] {
+        round.iter().for_each(|&message| one.peers.send(MemberId(2), message.clone()));
+        until("all is acknowledged", async || one.peers.held_bytes(MemberId(2)) == 0).await;
+    }
+    assert_eq!(*two.sink.received.lock(), [&probe, &probe, &next, &empty, &empty]);
+    assert!(one.sink.unreachable.lock().is_empty());
+}
+
+#[tokio::test]
+async fn an_append_may_take_longer_than_the_timeout_while_it_makes_progress() {
+    let (one, two, link) = far_apart(|config| config.ack_timeout = Duration::from_secs(2)).await;
+    one.peers.send(MemberId(2), raft_message(APPEND, 1, &[500_000]));
+    link.pass(520_000).await;
+    until("it came", async || two.sink.received.lock().len() == 1).await;
+    assert!(one.sink.unreachable.lock().is_empty());
+}
