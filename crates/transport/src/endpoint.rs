@@ -14,6 +14,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::{Channel, Endpoint};
 
+use crate::watched::{PING_TIMEOUT, Watched};
+
 /// Settings for connections between nodes.
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
@@ -21,10 +23,10 @@ pub struct LinkConfig {
     pub connect_timeout: Duration,
     /// Idle time before a keepalive ping is sent. Default 1 s.
     pub keepalive_interval: Duration,
-    /// The connection fails if a ping is unanswered for this long. Default 4 s, so that the interval and the timeout
-    /// add up to 5 s, as in etcd.
+    /// The connection fails if nothing arrives for this long after a ping is due. Default 4 s, so that the interval and
+    /// the timeout add up to 5 s, as in etcd.
     pub keepalive_timeout: Duration,
-    /// Bytes that the other side may send on one stream before they are read. Default 1 MiB.
+    /// Bytes that the other side may send on one stream before they are read, and so per round trip. Default 8 MiB.
     pub stream_window_bytes: u32,
     /// Initial and maximum retry delay. Default 50 ms and 1 s.
     pub backoff: (Duration, Duration),
@@ -38,7 +40,7 @@ impl Default for LinkConfig {
             connect_timeout: Duration::from_secs(1),
             keepalive_interval: Duration::from_secs(1),
             keepalive_timeout: Duration::from_secs(4),
-            stream_window_bytes: 1 << 20,
+            stream_window_bytes: 8 << 20,
             backoff: (Duration::from_millis(50), Duration::from_secs(1)),
             tls: None,
         }
@@ -148,11 +150,11 @@ async fn open(
     let target = target_of(url, config).map_err(|reason| bad(reason.to_owned()))?;
     // The connector does the dialing, so tonic only needs the name.
     let endpoint = Endpoint::from_shared(target.origin()).map_err(|error| bad(error.to_string()))?;
-    let tls = config.tls.clone();
-    let connector = tower::service_fn(move |_: Uri| dial(target.clone(), tls.clone(), cut.clone(), received.clone()));
+    let link = config.clone();
+    let connector = tower::service_fn(move |_: Uri| dial(target.clone(), link.clone(), cut.clone(), received.clone()));
     let endpoint = endpoint
         .http2_keep_alive_interval(config.keepalive_interval)
-        .keep_alive_timeout(config.keepalive_timeout)
+        .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(config.stream_window_bytes)
         .initial_connection_window_size(config.stream_window_bytes.saturating_mul(2));
@@ -176,18 +178,19 @@ pub(crate) fn target_of(url: &str, config: &LinkConfig) -> Result<Target, &'stat
 
 async fn dial(
     target: Target,
-    tls: Option<ClientTls>,
+    link: LinkConfig,
     cut: CancellationToken,
     received: Received,
 ) -> io::Result<TokioIo<Cuttable>> {
-    let stream = target.dial(tls.as_ref(), Protocol::Http2).await?;
+    let stream = target.dial(link.tls.as_ref(), Protocol::Http2).await?;
+    let stream = Watched::new(stream, link.keepalive_interval.saturating_add(link.keepalive_timeout));
     Ok(TokioIo::new(Cuttable { stream, cut: Box::pin(cut.cancelled_owned()), received }))
 }
 
 /// A connection that can be aborted at any time. Only reads check for an abort, which is enough because HTTP/2 always
 /// has a read pending.
 struct Cuttable {
-    stream: Stream,
+    stream: Watched<Stream>,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     received: Received,
 }

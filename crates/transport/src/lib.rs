@@ -25,6 +25,7 @@ mod port;
 mod slow_link;
 mod standing;
 mod tail;
+mod watched;
 mod write;
 
 pub use acceptor::{Acceptor, Caller, Permit};

@@ -24,16 +24,17 @@ use tower::ServiceExt as _;
 use crate::http_client::{CLUSTER_ID_HEADER, MemberView};
 use crate::listener::{Listener, Listening};
 use crate::peer::count_entries;
+use crate::watched::{PING_TIMEOUT, Watched};
 use crate::{Acceptor, Caller, Directory};
 
-/// HTTP/2 receive windows, per stream and per connection.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// HTTP/2 receive windows, per stream and per connection. A stream carries at most one window per round trip.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Response bytes that may be buffered between a stream and the socket.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
-/// A node whose machine has died is detected after the interval plus the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node whose machine has died is detected after this time.
+const SILENCE_MAX: Duration = Duration::from_secs(7);
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The data served at the plain HTTP paths.
@@ -163,7 +164,7 @@ async fn connection(
         () = stopped(&mut stopping) => return,
     };
     let stream = match entered {
-        Ok(accepted) => accepted.stream,
+        Ok(accepted) => Watched::new(accepted.stream, SILENCE_MAX),
         Err(rejected) => return rejected.log_peer(),
     };
     let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
@@ -187,7 +188,7 @@ async fn connection(
     }
 }
 
-fn builder() -> auto::Builder<TokioExecutor> {
+pub(crate) fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http2()
@@ -196,7 +197,7 @@ fn builder() -> auto::Builder<TokioExecutor> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+        .keep_alive_timeout(PING_TIMEOUT);
     builder.http1().timer(TokioTimer::new());
     builder
 }

@@ -1,0 +1,220 @@
+//! Ends an HTTP/2 connection on which nothing arrives.
+//!
+//! Pings keep an idle connection busy, but their timeout can't tell a dead node from a slow link, where a ping or its
+//! answer waits behind data. So any byte counts as a sign of life, and a side that only receives sends receipts.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep};
+
+/// The ping timeout for the HTTP library, which can't be turned off.
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Silence is counted in ticks, so that a pause of this process doesn't count against the other side.
+const TICK: Duration = Duration::from_millis(500);
+/// An empty frame of an unassigned type, which every receiver must ignore (RFC 9113, section 5.5).
+const RECEIPT: &[u8] = &[0, 0, 0, 0xf7, 0, 0, 0, 0, 0];
+/// Fewer bytes get no receipt, so that receipts don't answer each other.
+const RECEIPT_BYTES_MIN: usize = 1 << 10;
+const AHEAD_BYTES_MAX: usize = 64 << 10;
+
+/// A connection that fails after too long a silence. Its user must flush only between frames.
+pub(crate) struct Watched<S> {
+    stream: S,
+    silence_max: Duration,
+    /// The connection fails after this much further silence.
+    left: Duration,
+    tick: Pin<Box<Sleep>>,
+    /// Known after the first write. HTTP/1 isn't watched.
+    is_http2: Option<bool>,
+    /// Bytes received since the last write.
+    unanswered: usize,
+    is_receipt_due: bool,
+    /// The part of a receipt that must be written before anything else.
+    receipt: &'static [u8],
+    /// Bytes that were read while a write was blocked.
+    ahead: Vec<u8>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
+    pub(crate) fn new(stream: S, silence_max: Duration) -> Self {
+        // The first tick may come right after a byte.
+        let silence_max = silence_max.max(2 * TICK);
+        Self {
+            stream,
+            silence_max,
+            left: silence_max,
+            tick: Box::pin(tokio::time::sleep(TICK)),
+            is_http2: None,
+            unanswered: 0,
+            is_receipt_due: false,
+            receipt: &[],
+            ahead: Vec::new(),
+        }
+    }
+
+    fn read(&mut self, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = into.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
+        if into.filled().len() > before {
+            self.unanswered += into.filled().len() - before;
+            self.left = self.silence_max;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Stays pending until the silence has lasted too long.
+    fn wait<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        while self.is_http2 == Some(true) && self.tick.as_mut().poll(context).is_ready() {
+            self.left = self.left.saturating_sub(TICK);
+            if self.left.is_zero() {
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the other side is silent")));
+            }
+            self.is_receipt_due = self.unanswered >= RECEIPT_BYTES_MIN;
+            self.tick.as_mut().reset(Instant::now() + TICK);
+        }
+        Poll::Pending
+    }
+
+    fn write_receipt(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.receipt.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(context, self.receipt))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.receipt = &self.receipt[written..],
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Runs `write` after any receipt, and keeps watching while it is blocked.
+    fn write<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if self.write_receipt(context)?.is_ready()
+            && let Poll::Ready(written) = write(Pin::new(&mut self.stream), context)
+        {
+            return Poll::Ready(written);
+        }
+        // The HTTP library stops reading while it has no room for a ping, and would miss the receipts.
+        let mut bytes = [0; 1024];
+        let mut into = ReadBuf::new(&mut bytes);
+        if self.ahead.len() < AHEAD_BYTES_MAX && self.read(context, &mut into)?.is_ready() && !into.filled().is_empty()
+        {
+            self.ahead.extend(into.filled());
+            context.waker().wake_by_ref();
+        }
+        self.wait(context)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Watched<S> {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if !self.ahead.is_empty() {
+            let len = self.ahead.len().min(into.remaining());
+            into.put_slice(self.ahead.drain(..len).as_slice());
+        } else if self.read(context, into)?.is_pending() {
+            return self.wait(context);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.is_http2.get_or_insert_with(|| !bytes.iter().any(|bytes| bytes.starts_with(b"HTTP/1")));
+        self.unanswered = 0;
+        self.write(context, |stream, context| stream.poll_write_vectored(context, bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.is_receipt_due) && self.receipt.is_empty() {
+            (self.receipt, self.unanswered) = (RECEIPT, 0);
+        }
+        self.write(context, S::poll_flush)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write(context, S::poll_shutdown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use http_body_util::{BodyExt as _, Full};
+    use hyper::body::Incoming;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
+
+    use super::*;
+
+    const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+    /// Carries 5 kB/s.
+    async fn carry(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut piece = [0; 500];
+        loop {
+            let len = from.read(&mut piece).await?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            to.write_all(&piece[..len]).await?;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pings_may_wait_behind_data_in_either_direction() {
+        for buffer_bytes in [100_000, 1_000_000] {
+            let ((client, near), (server, far)) = (duplex(buffer_bytes), duplex(buffer_bytes));
+            let (near, far) = (split(near), split(far));
+            tokio::spawn(carry(near.0, far.1));
+            tokio::spawn(carry(far.0, near.1));
+            let [client, server] = [client, server].map(|stream| TokioIo::new(Watched::new(stream, SILENCE_MAX)));
+            let echo = hyper::service::service_fn(|request: http::Request<Incoming>| async {
+                request.collect().await.map(|body| http::Response::new(Full::new(body.to_bytes())))
+            });
+            tokio::spawn(crate::port::builder().serve_connection(server, echo).into_owned());
+            let (mut sender, connection) =
+                hyper::client::conn::http2::handshake(TokioExecutor::new(), client).await.expect("HTTP/2");
+            tokio::spawn(connection);
+            let sent: Bytes = (0..=250).cycle().take(500_000).collect();
+            let request = http::Request::post("http://far/").body(Full::new(sent.clone())).expect("a request");
+            let answer = sender.send_request(request).await.expect("an answer");
+            assert!(answer.collect().await.expect("a body").to_bytes() == sent);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_ends_reads_and_blocked_writes() {
+        for len in [10, 1000] {
+            let ((near, _far), begun) = (duplex(100), Instant::now());
+            let mut near = Watched::new(near, SILENCE_MAX);
+            let ended = near.write_all(&vec![0; len]).await.and(near.read_u8().await);
+            assert_eq!(ended.expect_err("nothing came").kind(), io::ErrorKind::TimedOut);
+            assert_eq!(begun.elapsed(), SILENCE_MAX);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn http_1_is_left_alone() {
+        let (near, _far) = duplex(100);
+        let mut near = Watched::new(near, SILENCE_MAX);
+        near.write_all(b"HTTP/1.1 200 OK").await.expect("room");
+        assert!(tokio::time::timeout(10 * SILENCE_MAX, near.read_u8()).await.is_err());
+    }
+}
