@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustls::ClientConfig;
 use rustls::client::Resumption;
@@ -13,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{TlsConnector, TlsStream, client};
 
-use crate::connect::connect;
+use crate::connect::{connect, lookup, within};
 use crate::files::TlsError;
 use crate::own::OwnCertificate;
 use crate::rejection::in_words;
@@ -138,22 +139,28 @@ impl ClientTls {
 /// # Errors
 /// Fails if the host is unreachable or the handshake doesn't succeed.
 pub async fn dial(host: &str, port: u16, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
-    dial_from(tls.and_then(ClientTls::source), host, port, tls, protocol).await
+    dial_from(tls.and_then(ClientTls::source), host, port, tls, protocol, Duration::MAX).await
 }
 
-/// Like [`dial`], but from the local address `source`.
+/// Like [`dial`], but from the local address `source`. See [`crate::Target::dial_within`] for `step_max`.
 pub(crate) async fn dial_from(
     source: Option<IpAddr>,
     host: &str,
     port: u16,
     tls: Option<&ClientTls>,
     protocol: Protocol,
+    step_max: Duration,
 ) -> io::Result<Stream> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let stream = connect(source, bare, port).await?;
+    let addresses = lookup(bare, port).await?;
+    let begun = Instant::now();
+    let stream = within(step_max, connect(source, addresses)).await?;
     stream.set_nodelay(true)?;
     match tls {
-        Some(tls) => tls.connect(bare, protocol, stream).await,
+        // TLS 1.2 needs a second round trip.
+        Some(tls) => {
+            within(step_max.saturating_add(begun.elapsed()), Box::pin(tls.connect(bare, protocol, stream))).await
+        }
         None => Ok(Stream::Plain(stream)),
     }
 }

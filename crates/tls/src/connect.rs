@@ -11,14 +11,27 @@ use tokio::time::timeout;
 use crate::loopback;
 
 /// If an address doesn't respond within this time, the next address is tried in parallel.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+pub(crate) const NEXT_AFTER: Duration = Duration::from_millis(250);
 
-/// Connects to the first address of `host` that answers.
-pub(crate) async fn connect(source: Option<IpAddr>, host: &str, port: u16) -> io::Result<TcpStream> {
-    let addresses = match (tokio::net::lookup_host((host, port)).await, loopback(host)) {
-        (Err(_), Some(address)) => vec![SocketAddr::new(address, port)],
-        (found, _) => found?.collect(),
-    };
+/// How long a name lookup may take. The C library waits 5 s for each name server that is down, and knows up to three.
+pub const LOOKUP_MAX: Duration = Duration::from_secs(15);
+
+/// Returns the addresses of a host name or IP address.
+pub(crate) async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let found = timeout(LOOKUP_MAX, tokio::net::lookup_host((host, port))).await;
+    match (found.unwrap_or_else(|_| Err(io::Error::other("the name server doesn't answer"))), loopback(host)) {
+        (Err(_), Some(address)) => Ok(vec![SocketAddr::new(address, port)]),
+        (found, _) => Ok(found?.collect()),
+    }
+}
+
+/// Limits one step that waits for the server.
+pub(crate) async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, step).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")))
+}
+
+/// Connects to the first address that answers.
+pub(crate) async fn connect(source: Option<IpAddr>, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     match &addresses[..] {
         [only] => connect_from(source, *only).await,
         _ => first_of(alternate(addresses), |address| connect_from(source, address)).await,

@@ -41,6 +41,7 @@ mod x509;
 pub use certificate::PeerCertificate;
 pub use client::{ClientTls, Protocol, dial, loopback};
 pub use config::{CipherSuites, TlsConfig, TlsVersions};
+pub use connect::LOOKUP_MAX;
 pub use door::{Accepted, Arrival, Door, HANDSHAKE_MAX};
 pub use files::TlsError;
 pub use keys::{private_key, public_key};

@@ -2,7 +2,11 @@
 
 use std::net::IpAddr;
 
-use crate::{PeerCertificate, loopback};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::PeerCertificate;
+use crate::connect::{NEXT_AFTER, lookup};
 
 /// Checks that the certificate may be used from `remote`. A certificate without names or addresses may be used
 /// anywhere. Otherwise `remote` must be one of its IP addresses, be an address of one of its DNS names, or have a
@@ -23,28 +27,39 @@ pub(crate) async fn check_address(certificate: &PeerCertificate, remote: IpAddr)
         let own: Vec<_> = ip_addresses.iter().map(IpAddr::to_string).collect();
         return Err(format!("x509: certificate is valid for {}, not {remote}", own.join(", ")));
     }
-    let mut failed = None;
-    for name in dns_names.iter().filter(|name| !name.starts_with("*.")) {
-        match tokio::net::lookup_host((name.as_str(), 0)).await {
-            Ok(mut found) => {
-                if found.any(|address| address.ip().to_canonical() == remote) {
-                    return Ok(());
-                }
-            }
-            Err(_) if loopback(name) == Some(remote) => return Ok(()),
-            Err(error) => failed = Some(format!("lookup {name}: {error}")),
+    let (mut lookups, mut failed) = (JoinSet::new(), None);
+    let exact = dns_names.iter().filter(|name| !name.starts_with("*."));
+    // `None` stands for the reverse lookup, which comes last.
+    let mut names = exact.cloned().map(Some).chain([None]);
+    // Slow lookups overlap, or a few names would use up the time for the handshake.
+    loop {
+        match names.next() {
+            Some(Some(name)) => drop(lookups.spawn(has_address(name, remote))),
+            Some(None) => drop(lookups.spawn(has_name(remote, dns_names.clone()))),
+            None if lookups.is_empty() => break,
+            None => {}
         }
-    }
-    let is_named = |own: &String| dns_names.iter().any(|pattern| covers(pattern, own));
-    // The C library knows every source of names, but returns only the first name.
-    match name_of(remote).await {
-        Ok(own) if is_named(&own) || tailwater_dns::names_of(remote).await.iter().any(is_named) => return Ok(()),
-        Ok(_) => {}
-        Err(error) => failed = failed.or(Some(format!("lookup {remote}: {error}"))),
+        match timeout(NEXT_AFTER, lookups.join_next()).await.ok().flatten().and_then(Result::ok) {
+            Some(Ok(true)) => return Ok(()),
+            Some(Err(error)) => failed = failed.or(Some(error)),
+            _ => {}
+        }
     }
     let words = failed.map(|failed| format!(" ({failed})")).unwrap_or_default();
     let quoted: Vec<_> = dns_names.iter().map(|name| format!("{name:?}")).collect();
     Err(format!("tls: \"{remote}\" does not match any of DNSNames [{}]{words}", quoted.join(" ")))
+}
+
+async fn has_address(name: String, address: IpAddr) -> Result<bool, String> {
+    let found = lookup(&name, 0).await.map_err(|error| format!("lookup {name}: {error}"))?;
+    Ok(found.iter().any(|found| found.ip().to_canonical() == address))
+}
+
+async fn has_name(address: IpAddr, patterns: Vec<String>) -> Result<bool, String> {
+    let is_named = |own: &String| patterns.iter().any(|pattern| covers(pattern, own));
+    // The C library knows every source of names, but returns only the first name.
+    let first = name_of(address).await.map_err(|error| format!("lookup {address}: {error}"))?;
+    Ok(is_named(&first) || tailwater_dns::names_of(address).await.iter().any(is_named))
 }
 
 /// Looks up the reverse DNS name of an address.

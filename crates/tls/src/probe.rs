@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::connect::within;
 use crate::rejection::REMOTE_ERROR;
 use crate::{ClientTls, Protocol, Target};
 
@@ -24,17 +25,26 @@ impl Target {
     /// # Errors
     /// The kind is [`io::ErrorKind::PermissionDenied`] if the server refuses us. The message then names our certificate.
     pub async fn probe(&self, tls: Option<&ClientTls>) -> io::Result<()> {
+        self.probe_within(tls, Duration::MAX).await
+    }
+
+    /// Like [`Target::probe`], with the limits of [`Target::dial_within`]. The first byte is one more step.
+    ///
+    /// # Errors
+    /// See both.
+    pub async fn probe_within(&self, tls: Option<&ClientTls>, step_max: Duration) -> io::Result<()> {
         let is_alert = |error: &io::Error| error.to_string().starts_with(REMOTE_ERROR);
-        let error = match self.dial(tls, Protocol::Http2).await {
+        let error = match self.dial_within(tls, Protocol::Http2, step_max).await {
             Err(error) if is_alert(&error) => error,
             dialed => {
                 let mut stream = dialed?;
                 // After a refusal the write may fail, but only the read tells why.
                 stream.write_all(GREETING).await.and(stream.flush().await).ok();
-                match stream.read_u8().await {
+                match within(step_max, stream.read_u8()).await {
                     Ok(ALERT_RECORD) => return Err(io::Error::other("the server expects TLS; use an https: URL")),
                     Ok(_) => return Ok(()),
                     Err(error) if is_alert(&error) => error,
+                    Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
                     Err(_) if !self.is_secure() => return Err(io::Error::other("the server closes the connection")),
                     Err(_) => io::Error::other(
                         "the server closes the connection after the TLS handshake: it isn't ready yet, or it refuses a \

@@ -5,8 +5,10 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::client::{dial_from, dial_socket};
+use crate::connect::within;
 use crate::{ClientTls, Protocol, Stream};
 
 /// A server's address, and whether the server uses TLS.
@@ -71,13 +73,27 @@ impl Target {
     /// # Errors
     /// Fails if the server is unreachable, the URL requires TLS but `tls` is `None`, or the handshake doesn't succeed.
     pub async fn dial(&self, tls: Option<&ClientTls>, protocol: Protocol) -> io::Result<Stream> {
+        self.dial_within(tls, protocol, Duration::MAX).await
+    }
+
+    /// Like [`Target::dial`], but TCP and TLS may each wait only `step_max` for the server. The name lookup has
+    /// [its own limit](crate::LOOKUP_MAX), because a slow one says nothing about the server.
+    ///
+    /// # Errors
+    /// The kind is [`io::ErrorKind::TimedOut`] if the server is silent.
+    pub async fn dial_within(
+        &self,
+        tls: Option<&ClientTls>,
+        protocol: Protocol,
+        step_max: Duration,
+    ) -> io::Result<Stream> {
         if self.is_secure && tls.is_none() {
             return Err(io::Error::other("nothing is known about TLS here"));
         }
         let (source, tls) = (tls.and_then(ClientTls::source), tls.filter(|_| self.is_secure));
         match &self.place {
-            Place::Port { host, port } => dial_from(source, host, *port, tls, protocol).await,
-            Place::Socket(path) => dial_socket(path, tls, protocol).await,
+            Place::Port { host, port } => dial_from(source, host, *port, tls, protocol, step_max).await,
+            Place::Socket(path) => within(step_max, Box::pin(dial_socket(path, tls, protocol))).await,
         }
     }
 }

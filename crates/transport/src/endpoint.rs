@@ -1,7 +1,8 @@
 //! Opens connections to other nodes, for all protocols on the peer URLs.
 
+use std::error::Error;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -9,17 +10,20 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tailwater_tls::{ClientTls, Protocol, Stream, Target};
+use tailwater_tls::{ClientTls, HANDSHAKE_MAX, Protocol, Stream, Target};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::{Channel, Endpoint};
 
 use crate::watched::{PING_TIMEOUT, Watched};
 
+/// Slower traffic isn't progress, because pings alone cause some.
+const BYTES_PER_SECOND_MIN: u64 = 1000;
+
 /// Settings for connections between nodes.
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
-    /// Timeout for a connection attempt. Default 1 s.
+    /// Timeout for each of the TCP and TLS handshakes. A name lookup has its own limit. Default 1 s.
     pub connect_timeout: Duration,
     /// Idle time before a keepalive ping is sent. Default 1 s.
     pub keepalive_interval: Duration,
@@ -57,7 +61,14 @@ impl LinkConfig {
 
     /// After a connection to `url` has broken, says whether that node refuses our certificate, and why.
     pub async fn refusal_by(&self, url: &str) -> Option<String> {
-        self.tls.as_ref()?.refusal_by(url).await
+        let target = Target::of(url).filter(Target::is_secure)?;
+        let error = Box::pin(target.probe_within(self.tls.as_ref(), self.connect_timeout)).await.err()?;
+        (error.kind() == io::ErrorKind::PermissionDenied).then(|| error.to_string())
+    }
+
+    /// Returns settings for a question to a node that may be silent for at most `timeout`.
+    pub(crate) fn within(&self, timeout: Duration) -> Self {
+        Self { connect_timeout: self.connect_timeout.min(timeout), ..self.clone() }
     }
 }
 
@@ -115,6 +126,23 @@ impl Received {
         self.0.load(Ordering::Relaxed)
     }
 
+    /// Whether data has kept arriving during the `period` since the count was `before`.
+    pub(crate) fn has_progressed(&self, before: u64, period: Duration) -> bool {
+        (self.bytes() - before) / BYTES_PER_SECOND_MIN >= period.as_secs().max(1)
+    }
+
+    /// Waits for `answer` while data keeps arriving. Returns `None` after a period of `silence_max` without progress.
+    pub(crate) async fn wait<T>(&self, silence_max: Duration, answer: impl Future<Output = T>) -> Option<T> {
+        let mut answer = pin!(answer);
+        loop {
+            let before = self.bytes();
+            let answered = tokio::time::timeout(silence_max, &mut answer).await.ok();
+            if answered.is_some() || !self.has_progressed(before, silence_max) {
+                return answered;
+            }
+        }
+    }
+
     pub(crate) fn add(&self, bytes: u64) {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -132,12 +160,12 @@ pub(crate) async fn connect_for_session(url: &str, config: &LinkConfig) -> Resul
 }
 
 /// Returns the root cause of an error. The outer errors only say that something failed.
-fn innermost(error: &tonic::transport::Error) -> String {
-    let mut innermost: &dyn std::error::Error = error;
+fn innermost(error: &tonic::transport::Error) -> &(dyn Error + 'static) {
+    let mut innermost: &dyn Error = error;
     while let Some(source) = innermost.source() {
         innermost = source;
     }
-    innermost.to_string()
+    innermost
 }
 
 async fn open(
@@ -150,18 +178,29 @@ async fn open(
     let target = target_of(url, config).map_err(|reason| bad(reason.to_owned()))?;
     // The connector does the dialing, so tonic only needs the name.
     let endpoint = Endpoint::from_shared(target.origin()).map_err(|error| bad(error.to_string()))?;
-    let link = config.clone();
-    let connector = tower::service_fn(move |_: Uri| dial(target.clone(), link.clone(), cut.clone(), received.clone()));
+    let (is_secure, greeted) = (target.is_secure(), CancellationToken::new());
+    let (link, greeting) = (config.clone(), greeted.clone());
+    let connector = tower::service_fn(move |_: Uri| {
+        dial(target.clone(), link.clone(), cut.clone(), received.clone(), greeting.clone().drop_guard())
+    });
     let endpoint = endpoint
         .http2_keep_alive_interval(config.keepalive_interval)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(config.stream_window_bytes)
         .initial_connection_window_size(config.stream_window_bytes.saturating_mul(2));
-    match tokio::time::timeout(config.connect_timeout, endpoint.connect_with_connector(connector)).await {
-        Ok(connected) => connected.map_err(|source| ConnectError::Unreachable { url: url.to_owned(), source }),
-        Err(_) => Err(ConnectError::Silent { url: url.to_owned() }),
+    let channel = endpoint.connect_with_connector(connector).await.map_err(|source| {
+        match innermost(&source).downcast_ref().map(io::Error::kind) {
+            Some(io::ErrorKind::TimedOut) => ConnectError::Silent { url: url.to_owned() },
+            _ => ConnectError::Unreachable { url: url.to_owned(), source },
+        }
+    })?;
+    // The node has shown that it is alive, but it may still have to look up the names in our certificate. That time
+    // must not count against the first call.
+    if is_secure && tokio::time::timeout(HANDSHAKE_MAX, greeted.cancelled()).await.is_err() {
+        return Err(ConnectError::Silent { url: url.to_owned() });
     }
+    Ok(channel)
 }
 
 /// Parses a URL into a target to connect to.
@@ -181,10 +220,14 @@ async fn dial(
     link: LinkConfig,
     cut: CancellationToken,
     received: Received,
+    greeting: DropGuard,
 ) -> io::Result<TokioIo<Cuttable>> {
-    let stream = target.dial(link.tls.as_ref(), Protocol::Http2).await?;
-    let stream = Watched::new(stream, link.keepalive_interval.saturating_add(link.keepalive_timeout));
-    Ok(TokioIo::new(Cuttable { stream, cut: Box::pin(cut.cancelled_owned()), received }))
+    let stream = target.dial_within(link.tls.as_ref(), Protocol::Http2, link.connect_timeout).await?;
+    let mut stream = Watched::new(stream, link.keepalive_interval.saturating_add(link.keepalive_timeout));
+    if target.is_secure() {
+        stream.allow_at_first(HANDSHAKE_MAX);
+    }
+    Ok(TokioIo::new(Cuttable { stream, cut: Box::pin(cut.cancelled_owned()), received, greeting: Some(greeting) }))
 }
 
 /// A connection that can be aborted at any time. Only reads check for an abort, which is enough because HTTP/2 always
@@ -193,6 +236,8 @@ struct Cuttable {
     stream: Watched<Stream>,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     received: Received,
+    /// Dropped when the first read ends.
+    greeting: Option<DropGuard>,
 }
 
 impl AsyncRead for Cuttable {
@@ -203,6 +248,9 @@ impl AsyncRead for Cuttable {
         let before = into.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, into);
         self.received.add((into.filled().len() - before) as u64);
+        if polled.is_ready() {
+            self.greeting = None;
+        }
         polled
     }
 }
@@ -232,3 +280,6 @@ impl AsyncWrite for Cuttable {
         self.stream.is_write_vectored()
     }
 }
+
+#[cfg(test)]
+mod tests;

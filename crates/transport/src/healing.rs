@@ -51,8 +51,9 @@ pub async fn send_claim(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<ClaimResponse, DescribeFailed> {
+    let channel = connect(url, &link.within(timeout)).await?;
     let asking = async {
-        match HealingClient::new(connect(url, link).await?).claim(claim).await {
+        match HealingClient::new(channel).claim(claim).await {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) if status.code() == Code::Unimplemented => Ok(ClaimResponse {
                 next: Next::GiveUp.into(),

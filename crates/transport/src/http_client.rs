@@ -90,7 +90,7 @@ pub enum FetchError {
 /// # Errors
 /// See [`FetchError`].
 pub async fn fetch_members(url: &str, timeout: Duration, link: &LinkConfig) -> Result<MemberList, FetchError> {
-    let (headers, body) = fetch_within(url, "/members", timeout, link).await?;
+    let (headers, body) = fetch(url, "/members", timeout, link).await?;
     let answer = |reason: String| FetchError::Answer { url: url.to_owned(), reason };
     let cluster_id = headers.get(CLUSTER_ID_HEADER).and_then(|value| value.to_str().ok());
     let cluster_id = cluster_id.and_then(|text| u64::from_str_radix(text, 16).ok());
@@ -104,35 +104,26 @@ pub async fn fetch_members(url: &str, timeout: Duration, link: &LinkConfig) -> R
 /// # Errors
 /// See [`FetchError`].
 pub async fn fetch_text(url: &str, path: &str, timeout: Duration, link: &LinkConfig) -> Result<String, FetchError> {
-    let (_, body) = fetch_within(url, path, timeout, link).await?;
+    let (_, body) = fetch(url, path, timeout, link).await?;
     let answer = |reason: String| FetchError::Answer { url: url.to_owned(), reason };
     String::from_utf8(body.into()).map_err(|error| answer(error.to_string()))
 }
 
-async fn fetch_within(
-    url: &str,
-    path: &str,
-    timeout: Duration,
-    link: &LinkConfig,
-) -> Result<(HeaderMap, Bytes), FetchError> {
-    match tokio::time::timeout(timeout, fetch(url, path, link)).await {
-        Ok(fetched) => fetched,
-        Err(_) => Err(FetchError::Unreachable { url: url.to_owned(), reason: "no answer in time".into() }),
-    }
-}
-
-async fn fetch(url: &str, path: &str, link: &LinkConfig) -> Result<(HeaderMap, Bytes), FetchError> {
+/// Fails if the node is silent for `timeout` at any step.
+async fn fetch(url: &str, path: &str, timeout: Duration, link: &LinkConfig) -> Result<(HeaderMap, Bytes), FetchError> {
     let unreachable =
         |error: &dyn std::error::Error| FetchError::Unreachable { url: url.to_owned(), reason: error.to_string() };
     let answer = |reason: String| FetchError::Answer { url: url.to_owned(), reason };
+    let silent = |_| FetchError::Unreachable { url: url.to_owned(), reason: "no answer in time".into() };
     let target = target_of(url, link).map_err(|_| FetchError::Url(url.to_owned()))?;
-    let stream = target.dial(link.tls.as_ref(), Protocol::Http1).await.map_err(|error| unreachable(&error))?;
+    let stream =
+        target.dial_within(link.tls.as_ref(), Protocol::Http1, timeout).await.map_err(|error| unreachable(&error))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(&error))?;
     let request = Request::get(path).header(header::HOST, target.authority()).body(Body::empty());
     let request = request.map_err(|error| answer(error.to_string()))?;
     let exchange = async move {
-        let response = match sender.send_request(request).await {
+        let response = match tokio::time::timeout(timeout, sender.send_request(request)).await.map_err(silent)? {
             Ok(response) => response,
             Err(error) => {
                 let reason = link.refusal_by(url).await.unwrap_or_else(|| error.to_string());
@@ -140,11 +131,14 @@ async fn fetch(url: &str, path: &str, link: &LinkConfig) -> Result<(HeaderMap, B
             }
         };
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| answer(error.to_string()))?;
+        let (mut body, mut bytes) = (Limited::new(body, BODY_BYTES_MAX), Vec::new());
+        while let Some(frame) = tokio::time::timeout(timeout, body.frame()).await.map_err(silent)? {
+            bytes.extend_from_slice(&frame.map_err(|error| answer(error.to_string()))?.into_data().unwrap_or_default());
+        }
         if head.status != StatusCode::OK {
             return Err(answer(head.status.to_string()));
         }
-        Ok((head.headers, body.to_bytes()))
+        Ok((head.headers, bytes.into()))
     };
     // Drive the connection until the exchange completes.
     let mut exchange = std::pin::pin!(exchange);

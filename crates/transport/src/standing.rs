@@ -13,7 +13,7 @@ use tailwater_consensus::first_start::{Founder, Standing, State};
 use tailwater_model::MemberId;
 use tonic::{Code, Request, Response, Status};
 
-use crate::tail::ask_within;
+use crate::tail::explain;
 use crate::{DescribeFailed, LinkConfig, connect};
 
 /// Maximum request size. A request holds a name and a few URLs.
@@ -148,8 +148,8 @@ pub async fn ask_standing_as(
     link: &LinkConfig,
 ) -> Result<Option<Standing>, DescribeFailed> {
     let asking = async {
-        let mut client = FoundingClient::new(connect(url, link).await?);
-        match client.ask(asker.to_wire()).await {
+        let mut client = FoundingClient::new(connect(url, &link.within(timeout)).await?);
+        match tokio::time::timeout(timeout, client.ask(asker.to_wire())).await.map_err(|_| DescribeFailed::Silent)? {
             Ok(answer) => match from_wire(answer.into_inner()) {
                 Some(standing) => Ok(Some(standing)),
                 None => Err(DescribeFailed::Refused("it is in a state that this version doesn't know".into())),
@@ -158,7 +158,7 @@ pub async fn ask_standing_as(
             Err(status) => Err(DescribeFailed::Failed(status)),
         }
     };
-    ask_within(timeout, url, link, asking).await
+    explain(asking.await, url, &link.within(timeout)).await
 }
 
 #[cfg(test)]

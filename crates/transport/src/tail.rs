@@ -27,7 +27,7 @@ mod vouch;
 pub use codec::CodecError;
 pub(crate) use copy::copy_counting;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
-pub(crate) use describe::ask_within;
+pub(crate) use describe::explain;
 pub use describe::{DescribeClient, DescribeFailed, describe};
 pub use description::{Description, NodeDescription, TurnedAway};
 pub use hash::{HashFailed, fetch_hash, fetch_hash_kv, fetch_snapshot};

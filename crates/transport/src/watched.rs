@@ -56,6 +56,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Watched<S> {
         }
     }
 
+    /// Allows at least this much silence before the first byte.
+    pub(crate) fn allow_at_first(&mut self, silence: Duration) {
+        self.left = self.left.max(silence);
+    }
+
     fn read(&mut self, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, into))?;

@@ -9,10 +9,8 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A probe also waits for the replica's first byte.
-const TIMEOUT: Duration = Duration::from_secs(3);
-const SILENT: &str = "no answer in time";
+/// How long a replica may take for each of TCP, TLS and its first byte.
+const STEP_MAX: Duration = Duration::from_secs(2);
 
 /// The probe of one replica. It is due at first, after a restart and after a broken connection, until it succeeds.
 pub(super) struct Probe {
@@ -70,8 +68,8 @@ impl Probe {
         if let Some(problem) = self.problem() {
             return Err(io::Error::other(problem));
         }
-        let dialed = tokio::time::timeout(CONNECT_TIMEOUT, self.target.dial(self.tls.as_ref(), Protocol::Http2)).await;
-        dialed.unwrap_or_else(|_| Err(io::Error::other(SILENT))).inspect_err(|error| self.fail(&error.to_string()))
+        let dialed = self.target.dial_within(self.tls.as_ref(), Protocol::Http2, STEP_MAX).await;
+        dialed.inspect_err(|error| self.fail(&error.to_string()))
     }
 
     /// Runs the probe if it is due and not running yet. Not cancel safe.
@@ -89,8 +87,7 @@ impl Probe {
     }
 
     async fn run(&self) -> Result<(), String> {
-        let answer = tokio::time::timeout(TIMEOUT, self.target.probe(self.tls.as_ref())).await;
-        answer.map_err(|_| SILENT)?.map_err(|error| match error.kind() {
+        self.target.probe_within(self.tls.as_ref(), STEP_MAX).await.map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied if self.target.is_secure() => format!(
                 "{error}; set --client-cert-file and --client-key-file to a certificate that the replica accepts, \
                  or replace that file"

@@ -7,13 +7,13 @@ use futures_util::stream::FuturesUnordered;
 use tailwater_api::errors;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Dialer, Etcd};
+use super::{Dialer, Etcd, within};
 use crate::Trouble;
 
 /// The oldest supported release. Older ones may drop watch events around a compaction.
 const VERSION_MIN: [u32; 3] = [3, 5, 18];
-/// How long an endpoint may take to connect and to confirm its revision.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an endpoint may take for each of its first answers. The dialer limits the steps before them.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// How long to wait for the other endpoints once one is usable.
 const GRACE: Duration = Duration::from_millis(50);
 
@@ -26,11 +26,14 @@ impl Etcd {
         let mut tries: FuturesUnordered<_> =
             urls.iter().map(|url| async move { (url, Self::try_url(dialer, url).await) }).collect();
         let (mut usable, mut reasons) = (Vec::new(), Vec::new());
-        let mut deadline = Instant::now() + TIMEOUT;
-        while let Ok(Some((url, tried))) = timeout_at(deadline, tries.next()).await {
+        let mut deadline = None;
+        while let Some((url, tried)) = match deadline {
+            Some(deadline) => timeout_at(deadline, tries.next()).await.unwrap_or_default(),
+            None => tries.next().await,
+        } {
             match tried {
                 Ok(member) => {
-                    deadline = deadline.min(Instant::now() + GRACE);
+                    deadline.get_or_insert(Instant::now() + GRACE);
                     usable.push(member);
                 }
                 Err(unsuitable @ Trouble::Unsuitable(_)) => return Err(unsuitable),
@@ -38,9 +41,6 @@ impl Etcd {
             }
         }
         let Some((chosen, _)) = usable.iter().find(|(_, leads)| *leads).or(usable.first()) else {
-            if !tries.is_empty() {
-                reasons.push(format!("no answer within {TIMEOUT:?}"));
-            }
             reasons.sort();
             return Err(Trouble::Unreachable(reasons.join("; ")));
         };
@@ -56,11 +56,11 @@ impl Etcd {
     /// Returns the member at `url`, and whether it is the leader.
     async fn try_url(dialer: &dyn Dialer, url: &str) -> Result<(Self, bool), Trouble> {
         let mut etcd = Self { connection: dialer.dial(url).await?, url: url.to_owned(), cluster_id: 0 };
-        match etcd.revision().await {
+        match within(ANSWER_MAX, etcd.revision()).await {
             Err(error) if error.says(errors::USER_EMPTY) => return Err(etcd.has_auth()),
             read => read?,
         };
-        let status = etcd.status().await?;
+        let status = within(ANSWER_MAX, etcd.status()).await?;
         if !is_supported(&status.version) {
             let [major, minor, patch] = VERSION_MIN;
             return Err(Trouble::Unsuitable(format!(

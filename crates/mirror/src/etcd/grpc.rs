@@ -18,8 +18,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use super::{CallError, Connection, Dialer, Responses, decode};
+use super::connect::ANSWER_MAX;
+use super::{CallError, Connection, Dialer, Responses, decode, within};
 
+/// How long an endpoint may take for each of TCP, TLS and its first byte.
+const STEP_MAX: Duration = Duration::from_secs(2);
 /// etcd disconnects clients that ping more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Bytes that etcd may send on a stream before we read them. A watch that runs out of room costs etcd extra work.
@@ -59,11 +62,12 @@ impl GrpcDialer {
     async fn open(self, url: String) -> Result<Arc<dyn Connection>, CallError> {
         let unsent = |error: &dyn Error| CallError::Unsent(root_cause(error));
         let target = Target::of(&url).ok_or_else(|| CallError::Unsent("this is not a URL".into()))?;
-        // Connections are rare, so one more costs little.
-        if let Some(reason) = self.tls.refusal_by(&url).await {
-            return Err(CallError::Unsent(reason));
+        // Only a probe learns why our certificate is refused. Connections are rare, so one more costs little.
+        if target.is_secure() {
+            target.probe_within(Some(&self.tls), STEP_MAX).await.map_err(|error| unsent(&error))?;
         }
-        let socket = target.dial(Some(&self.tls), Protocol::Http2).await.map_err(|error| unsent(&error))?;
+        let socket =
+            target.dial_within(Some(&self.tls), Protocol::Http2, STEP_MAX).await.map_err(|error| unsent(&error))?;
         // tonic reconnects by itself, so the connector has only this one socket to give.
         let mut socket = Some(TokioIo::new(socket));
         let connector = tower::service_fn(move |_: Uri| std::future::ready(socket.take().ok_or(Ended)));
@@ -75,8 +79,8 @@ impl GrpcDialer {
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| unsent(&error))?;
         let mut connection = GrpcConnection { channel, token: None };
         if let Some(login) = self.login {
-            let answer = connection.unary("/etcdserverpb.Auth/Authenticate", login.encode_to_vec().into()).await?;
-            let token = decode::<pb::AuthenticateResponse>(answer)?.token;
+            let answer = connection.unary("/etcdserverpb.Auth/Authenticate", login.encode_to_vec().into());
+            let token = decode::<pb::AuthenticateResponse>(within(ANSWER_MAX, answer).await?)?.token;
             connection.token = Some(token.parse().map_err(|error| unsent(&error))?);
         }
         Ok(Arc::new(connection))

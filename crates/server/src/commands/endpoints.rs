@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::flags::ConnectFlags;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the cluster may be silent once it has answered. This covers elections and restarts.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -81,9 +80,7 @@ impl Endpoints {
         let silent = |_| CallError::Unanswered("no answer".into());
         let connection = match &self.connection {
             Some(connection) => connection,
-            None => self
-                .connection
-                .insert(timeout(CONNECT_TIMEOUT, self.dialer.dial(&self.urls[0])).await.map_err(silent)??),
+            None => self.connection.insert(self.dialer.dial(&self.urls[0]).await?),
         };
         let answer =
             timeout(CALL_TIMEOUT, connection.unary(path, request.encode_to_vec().into())).await.map_err(silent)??;

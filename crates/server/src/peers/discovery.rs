@@ -2,7 +2,7 @@
 //! some keys. Discovery walks from node to node: each node describes itself and the nodes that follow it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tailwater_gateway::{Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
@@ -14,13 +14,15 @@ use tokio::time::MissedTickBehavior;
 use crate::peers::upstream::Upstream;
 use crate::turned_away::stands_aside;
 
-/// How long one node may take to answer.
+/// How long a node may be silent at each step of a question.
 const TIMEOUT: Duration = Duration::from_millis(900);
 /// Maximum number of nodes queried in one round.
 const NODES_MAX: usize = 256;
 
 /// Interval between discovery rounds.
 const ROUND: Duration = Duration::from_secs(1);
+/// Minimum interval between warnings that no node answers.
+const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps the replica list of `forwarder` up to date, starting from `upstream`. The forwarder's connections run on
 /// `clients`. After each round in which any node responds, `on_answer` receives the description from the node with the
@@ -33,7 +35,7 @@ pub(crate) async fn keep(
     on_change: impl Fn(bool),
 ) {
     let (upstream, client) = (upstream.urls.clone(), DescribeClient::new(&upstream.link));
-    let mut discovery = Discovery { upstream, client, cluster_id, members: BTreeSet::new() };
+    let mut discovery = Discovery { upstream, client, cluster_id, members: BTreeSet::new(), warned: None };
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut was_ready = false;
@@ -63,6 +65,8 @@ struct Discovery {
     members: BTreeSet<String>,
     /// The expected cluster ID. Nodes of other clusters reject the queries.
     cluster_id: u64,
+    /// When it was last logged that no node answers. Cleared by an answer.
+    warned: Option<Instant>,
 }
 
 /// The answers of one round.
@@ -84,7 +88,7 @@ impl Discovery {
     /// Queries all nodes that can be found. Returns `None` if none of them responds.
     async fn round(&mut self) -> Option<Seen> {
         let mut seen = Seen::default();
-        let mut asked = BTreeSet::new();
+        let (mut asked, mut reasons) = (BTreeSet::new(), BTreeMap::new());
         let mut next: Vec<String> = self.upstream.iter().chain(&self.members).cloned().collect();
         while !next.is_empty() {
             let mut answers = JoinSet::new();
@@ -93,19 +97,29 @@ impl Discovery {
                     let (cluster_id, client) = (self.cluster_id, self.client.clone());
                     answers.spawn(async move {
                         let answer = client.describe(&url, cluster_id, TIMEOUT).await;
-                        answer.inspect_err(|error| tracing::debug!(url, %error, "a node did not say what it is"))
+                        (url, answer)
                     });
                 }
             }
             while let Some(answered) = answers.join_next().await {
-                if let Ok(Ok(described)) = answered {
-                    next.extend(seen.add(described));
+                match answered {
+                    Ok((_, Ok(described))) => next.extend(seen.add(described)),
+                    Ok((url, Err(error))) => {
+                        tracing::debug!(url, %error, "a node did not say what it is");
+                        reasons.insert(url, error.to_string());
+                    }
+                    Err(_) => {}
                 }
             }
         }
         if seen.described.is_empty() {
+            if self.warned.is_none_or(|warned| warned.elapsed() >= WARN_INTERVAL) {
+                self.warned = Some(Instant::now());
+                tracing::warn!(?reasons, "no node answers on its peer URL, so no replicas can be discovered");
+            }
             return None;
         }
+        self.warned = None;
         if !seen.members.is_empty() {
             self.members = std::mem::take(&mut seen.members);
         }

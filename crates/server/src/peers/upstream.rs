@@ -13,7 +13,7 @@ mod choice;
 pub(crate) use choice::Found;
 use choice::{Answer, Places, TwoClusters, Verdict, judge, known, place};
 
-/// Timeout for querying one upstream or resolving one name.
+/// How long an upstream may be silent.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between rounds of queries.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -150,7 +150,8 @@ impl Upstream {
         let mut asked = JoinSet::new();
         for place in urls.map(|url| place(url)).collect::<BTreeSet<_>>() {
             asked.spawn(async move {
-                let found = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host(place.clone())).await;
+                let found =
+                    tokio::time::timeout(tailwater_tls::LOOKUP_MAX, tokio::net::lookup_host(place.clone())).await;
                 let found = found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default();
                 (place, found)
             });

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tailwater_api::tail as wire;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::codec::PROTOCOL_VERSION;
 use super::description::Description;
 use super::uplink;
-use crate::{ConnectError, LinkConfig, connect};
+use crate::endpoint::{Received, connect_counting};
+use crate::{ConnectError, LinkConfig};
 
 /// How long a connection is reused. A name may have come to stand for another node, or a certificate may have changed.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
@@ -39,7 +40,8 @@ pub enum DescribeFailed {
     Silent,
 }
 
-/// Fetches the description of the node at a peer URL. A `cluster_id` of 0 accepts any cluster.
+/// Fetches the description of the node at a peer URL. A `cluster_id` of 0 accepts any cluster. `timeout` limits how long
+/// the node may be silent, not the total time.
 ///
 /// # Errors
 /// See [`DescribeFailed`].
@@ -49,35 +51,39 @@ pub async fn describe(
     timeout: Duration,
     link: &LinkConfig,
 ) -> Result<Description, DescribeFailed> {
-    DescribeClient { link: link.clone(), idle: Arc::default() }.describe(url, cluster_id, timeout).await
+    DescribeClient { link: link.clone(), last: Arc::default() }.describe(url, cluster_id, timeout).await
 }
 
-/// Waits for an answer of the node at `url`. If the connection breaks because that node refuses our certificate, the
-/// error says so.
-pub(crate) async fn ask_within<T>(
-    timeout: Duration,
+/// If a question failed because the node at `url` refuses our certificate, makes the error say so.
+pub(crate) async fn explain<T>(
+    answer: Result<T, DescribeFailed>,
     url: &str,
     link: &LinkConfig,
-    asking: impl Future<Output = Result<T, DescribeFailed>>,
 ) -> Result<T, DescribeFailed> {
-    let deadline = Instant::now() + timeout;
-    let answer = timeout_at(deadline, asking).await.map_err(|_| DescribeFailed::Silent)?;
-    // Only the status of a broken connection has a source.
-    let is_broken = matches!(&answer, Err(DescribeFailed::Failed(status)) if status.source().is_some());
-    if (is_broken || matches!(answer, Err(DescribeFailed::Connect(_))))
-        && let Ok(Some(reason)) = timeout_at(deadline, link.refusal_by(url)).await
-    {
-        return Err(DescribeFailed::Failed(tonic::Status::unavailable(format!("{url}: {reason}"))));
-    }
-    answer
+    let refusal = match &answer {
+        // Only the status of a broken connection has a source.
+        Err(DescribeFailed::Failed(status)) if status.source().is_some() => link.refusal_by(url).await,
+        // This error has a reason already, so a better one isn't worth a second slow lookup.
+        Err(DescribeFailed::Connect(ConnectError::Unreachable { .. })) => {
+            tokio::time::timeout(link.connect_timeout, link.refusal_by(url)).await.unwrap_or_default()
+        }
+        _ => None,
+    };
+    refusal.map_or(answer, |reason| Err(DescribeFailed::Failed(tonic::Status::unavailable(format!("{url}: {reason}")))))
 }
 
 /// Fetches descriptions again and again, and keeps its connections in between. Clones share them.
 #[derive(Clone, Debug)]
 pub struct DescribeClient {
     link: LinkConfig,
-    /// The connection that last answered for each URL, and when it was opened.
-    idle: Arc<Mutex<HashMap<String, (Channel, Instant)>>>,
+    /// For each URL, the connection that last answered and when it was opened, or the time of a failure.
+    last: Arc<Mutex<HashMap<String, (Last, Instant)>>>,
+}
+
+#[derive(Debug)]
+enum Last {
+    Answered((Channel, Received)),
+    Failed,
 }
 
 impl DescribeClient {
@@ -85,45 +91,74 @@ impl DescribeClient {
     #[must_use]
     pub fn new(link: &LinkConfig) -> Self {
         // Each question has a timeout, so pings would only add work.
-        Self { link: LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() }, idle: Arc::default() }
+        Self { link: LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() }, last: Arc::default() }
     }
 
-    /// Like [`describe`]. After a failure, the next question opens a new connection.
+    /// Like [`describe`]. After a failure, the next question opens a new connection, and returns after `timeout` at the
+    /// latest, so that a lost node with a slow name doesn't delay every round. If that connection succeeds later, it
+    /// serves the question after.
     ///
     /// # Errors
     /// See [`DescribeFailed`].
     pub async fn describe(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<Description, DescribeFailed> {
-        let asking = async {
-            if let Some(kept) = self.take(url)
-                && let Ok(description) = self.ask(url, cluster_id, kept).await
-            {
-                return Ok(description);
+        match self.last(url) {
+            Some((Last::Answered(kept), opened)) => match self.ask(url, cluster_id, timeout, kept, opened).await {
+                Ok(description) => return Ok(description),
+                Err(DescribeFailed::Silent) => {
+                    self.note_failure(url);
+                    return Err(DescribeFailed::Silent);
+                }
+                Err(_) => {}
+            },
+            Some((Last::Failed, _)) => {
+                let (client, url) = (self.clone(), url.to_owned());
+                let asking = tokio::spawn(async move { client.ask_anew(&url, cluster_id, timeout).await });
+                let answer = tokio::time::timeout(timeout, asking).await;
+                return answer.ok().and_then(Result::ok).unwrap_or(Err(DescribeFailed::Silent));
             }
-            self.ask(url, cluster_id, (connect(url, &self.link).await?, Instant::now())).await
-        };
-        ask_within(timeout, url, &self.link, asking).await
+            None => {}
+        }
+        self.ask_anew(url, cluster_id, timeout).await
     }
 
-    /// Takes the connection to `url`, and closes all that are too old.
-    fn take(&self, url: &str) -> Option<(Channel, Instant)> {
-        let (mut idle, now) = (self.idle.lock(), Instant::now());
-        idle.retain(|_, (_, opened)| now - *opened < CONNECTION_AGE_MAX);
-        idle.remove(url)
+    /// Takes the connection to `url`, and forgets everything that is too old. A failure stays until a question succeeds.
+    fn last(&self, url: &str) -> Option<(Last, Instant)> {
+        let (mut last, now) = (self.last.lock(), Instant::now());
+        last.retain(|_, (_, since)| now - *since < CONNECTION_AGE_MAX);
+        match last.get_mut(url)? {
+            (Last::Failed, since) => Some((Last::Failed, std::mem::replace(since, now))),
+            (Last::Answered(_), _) => last.remove(url),
+        }
+    }
+
+    /// Attempts may overlap, so a failure doesn't replace a connection that has answered meanwhile.
+    fn note_failure(&self, url: &str) {
+        self.last.lock().entry(url.to_owned()).or_insert((Last::Failed, Instant::now()));
+    }
+
+    async fn ask_anew(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<Description, DescribeFailed> {
+        let link = self.link.within(timeout);
+        let asking =
+            async { self.ask(url, cluster_id, timeout, connect_counting(url, &link).await?, Instant::now()).await };
+        explain(Box::pin(asking).await, url, &link).await.inspect_err(|_| self.note_failure(url))
     }
 
     async fn ask(
         &self,
         url: &str,
         cluster_id: u64,
-        (channel, opened): (Channel, Instant),
+        timeout: Duration,
+        (channel, received): (Channel, Received),
+        opened: Instant,
     ) -> Result<Description, DescribeFailed> {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id };
-        let answer = uplink::client(channel.clone()).describe(request).await.map_err(|status| match status.code() {
+        let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
+        let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
             Code::FailedPrecondition => DescribeFailed::Refused(status.message().to_owned()),
             Code::Unimplemented => DescribeFailed::ClientUrl(url.to_owned()),
             _ => DescribeFailed::Failed(status),
         })?;
-        self.idle.lock().insert(url.to_owned(), (channel, opened));
+        self.last.lock().insert(url.to_owned(), (Last::Answered((channel, received)), opened));
         Ok(Description::from_wire(answer.into_inner()))
     }
 }

@@ -30,11 +30,9 @@ pub async fn fetch_vouched(
     };
     let request =
         wire::VouchRequest { protocol_version: PROTOCOL_VERSION, cluster_id, position: at.0, shown: Some(shown) };
-    let asking = async {
-        let mut client = uplink::client(connect(url, link).await?);
-        client.vouch(request).await.map_err(HashFailed::Failed)
-    };
-    let answer = tokio::time::timeout(timeout, asking).await.map_err(|_| HashFailed::Silent)??;
+    let mut client = uplink::client(connect(url, &link.within(timeout)).await?);
+    let answer = tokio::time::timeout(timeout, client.vouch(request)).await.map_err(|_| HashFailed::Silent)?;
+    let answer = answer.map_err(HashFailed::Failed)?;
     vouched_in(answer.into_inner()).map_err(|error| HashFailed::Failed(tonic::Status::internal(error.to_string())))
 }
 

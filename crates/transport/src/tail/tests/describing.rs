@@ -54,3 +54,21 @@ async fn a_connection_is_reused_until_it_breaks_goes_silent_or_is_old() {
     tokio::time::resume();
     ask_over_one_new_connection().await;
 }
+
+#[test]
+fn after_a_failure_a_slow_lookup_delays_no_question_but_serves_a_later_one() {
+    let writer = Writer::new();
+    let node = Node::start(&writer, TailServiceConfig::default());
+    Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap().block_on(async {
+        let (url, client) = (node.url().replace("127.0.0.1", "localhost"), DescribeClient::new(&LinkConfig::default()));
+        client.describe(&url, 0, PATIENCE).await.unwrap_err();
+        node.service.describe_with(Box::new(Description::default));
+        let ask_without_lookups = async || {
+            let (_hold, held) = oneshot::channel::<()>();
+            tokio::task::spawn_blocking(|| held.blocking_recv());
+            client.describe(&url, 0, Duration::from_millis(500)).await
+        };
+        assert!(matches!(ask_without_lookups().await, Err(DescribeFailed::Silent)));
+        tailwater_testkit::until("a late connection answers", async || ask_without_lookups().await.is_ok()).await;
+    });
+}
