@@ -186,8 +186,8 @@ impl Copy<'_> {
     }
 
     async fn next(&self, messages: &mut Streaming<wire::CopyResponse>) -> Result<wire::CopyResponse, Broken> {
-        let message = tokio::time::timeout(self.config.silence_max, messages.message()).await;
-        let message = message.map_err(|_| Broken::Silent)??;
+        let message = self.arrived.wait(self.config.silence_max, messages.message()).await;
+        let message = message.ok_or(Broken::Silent)??;
         message.ok_or_else(|| Broken::Source("the copy has ended early".into()))
     }
 

@@ -79,7 +79,12 @@ impl Transferring {
             None => open(shared, Some(begin), range, after).await?.0,
         };
         loop {
-            let message = match tokio::time::timeout(CALL_TIMEOUT, stream.messages.message()).await {
+            let before = stream.source.received.bytes();
+            let message = tokio::time::timeout(CALL_TIMEOUT, stream.messages.message()).await;
+            if stream.source.received.has_progressed(before, CALL_TIMEOUT) {
+                stream.heard = Instant::now();
+            }
+            let message = match message {
                 Ok(Ok(Some(message))) => message,
                 Ok(Ok(None)) => return Err(left(shared, &stream, "the transfer was interrupted")),
                 Ok(Err(status)) => return Err(left(shared, &stream, status.message())),
@@ -153,12 +158,13 @@ async fn open(
         let first = messages.message().await?;
         Ok::<_, tonic::Status>((messages, first))
     };
-    let opened = tokio::time::timeout(shared.config.silence_max, opening).await;
+    // The first message holds all users and roles, so it can be large.
+    let opened = source.received.wait(shared.config.silence_max, opening).await;
     let (messages, first) = match opened {
-        Ok(Ok((messages, Some(first)))) => (messages, first),
-        Ok(Ok((_, None))) => return Err(left_source(shared, &source, "the transfer has ended at once")),
-        Ok(Err(status)) => return Err(left_source(shared, &source, status.message())),
-        Err(_) => return Err(left_source(shared, &source, "the source does not answer")),
+        Some(Ok((messages, Some(first)))) => (messages, first),
+        Some(Ok((_, None))) => return Err(left_source(shared, &source, "the transfer has ended at once")),
+        Some(Err(status)) => return Err(left_source(shared, &source, status.message())),
+        None => return Err(left_source(shared, &source, "the source does not answer")),
     };
     if let Some(resync) = first.resync {
         return Err(SourceError::Restart(match resync.reason() {

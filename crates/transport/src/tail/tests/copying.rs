@@ -1,7 +1,7 @@
 //! Tests for copying a member's state over the network.
 
 use tailwater_eventlog::CopyPoint;
-use tailwater_model::{KeyRange, MemberId};
+use tailwater_model::{KeyRange, MemberId, Source as _};
 
 use super::*;
 use crate::LinkConfig;
@@ -42,7 +42,7 @@ async fn a_copy_shows_progress_within_a_large_message() {
     let node = Node::start(&writer, TailServiceConfig::default());
     let ((target, _dir), link) = (receiver(), SlowLink::to(&node.url()).await);
     let (urls, arrived) = ([link.url.clone()], Received::default());
-    let config = copy_config();
+    let config = CopyConfig { silence_max: Duration::from_secs(2), attempts_max: 1, ..copy_config() };
     let copying = copy_counting(&urls, target.staging().unwrap(), Position(1), &config, arrived.clone());
     let (staged, ()) = tokio::join!(copying, async {
         link.pass(100_000).await;
@@ -182,4 +182,23 @@ async fn a_member_copies_values_above_the_old_message_limit() {
     let staged = copy_member_state(&[node.url()], staging, writer.log.state().applied, &copy_config()).await.unwrap();
     let index = target.replace(staged).unwrap();
     assert_equal(&target, &index, &writer);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_messages_of_a_transfer_may_take_longer_than_the_timeouts() {
+    let mut writer = Writer::new();
+    let facts = vec![Fact::ClusterVersion("3".repeat(500_000))];
+    writer.tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, writer.tail.end(), facts);
+    writer.fill(1, 500_000);
+    let node = Node::start(&writer, TailServiceConfig::default());
+    let link = SlowLink::to(&node.url()).await;
+    let mut config = RemoteSourceConfig::new(vec![link.url.clone()], MemberId(50));
+    (config.silence_max, config.bulk_silence_max) = (Duration::from_secs(1), Duration::from_secs(1));
+    tokio::spawn(async move { link.pass(usize::MAX).await });
+    let remote = RemoteSource::new(config).unwrap();
+    let reading = tokio::task::spawn_blocking(move || {
+        wait_until("the facts came", || remote.transfer_begin().is_ok());
+        wait_until("the value came", || remote.transfer(&KeyRange::all(), None, usize::MAX).is_ok());
+    });
+    reading.await.unwrap();
 }
