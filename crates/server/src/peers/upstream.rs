@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tailwater_transport::{LinkConfig, describe};
+use tailwater_transport::{Backoff, LinkConfig, describe};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
@@ -15,8 +15,8 @@ use choice::{Answer, Places, TwoClusters, Verdict, judge, known, place};
 
 /// How long an upstream may be silent.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay between rounds of queries.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The longest delay between rounds of queries.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Time between two log lines while waiting.
 pub(crate) const TELL_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -40,6 +40,7 @@ impl Upstream {
     /// # Errors
     /// Fails if the upstreams that respond belong to two different clusters.
     pub(crate) async fn find(&self) -> Result<Found, TwoClusters> {
+        let mut backoff = Backoff::new(self.link.backoff.0, PAUSE_MAX);
         let mut told: Option<Instant> = None;
         loop {
             let is_told = told.is_some_and(|told| told.elapsed() < TELL_INTERVAL);
@@ -62,7 +63,7 @@ impl Upstream {
                 }
                 Verdict::Silent | Verdict::Doubtful(_) => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(backoff.pause()).await;
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tailwater_api::{etcdserverpb as pb, mvccpb};
 use tailwater_client::{Client, Error, KeyRange, TlsFiles};
+use tailwater_transport::Backoff;
 
 use crate::config::duration;
 use crate::flags::DiscoveryFlags;
@@ -135,14 +136,13 @@ fn check_room(members: &[Registered], own_key: &str, size: usize) -> Result<(), 
 
 /// Retries a call until it succeeds.
 async fn patiently<A, F: Future<Output = Result<A, Error>>>(step: &str, call: impl Fn() -> F) -> A {
-    let mut pause = PAUSES.0;
+    let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     loop {
         match call().await {
             Ok(answer) => return answer,
             Err(error) => tracing::warn!(step, %error, "a request to --discovery-endpoints failed; retrying"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (2 * pause).min(PAUSES.1);
+        tokio::time::sleep(backoff.pause()).await;
     }
 }
 

@@ -11,11 +11,12 @@ use tailwater_model::{
 use tonic::{Code, Status};
 
 use super::Shared;
+use crate::Backoff;
 use crate::tail::codec::{CodecError, PROTOCOL_VERSION, event_in, range_out};
 use crate::tail::uplink::Connected;
 
-/// Delay between attempts.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The first and the longest delay between attempts.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
 
 pub(super) struct Read<'a> {
     pub(super) ranges: &'a [KeyRange],
@@ -58,6 +59,7 @@ pub(super) async fn state_at(shared: &Shared, query: &StateQuery) -> Result<Stat
 /// Tries the sources in turn for up to `silence_max`, because a failure forces the waiting client to try another node.
 async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<T, Failed>) -> Result<T, HistoryError> {
     let mut reason = "no source can be reached".to_owned();
+    let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     let until = Instant::now() + shared.config.silence_max;
     while let Some(source) = shared.uplink.connected_within(until.saturating_duration_since(Instant::now())).await {
         match ask(&source).await {
@@ -79,7 +81,7 @@ async fn ask_around<T>(shared: &Shared, ask: impl AsyncFn(&Connected) -> Result<
         if Instant::now() >= until {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(backoff.pause()).await;
     }
     Err(HistoryError::Unavailable(reason))
 }
