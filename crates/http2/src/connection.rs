@@ -54,7 +54,8 @@ thread_local! {
 /// Connection settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Receive window per stream: how many unread bytes a client may have sent.
+    /// Receive window per stream: how many unread bytes a client may have sent. It grows to half of the connection's
+    /// window for a call that reads a large request before it answers.
     pub stream_window_bytes: u32,
     /// Receive window for all streams of the connection combined.
     pub connection_window_bytes: u32,
@@ -325,7 +326,7 @@ where
             let turn = polled.poll(&self.service, &mut self.sending, waker, &mut Context::from_waker(task));
             let credit = polled.take_credit();
             let (id, client_ended) = (polled.id, polled.client_ended);
-            let told = polled.take_untold((self.config.stream_window_bytes / 4) as usize);
+            let told = polled.take_untold(&self.config);
             match turn {
                 Turn::Waits => {}
                 Turn::Again => {

@@ -12,6 +12,7 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body::Body;
 
 use crate::body::{Inbound, Incoming};
+use crate::connection::Config;
 use crate::frame::{PAYLOAD_MAX, WINDOW_DEFAULT, flag, kind};
 use crate::hpack;
 use crate::out::Out;
@@ -97,6 +98,8 @@ pub(crate) struct Stream<B> {
     pub(crate) unreleased: usize,
     /// Receive window that has been freed but not yet announced to the client, in bytes.
     untold: usize,
+    /// Whether the receive window has grown.
+    is_grown: bool,
     /// The part of `unreleased` that is padding, which the service never reads.
     pub(crate) padding: usize,
     /// Response data that is waiting for buffer space or for a send window to open.
@@ -121,6 +124,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
             receive_window,
             unreleased: 0,
             untold: 0,
+            is_grown: false,
             padding: 0,
             pending: Bytes::new(),
             is_last: false,
@@ -160,11 +164,20 @@ impl<B: Body<Data = Bytes> + Unpin> Stream<B> {
         credit
     }
 
-    /// Takes the increment for this stream's next WINDOW_UPDATE. Returns `None` while the increment is less than
-    /// `worth` bytes.
-    pub(crate) fn take_untold(&mut self, worth: usize) -> Option<u32> {
+    /// Takes the increment for this stream's next WINDOW_UPDATE, if one is worth sending.
+    ///
+    /// A call that reads much before it answers is collecting a large request. Its window grows to half of the
+    /// connection's, so that a distant client needs few round trips. It confirms each full frame, which shows a client on a
+    /// slow link that we are alive. Other streams may stall for long, so they keep their small window.
+    pub(crate) fn take_untold(&mut self, config: &Config) -> Option<u32> {
+        let is_collecting = matches!(self.work, Work::Call(_));
+        let quarter = (config.stream_window_bytes / 4) as usize;
+        let worth = if is_collecting { quarter.min(PAYLOAD_MAX / 2) } else { quarter };
         if self.client_ended || self.untold < worth {
             return None;
+        }
+        if is_collecting && !std::mem::replace(&mut self.is_grown, true) {
+            self.untold += (config.connection_window_bytes / 2).saturating_sub(config.stream_window_bytes) as usize;
         }
         let untold = u32::try_from(std::mem::take(&mut self.untold)).ok()?;
         self.receive_window += i64::from(untold);

@@ -205,6 +205,22 @@ async fn a_call_is_dropped_when_its_client_cancels() {
 }
 
 #[tokio::test]
+async fn only_a_call_that_collects_its_request_gets_a_larger_window() {
+    let (io, _task) = serve(CONFIG, Open::default());
+    let mut raw = Raw::new(io).await;
+    assert_eq!(raw.next_of(WINDOW_UPDATE).await.0, 0);
+    for (stream, path) in [(1, "/never"), (3, "/echo"), (5, "/whole")] {
+        raw.send(&raw.request(stream, path, false)).await;
+        raw.send(&frame(DATA, 0, stream, &[0; 10_000])).await;
+    }
+    let growth = CONFIG.connection_window_bytes / 2 - CONFIG.stream_window_bytes;
+    for expected in [growth + 10_000, 10_000] {
+        assert_eq!(raw.next_of(WINDOW_UPDATE).await, (5, expected.to_be_bytes().to_vec()));
+        raw.send(&frame(DATA, 0, 5, &[0; 10_000])).await;
+    }
+}
+
+#[tokio::test]
 async fn streams_above_the_limit_are_refused() {
     let (io, _task) = serve(Config { streams_max: 1, ..CONFIG }, Open::default());
     let mut raw = Raw::new(io).await;
