@@ -1,20 +1,31 @@
-//! Estimates the kernel's buffer memory for client connections, which counts towards the memory limit for streams.
+//! Reserves memory for bytes in transit, which count towards the memory limit for streams: the kernel's buffers for
+//! client connections, and the windows of forwarded calls.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::hub::Hub;
 
-/// Range of send buffer sizes. The maximum suits a fast, distant client; the minimum applies with many connections.
+/// Range of initial send buffer sizes. The maximum suits a fast client nearby; the minimum applies with many connections.
 const SOCKET_BYTES_MAX: usize = 128 << 10;
 const SOCKET_BYTES_MIN: usize = 16 << 10;
 /// The kernel doubles the requested size to allow for its bookkeeping.
 const KERNEL_FACTOR: usize = 2;
 
 /// One connection's reservation of socket memory. Released on drop.
+///
+/// A share has a fixed part, and extra bytes for as long as a distant peer needs them. Extra bytes are granted only while
+/// all shares and streams together stay below half of the memory limit, so that streams can always get their chunks.
 pub struct SocketShare {
-    hub: Arc<Hub>,
+    budget: Budget,
     bytes: usize,
+    extra: usize,
+}
+
+#[derive(Clone)]
+enum Budget {
+    Fanout(Arc<Hub>),
+    Standalone { reserved: Arc<AtomicUsize>, bytes_max: usize },
 }
 
 impl SocketShare {
@@ -23,18 +34,70 @@ impl SocketShare {
         let left = (hub.config.watch_memory_bytes_max / 4).saturating_sub(hub.memory.sockets.load(Ordering::Relaxed));
         let bytes = (left / 64).clamp(SOCKET_BYTES_MIN, SOCKET_BYTES_MAX);
         hub.memory.sockets.fetch_add(KERNEL_FACTOR * bytes, Ordering::Relaxed);
-        Self { hub: hub.clone(), bytes }
+        Self { budget: Budget::Fanout(hub.clone()), bytes, extra: 0 }
     }
 
-    /// The send buffer size to request from the kernel.
+    /// Returns an empty share of a new memory limit, for a process without a fanout.
+    #[must_use]
+    pub fn standalone(bytes_max: usize) -> Self {
+        Self { budget: Budget::Standalone { reserved: Arc::default(), bytes_max }, bytes: 0, extra: 0 }
+    }
+
+    /// Returns an empty share of the same memory limit.
+    #[must_use]
+    pub fn sibling(&self) -> Self {
+        Self { budget: self.budget.clone(), bytes: 0, extra: 0 }
+    }
+
+    /// The send buffer size to request from the kernel. Zero if the share has no fixed part.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The number of bytes that are reserved beyond the fixed part.
+    #[must_use]
+    pub fn extra(&self) -> usize {
+        self.extra
+    }
+
+    /// Sets the extra bytes to `extra`. If there is no room for more, changes nothing and returns false.
+    pub fn resize(&mut self, extra: usize) -> bool {
+        self.resize_within(extra, 7)
+    }
+
+    /// Like [`SocketShare::resize`], for bytes that have already arrived. A sixteenth of the limit is kept for these.
+    pub fn resize_urgently(&mut self, extra: usize) -> bool {
+        self.resize_within(extra, 8)
+    }
+
+    fn resize_within(&mut self, extra: usize, sixteenths: usize) -> bool {
+        let (bytes_max, streams) = match &self.budget {
+            Budget::Fanout(hub) => (hub.config.watch_memory_bytes_max, hub.memory.bytes()),
+            Budget::Standalone { bytes_max, .. } => (*bytes_max, 0),
+        };
+        let resized = |reserved: usize| {
+            let reserved = reserved - self.extra + extra;
+            (extra <= self.extra || reserved + streams <= bytes_max / 16 * sixteenths).then_some(reserved)
+        };
+        let is_granted = self.reserved().fetch_update(Ordering::Relaxed, Ordering::Relaxed, resized).is_ok();
+        if is_granted {
+            self.extra = extra;
+        }
+        is_granted
+    }
+
+    /// The sum of all shares.
+    fn reserved(&self) -> &AtomicUsize {
+        match &self.budget {
+            Budget::Fanout(hub) => &hub.memory.sockets,
+            Budget::Standalone { reserved, .. } => reserved,
+        }
     }
 }
 
 impl Drop for SocketShare {
     fn drop(&mut self) {
-        self.hub.memory.sockets.fetch_sub(KERNEL_FACTOR * self.bytes, Ordering::Relaxed);
+        self.reserved().fetch_sub(KERNEL_FACTOR * self.bytes + self.extra, Ordering::Relaxed);
     }
 }

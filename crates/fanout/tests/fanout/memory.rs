@@ -58,3 +58,20 @@ fn stalled_streams_hold_no_more_than_the_bound() {
     drop(clients);
     fanout.stop();
 }
+
+#[test]
+fn sockets_grow_to_half_of_the_bound_and_give_it_back() {
+    let world = World::new();
+    let fanout = start(&world, FanoutConfig { watch_memory_bytes_max: BOUND, ..config() });
+    let mut first = fanout.share_for_socket();
+    let mut second = first.sibling();
+    let left = BOUND / 4 - 2 * first.bytes();
+    assert!(first.resize(BOUND / 4));
+    assert!(!second.resize(left) && !second.resize_urgently(left + 1));
+    assert_eq!(second.extra(), 0);
+    assert!(second.resize_urgently(left));
+    assert!(second.resize(left - 1), "a share can always shrink");
+    drop(first);
+    assert!(second.resize_urgently(BOUND / 2));
+    fanout.stop();
+}
