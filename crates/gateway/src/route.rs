@@ -24,7 +24,7 @@ use http_body_util::Full;
 use metrics::{counter, gauge};
 use parking_lot::RwLock;
 use tailwater_api::grpc;
-use tailwater_fanout::TextMemory;
+use tailwater_fanout::{SocketShare, TextMemory};
 use tailwater_model::{ForwardingSecret, KeyRange};
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
@@ -42,6 +42,7 @@ use crate::{AccessControl, Gateway, inflate, json};
 
 mod body;
 mod cells;
+mod channel;
 pub(crate) mod fuzzing;
 pub(crate) mod headers;
 pub(crate) mod position;
@@ -56,6 +57,7 @@ mod watch;
 use body::ForwardedBody;
 pub use cells::Cells;
 pub(crate) use cells::WeakCells;
+use channel::Memory;
 use position::Answered;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica, Unanswered};
@@ -70,6 +72,9 @@ const RESENDS_MAX: usize = 30;
 const RESEND_PAUSE: Duration = Duration::from_millis(100);
 /// Forwarding adds this many headers: the position, its term, a ticket or signature, and the mark of a proxy.
 const HEADERS_ADDED: usize = 4;
+/// Headers that concern only the client's connection.
+const CONNECTION_HEADERS: [&str; 7] =
+    ["host", "content-length", "connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"];
 /// The error message for a call that no replica can serve.
 const NO_REPLICA: &str = "tailwater: no replica here covers the range";
 /// Read-only methods, which are safe to retry on another replica.
@@ -96,6 +101,7 @@ struct Shared {
     /// Maximum size of a message from a client.
     message_bytes_max: usize,
     tls: Option<ClientTls>,
+    memory: Memory,
     replicas: RwLock<Vec<Arc<Replica>>>,
     /// The fanout in this process, if any.
     here: OnceLock<Arc<Replica>>,
@@ -122,16 +128,17 @@ impl Forwarder {
         for state in ["known", "ready"] {
             gauge!(REPLICAS, "state" => state).increment(0.0);
         }
-        Self::with(message_bytes_max, tls, true)
+        Self::with(message_bytes_max, tls, Memory::default(), true)
     }
 
-    fn with(message_bytes_max: usize, tls: Option<ClientTls>, is_counted: bool) -> Self {
+    fn with(message_bytes_max: usize, tls: Option<ClientTls>, memory: Memory, is_counted: bool) -> Self {
         let shared = Shared {
             cells: OnceLock::new(),
             is_counted,
             is_updated: AtomicBool::new(false),
             message_bytes_max,
             tls,
+            memory,
             replicas: RwLock::default(),
             here: OnceLock::new(),
             answered: Answered::default(),
@@ -141,8 +148,15 @@ impl Forwarder {
         Self { shared: Arc::new(shared) }
     }
 
+    /// Lets the windows of calls to distant replicas grow, within the memory limit that `share` belongs to. Only the first
+    /// limit applies. A forwarder beside a fanout uses the fanout's.
+    pub fn grow_windows_within(&self, share: &SocketShare) {
+        self.shared.memory.get_or_init(|| share.sibling());
+    }
+
     /// Prefers `gateway`'s in-process fanout for the keys that it holds.
     pub(crate) fn prefer(&self, gateway: Gateway) {
+        self.grow_windows_within(&gateway.share_for_socket());
         assert!(self.shared.here.set(Arc::new(Replica::here(gateway))).is_ok(), "one fanout is in this process");
     }
 
@@ -188,7 +202,8 @@ impl Forwarder {
         let mut known: HashMap<_, _> = self.shared.replicas.read().iter().map(|old| (old.key(), old.clone())).collect();
         let replica_for = |info: &ReplicaInfo| {
             let old = known.remove(&(info.id, info.url.clone(), info.ranges.clone()));
-            let replica = old.or_else(|| Replica::new(info, self.shared.tls.as_ref()).map(Arc::new));
+            let replica =
+                old.or_else(|| Replica::new(info, self.shared.tls.as_ref(), &self.shared.memory).map(Arc::new));
             if replica.is_none() {
                 tracing::warn!(url = info.url, "a replica announces a URL that can't be used");
             }
@@ -441,8 +456,7 @@ fn has_bad_signature(headers: &HeaderMap) -> bool {
 /// Returns the headers that concern the call rather than the connection.
 fn call_headers(headers: &HeaderMap) -> HeaderMap {
     let mut kept = HeaderMap::with_capacity(headers.keys_len() + HEADERS_ADDED);
-    let dropped = [header::HOST, header::CONTENT_LENGTH, header::CONNECTION, header::TRANSFER_ENCODING];
-    for (name, value) in headers.iter().filter(|(name, _)| !dropped.contains(name)) {
+    for (name, value) in headers.iter().filter(|(name, _)| !CONNECTION_HEADERS.contains(&name.as_str())) {
         kept.append(name, value.clone());
     }
     kept.insert(header::TE, HeaderValue::from_static("trailers"));

@@ -101,7 +101,7 @@ impl Cells {
     #[must_use]
     pub fn beside(gateway: &Gateway, tls: Option<ClientTls>) -> Self {
         let forwarder = gateway.forwarder().cloned().unwrap_or_else(|| {
-            let forwarder = Forwarder::with(gateway.config().message_bytes_max(), tls, false);
+            let forwarder = Forwarder::with(gateway.config().message_bytes_max(), tls, Arc::default(), false);
             forwarder.prefer(gateway.clone());
             forwarder
         });
@@ -226,7 +226,12 @@ impl Cells {
             let forwarder = |cell: &Cell| match others.iter().find(|(other, _)| other.cluster_id == cell.cluster_id) {
                 Some((_, known)) => known.clone(),
                 None if cell.cluster_id == *own_id => own.clone(),
-                None => Forwarder::with(own.shared.message_bytes_max, own.shared.tls.clone(), false),
+                None => Forwarder::with(
+                    own.shared.message_bytes_max,
+                    own.shared.tls.clone(),
+                    own.shared.memory.clone(),
+                    false,
+                ),
             };
             let cells = table.iter().flat_map(|table| table.cells());
             let forwarders: Vec<_> = cells.clone().map(forwarder).collect();

@@ -1,24 +1,18 @@
 //! One replica that calls may be forwarded to.
 
-use std::error::Error;
-use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
-use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
-use hyper_util::rt::TokioIo;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
-use tailwater_tls::{ClientTls, Stream, Target};
-use tonic::transport::{Channel, Endpoint};
-use tower::{Service, ServiceExt};
+use tailwater_tls::{ClientTls, Target};
 
+use super::channel::{Channel, Memory};
 use super::position::Place;
 use super::probe::Probe;
-use super::socket::{Batched, batched, keep_alive};
 use crate::Gateway;
 use crate::auth::PROXIED;
 use crate::auth::forwarded::{NameKey, believe_name, needs_signature};
@@ -27,13 +21,6 @@ use crate::status::{Code, Fault};
 
 /// Number of connections per replica. Calls are spread across them.
 const CONNECTIONS: usize = 4;
-/// How many bytes a replica may send on one call before the client reads them. This bounds the memory per call.
-const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// The flow control window of a whole connection. It exceeds the sum of the stream windows, so that stalled clients
-/// never block others.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Information that a gateway has about a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,27 +65,7 @@ pub(super) enum Unanswered {
     Unsent,
 }
 
-/// Marks the error of a connection attempt, so that it can be told from a connection that broke later.
-#[derive(Debug, thiserror::Error)]
-#[error("no connection")]
-struct NotConnected(#[source] io::Error);
-
 impl Unanswered {
-    fn of(error: &(dyn Error + 'static)) -> Self {
-        let mut causes = std::iter::successors(Some(error), |error| (**error).source());
-        let found = causes.find_map(|cause| {
-            if cause.is::<tonic::TimeoutExpired>() {
-                return Some(Self::Late);
-            }
-            if cause.is::<NotConnected>() {
-                return Some(Self::Unsent);
-            }
-            let error = cause.downcast_ref::<h2::Error>()?;
-            Some(if error.is_io() || error.is_go_away() { Self::Unreached } else { Self::BrokenOff })
-        });
-        found.unwrap_or(Self::Unreached)
-    }
-
     /// Returns the error for the client.
     pub(super) fn fault(self) -> Fault {
         let text = match self {
@@ -158,24 +125,17 @@ impl Drop for ActiveCall {
 
 impl Replica {
     /// Creates a replica that connects on first use. Returns `None` if the URL is unusable.
-    pub(super) fn new(info: &ReplicaInfo, tls: Option<&ClientTls>) -> Option<Self> {
+    pub(super) fn new(info: &ReplicaInfo, tls: Option<&ClientTls>, memory: &Memory) -> Option<Self> {
         let target = Target::of(&info.url)?;
-        let endpoint = Endpoint::from_shared(target.origin()).ok()?;
+        let origin: Uri = target.origin().parse().ok()?;
         let probe = Arc::new(Probe::new(info.url.clone(), target, tls.cloned()));
-        let dialer = Arc::clone(&probe);
-        let connector = tower::service_fn(move |_: Uri| dial(Arc::clone(&dialer)));
-        let endpoint = endpoint
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT);
         Some(Self {
             id: info.id,
             url: info.url.clone(),
             ranges: info.ranges.clone(),
             scope: Scope::new(&info.ranges),
             link: Link::Remote(
-                (0..CONNECTIONS).map(|_| endpoint.connect_with_connector_lazy(connector.clone())).collect(),
+                (0..CONNECTIONS).map(|_| Channel::new(origin.clone(), probe.clone(), memory.clone())).collect(),
             ),
             probe: Some(probe),
             name_key: ArcSwapOption::empty(),
@@ -307,21 +267,13 @@ impl Replica {
         request.headers_mut().entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
         self.sign_name(request.headers_mut());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let mut channel = channels[turn % CONNECTIONS].clone();
-        let answered = async { channel.ready().await?.call(request.map(tonic::body::Body::new)).await }.await;
+        let answered = Box::pin(channels[turn % CONNECTIONS].call(request)).await;
         // Let the other responses of this batch arrive, so that the client's connection sends them in one write.
         tokio::task::yield_now().await;
-        match answered {
-            Ok(response) => Ok(Call { response: response.map(Body::new), guard }),
-            Err(error) => {
-                let why = Unanswered::of(&error);
-                tracing::debug!(url = self.url, %error, ?why, "a replica did not answer a call");
-                if matches!(why, Unanswered::Unreached | Unanswered::Unsent) {
-                    self.probe.iter().for_each(|probe| probe.mark_unreachable());
-                }
-                Err(why)
-            }
+        if matches!(answered, Err(Unanswered::Unreached | Unanswered::Unsent)) {
+            self.probe.iter().for_each(|probe| probe.mark_unreachable());
         }
+        answered.map(|response| Call { response, guard })
     }
 }
 
@@ -330,36 +282,4 @@ fn named(request: Request<Body>) -> Request<Body> {
     let (mut head, body) = request.into_parts();
     believe_name(&mut head);
     Request::from_parts(head, body)
-}
-
-async fn dial(probe: Arc<Probe>) -> Result<TokioIo<Batched<Stream>>, NotConnected> {
-    let stream = probe.dial().await.map_err(NotConnected)?;
-    keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT).map_err(NotConnected)?;
-    Ok(TokioIo::new(batched(stream)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Debug, thiserror::Error)]
-    #[error("a layer")]
-    struct Layer(#[source] Box<dyn Error + Send + Sync>);
-
-    fn wrapped(error: impl Error + Send + Sync + 'static) -> Layer {
-        Layer(Box::new(Layer(Box::new(error))))
-    }
-
-    #[test]
-    fn only_a_broken_connection_means_that_a_replica_is_gone() {
-        let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
-        for (error, expected) in [
-            (wrapped(tonic::TimeoutExpired(())), Unanswered::Late),
-            (wrapped(h2::Error::from(h2::Reason::CANCEL)), Unanswered::BrokenOff),
-            (wrapped(tonic::ConnectError(Box::new(refused))), Unanswered::Unreached),
-            (wrapped(NotConnected(io::ErrorKind::TimedOut.into())), Unanswered::Unsent),
-        ] {
-            assert_eq!(Unanswered::of(&error), expected, "{error:?}");
-        }
-    }
 }

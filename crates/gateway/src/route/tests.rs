@@ -113,6 +113,23 @@ async fn a_write_is_not_sent_again_after_its_connection_broke() {
     assert_eq!(calls.load(Ordering::Relaxed), 0);
 }
 
+#[tokio::test]
+async fn a_replica_stays_in_use_after_a_reset_or_late_call() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let forwarder = Forwarder::new(1 << 20, None);
+    forwarder.update(vec![ReplicaInfo { url: format!("http://{}", listener.local_addr().unwrap()), ..info(1, &[]) }]);
+    tokio::spawn(async move {
+        let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+        // Dropping a call resets it. The next connection is never served.
+        while connection.accept().await.is_some() {}
+    });
+    for (timeout, expected) in [("1H", Unanswered::BrokenOff), ("1m", Unanswered::Late)] {
+        let request = Request::post(WATCH).header("grpc-timeout", timeout).body(Body::empty()).unwrap();
+        assert_eq!(forwarder.pick(&[], &[]).unwrap().call(request).await.err(), Some(expected));
+        assert!(forwarder.is_ready());
+    }
+}
+
 #[test]
 fn only_replica_specific_errors_are_retried_elsewhere() {
     let headers = |code: &'static str, text: &'static str| {

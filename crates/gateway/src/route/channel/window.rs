@@ -1,0 +1,104 @@
+//! The flow control window of one forwarded call: how many bytes the replica may send before the client reads them.
+//!
+//! It follows the client's pace, at a few times what the client reads in one round trip to the replica. Whatever exceeds
+//! the smallest window is reserved first.
+//!
+//! HTTP/2 can't take back a window, and a watch that has caught up may leave its window unused for days. So a quiet call
+//! releases its reservation all the same, and reserves again if bytes pile up. If there is no room then, the call fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use h2::StreamId;
+use tailwater_fanout::SocketShare;
+use tokio::time::Instant;
+
+use super::Shared;
+
+/// The initial window of HTTP/2.
+pub(super) const BYTES_MIN: usize = 65_535;
+pub(super) const BYTES_MAX: usize = 4 << 20;
+/// A window holds what the client reads in this many round trips. It also grows by at most this factor at a time.
+const ROUND_TRIPS: u32 = 4;
+/// A window that isn't used up is reviewed after this long, plus its round trips.
+const QUIET: Duration = Duration::from_secs(2);
+
+pub(super) struct Window {
+    stream: StreamId,
+    connection: Arc<Shared>,
+    /// The size at which the window should be kept, in bytes.
+    size: usize,
+    /// Bytes that the replica was allowed to send and the client hasn't read yet.
+    open: usize,
+    /// Bytes that the client has read since `reviewed_at`.
+    read: usize,
+    reviewed_at: Instant,
+    share: Option<SocketShare>,
+}
+
+impl Window {
+    pub(super) fn new(stream: StreamId, connection: Arc<Shared>) -> Self {
+        Self { stream, connection, size: BYTES_MIN, open: BYTES_MIN, read: 0, reviewed_at: Instant::now(), share: None }
+    }
+
+    /// Whether more than the smallest window is open or reserved.
+    pub(super) fn is_grown(&self) -> bool {
+        self.open.max(self.reserved()) > BYTES_MIN
+    }
+
+    /// Records that the client has read `bytes`, and lets the replica send more.
+    pub(super) fn on_read(&mut self, bytes: usize) {
+        self.open = self.open.saturating_sub(bytes);
+        self.read += bytes;
+        if self.read >= self.size {
+            self.review(self.open);
+        }
+        let more = self.size.saturating_sub(self.open);
+        if more >= self.size / 4 {
+            self.open += more;
+            self.connection.wire.grant(self.stream, more);
+        }
+    }
+
+    /// Makes sure that `waiting` bytes are reserved. Returns false if there is no room for them.
+    pub(super) fn cover(&mut self, waiting: usize) -> bool {
+        waiting <= self.reserved() || self.share().is_some_and(|share| share.resize_urgently(waiting - BYTES_MIN))
+    }
+
+    /// When to call [`Window::on_quiet`]. `None` if nothing can be released.
+    pub(super) fn quiet_at(&self) -> Option<Instant> {
+        (self.reserved() > BYTES_MIN).then(|| self.reviewed_at + QUIET + self.span())
+    }
+
+    /// Shrinks the window. A client that is behind keeps the reservation for all that may still arrive.
+    pub(super) fn on_quiet(&mut self, is_behind: bool) {
+        self.review(if is_behind { self.open } else { 0 });
+    }
+
+    /// Fits the size to the client's pace. Doesn't lower the reservation below `kept` bytes.
+    fn review(&mut self, kept: usize) {
+        let now = Instant::now();
+        let took = (now - std::mem::replace(&mut self.reviewed_at, now)).as_micros().max(1);
+        let paced = std::mem::take(&mut self.read) as u128 * self.span().as_micros() / took;
+        let most = BYTES_MAX.min(ROUND_TRIPS as usize * self.size);
+        let size = usize::try_from(paced).unwrap_or(most).clamp(BYTES_MIN, most);
+        let wanted = size.max(kept.min(self.reserved()));
+        if wanted == self.reserved() || self.share().is_some_and(|share| share.resize(wanted - BYTES_MIN)) {
+            self.size = size;
+        }
+    }
+
+    /// The time that a window should last.
+    fn span(&self) -> Duration {
+        self.connection.round_trip.lock().unwrap_or_default() * ROUND_TRIPS
+    }
+
+    fn reserved(&self) -> usize {
+        BYTES_MIN + self.share.as_ref().map_or(0, SocketShare::extra)
+    }
+
+    fn share(&mut self) -> Option<&mut SocketShare> {
+        let memory = self.connection.memory.get()?;
+        Some(self.share.get_or_insert_with(|| memory.sibling()))
+    }
+}
