@@ -1,11 +1,12 @@
 //! Serves one client connection, from its first byte until it closes.
 
+mod buffers;
+mod options;
 mod unread;
 
 use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tailwater_tls::{Accepted, Arrival, Door};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::sync::watch;
 
+use self::buffers::{Buffers, Tuned};
 use self::unread::Unread;
 use crate::clients::front::Front;
 use crate::clients::listener::Surface;
@@ -34,9 +36,6 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const HELLO_MAX: Duration = Duration::from_secs(120);
 /// Protocol detection stops reading a request's first line after this many bytes.
 const FIRST_LINE_MAX: usize = 4096;
-/// Maximum number of unsent bytes that the kernel queues. If a client stops reading, only this much waits in the kernel
-/// instead of a whole send buffer.
-const UNSENT_BYTES: u32 = 32 * 1024;
 
 /// Settings for client connections.
 #[derive(Clone, Copy, Debug)]
@@ -80,12 +79,7 @@ pub(crate) async fn serve(
     mut draining: watch::Receiver<Draining>,
     (door, stream, peer): (Door, impl Arrival, SocketAddr),
 ) {
-    let share = front.share_for_socket();
-    if let Some(share) = &share
-        && let Err(error) = bound_socket(&stream, share.bytes())
-    {
-        tracing::debug!(%error, "the buffers of a connection keep their size");
-    }
+    let buffers = Buffers::new(&SockRef::from(&stream), front.share_for_socket());
     let entered = tokio::select! {
         entered = stream.enter(&door, peer) => entered,
         _ = drained(&mut draining) => return,
@@ -99,7 +93,7 @@ pub(crate) async fn serve(
     let identity = PeerIdentity { common_name: named.map(|certificate| certificate.common_name.into()) };
     let chance = RandomState::new().hash_one(peer);
     let hello = tokio::select! {
-        hello = tokio::time::timeout(HELLO_MAX, hello(stream)) => hello,
+        hello = tokio::time::timeout(HELLO_MAX, hello(Tuned::new(stream, buffers))) => hello,
         _ = drained(&mut draining) => return,
     };
     let (stream, protocol) = match hello {
@@ -289,12 +283,6 @@ fn report<E: std::fmt::Debug>(ended: Result<(), E>) {
     if let Err(error) = ended {
         tracing::debug!(?error, "connection failed");
     }
-}
-
-fn bound_socket(stream: &impl AsFd, bytes: usize) -> std::io::Result<()> {
-    let socket = SockRef::from(stream);
-    socket.set_send_buffer_size(bytes)?;
-    socket.set_tcp_notsent_lowat(UNSENT_BYTES)
 }
 
 /// Waits until the server drains or is dropped. Returns the period over which connections should shut down.

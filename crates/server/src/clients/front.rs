@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
 use crate::status::{self, Status};
 use crate::survey::{Asking, Door, Doors, Lately, ask_all};
@@ -38,6 +39,8 @@ pub(crate) struct Front {
     gateway: Arc<RwLock<Option<Gateway>>>,
     /// Forwards calls if this node has no store.
     forwarder: Arc<OnceLock<(Forwarder, Option<AccessControl>)>>,
+    /// The memory limit for grown buffers and windows while there is no gateway, and so no fanout to count them.
+    memory: Arc<SocketShare>,
     /// The HTTP access rules for client ports. Used while there is no gateway to enforce them.
     access: Arc<AccessControl>,
     /// Answers requests while there is no gateway. A member that serves no clients never has a gateway.
@@ -81,10 +84,12 @@ impl Front {
         let opened = gateway.clone();
         let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
         let ui = Ui::new(config.name.clone(), surveyor(config, &description), is_open, control.clone());
+        let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
         let version = config.reported_version.clone();
         Self {
             gateway,
             forwarder: Arc::default(),
+            memory: Arc::new(SocketShare::standalone(limits.watch_memory_bytes_max)),
             access: Arc::new(config.access.clone()),
             plain,
             is_shut: Arc::default(),
@@ -135,6 +140,7 @@ impl Front {
     /// # Panics
     /// Panics if called twice.
     pub(crate) fn forward(&self, forwarder: Forwarder, json: Option<AccessControl>) {
+        forwarder.grow_windows_within(&self.memory);
         assert!(self.forwarder.set((forwarder, json)).is_ok(), "a process forwards in one way");
     }
 
@@ -144,9 +150,9 @@ impl Front {
         move || exposition::arrange(&(histogram::gather(&metrics.render()) + &process::render()))
     }
 
-    /// Reserves memory for the send buffer of a new connection, if this node has a budget for it.
-    pub(crate) fn share_for_socket(&self) -> Option<SocketShare> {
-        self.gateway.read().as_ref().map(Gateway::share_for_socket)
+    /// Reserves memory for the send buffer of a new connection.
+    pub(crate) fn share_for_socket(&self) -> SocketShare {
+        self.gateway.read().as_ref().map_or_else(|| self.memory.sibling(), Gateway::share_for_socket)
     }
 
     /// Ends the watches and `/ui` event streams of a client connection.

@@ -22,9 +22,8 @@ use crate::config::{Listen, Place};
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
-/// Initial size of a connection's kernel send and receive buffers, before the connection gets its share of the memory
-/// budget.
-const SOCKET_BUFFER_BYTES: usize = 128 * 1024;
+/// Maximum number of unsent bytes that the kernel queues for a peer. Heartbeats and pings wait for no more than these.
+const UNSENT_BYTES: u32 = 64 << 10;
 /// The idle time before the first TCP keepalive probe, and between probes. etcd uses the same.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// Number of extra connections that a client port accepts for health probes once it has reached its connection limit,
@@ -62,8 +61,9 @@ fn bind_port(address: SocketAddr, reuses_port: bool) -> std::io::Result<std::net
         // A restart must not wait for old connections to time out.
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(reuses_port)?;
-        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
-        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+        // A buffer size set here would limit every connection for good. Client connections set their own. For peers the
+        // kernel does it, and HTTP/2's windows bound what it holds.
+        socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
         // Accepted connections inherit it: a client whose machine vanished is noticed long before HTTP/2 asks.
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE))?;
         socket.set_nonblocking(true)?;

@@ -1,0 +1,282 @@
+//! Sizes the kernel's buffers for a client connection.
+//!
+//! A connection moves at most one buffer per round trip, so a distant client needs megabytes. A buffer starts small, grows
+//! while it limits the speed, and shrinks when the transfer ends or stalls. Memory is reserved before the kernel may take
+//! it, and released only after the kernel has let go of it, so a client that vanishes stays within the bound too.
+
+use std::io::{self, IoSlice};
+use std::net::Shutdown;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::{SockRef, Socket};
+use tailwater_fanout::SocketShare;
+use tailwater_tls::Stream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::options::{limit_receiving, limit_sending, queued, round_trip, unlock_send_buffer};
+
+/// The size of a buffer that hasn't grown, unless the connection's share sets it. All sizes here include the kernel's
+/// bookkeeping.
+const SMALL_BYTES: usize = 256 << 10;
+/// The size of a grown buffer. The kernel may enlarge a send buffer further, up to `net.ipv4.tcp_wmem`.
+const GROWN_BYTES: usize = 4 << 20;
+/// Maximum number of unsent bytes that the kernel queues. So only bytes in flight can fill a send buffer, and a client
+/// that stops reading holds little of it.
+const UNSENT_BYTES: u32 = 32 << 10;
+/// A buffer is reviewed after this many bytes have passed through it.
+const STEP_BYTES: usize = 64 << 10;
+/// The most that a send buffer gains between reviews: a step, the write that ends it, what TLS held back, and bookkeeping.
+const HEADROOM_BYTES: usize = 4 * STEP_BYTES;
+/// The kernel's bookkeeping for one write.
+const WRITE_OVERHEAD_BYTES: usize = 1 << 10;
+/// Below this round trip, a small receive buffer is enough for a gigabit per second.
+const NEARBY: Duration = Duration::from_millis(1);
+/// A buffer shrinks after a whole period in which its size wasn't needed.
+const PERIOD: Duration = Duration::from_secs(2);
+/// The number of periods in which a closed connection may deliver a grown buffer.
+const CLOSING_PERIODS_MAX: usize = 15;
+
+/// A connection whose buffers follow its needs.
+pub(super) struct Tuned {
+    stream: Stream,
+    buffers: Buffers,
+    /// Runs while extra memory is reserved.
+    period: Option<Pin<Box<Sleep>>>,
+}
+
+/// Both buffers of a connection.
+pub(super) struct Buffers {
+    sending: Buffer,
+    receiving: Buffer,
+    round_trip: Duration,
+    /// When the receive buffer was last reviewed.
+    received_at: Instant,
+}
+
+struct Buffer {
+    /// Its extra bytes cover whatever the kernel may hold beyond `small_bytes`.
+    share: SocketShare,
+    small_bytes: usize,
+    is_grown: bool,
+    /// Whether the grown size was needed in this period.
+    is_needed: bool,
+    /// Bytes that have passed since the last review.
+    passed: usize,
+}
+
+impl Tuned {
+    pub(super) fn new(stream: Stream, buffers: Buffers) -> Self {
+        Self { stream, buffers, period: None }
+    }
+
+    fn tune(&mut self, change: fn(&mut Buffers, &Socket) -> io::Result<()>) {
+        if let Some(socket) = tcp_socket(&self.stream) {
+            report(change(&mut self.buffers, &socket));
+        }
+    }
+
+    /// Costs no system call unless the socket is full or has grown.
+    fn after_write(&mut self, is_blocked: bool, cx: &mut Context<'_>) {
+        let Buffer { is_grown, passed, .. } = self.buffers.sending;
+        let is_due = if is_grown { passed >= STEP_BYTES } else { is_blocked && passed > 0 };
+        if is_due {
+            self.tune(Buffers::review_sending);
+        }
+        self.poll_period(cx);
+    }
+
+    fn poll_period(&mut self, cx: &mut Context<'_>) {
+        while self.buffers.extra() > 0
+            && self.period.get_or_insert_with(|| Box::pin(sleep(PERIOD))).as_mut().poll(cx).is_ready()
+        {
+            self.period = None;
+            self.tune(Buffers::end_period);
+        }
+    }
+}
+
+impl AsyncRead for Tuned {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+        self.buffers.receiving.passed += buffer.filled().len() - before;
+        if self.buffers.receiving.passed >= STEP_BYTES {
+            self.tune(Buffers::review_receiving);
+        }
+        self.poll_period(cx);
+        polled
+    }
+}
+
+impl AsyncWrite for Tuned {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let bytes_max = if self.buffers.sending.is_grown { STEP_BYTES } else { usize::MAX };
+        let stream = Pin::new(&mut self.stream);
+        let polled = match leading(slices, bytes_max) {
+            [only] => stream.poll_write(cx, &only[..only.len().min(bytes_max)]),
+            slices => stream.poll_write_vectored(cx, slices),
+        };
+        if let Poll::Ready(Ok(bytes)) = polled {
+            self.buffers.sending.passed += bytes + WRITE_OVERHEAD_BYTES;
+        }
+        self.after_write(polled.is_pending(), cx);
+        polled
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.after_write(polled.is_pending(), cx);
+        polled
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+impl Drop for Tuned {
+    fn drop(&mut self) {
+        // The kernel keeps the send buffer of a closed socket for minutes if the client has vanished.
+        if self.buffers.sending.share.extra() > 0
+            && let Some(socket) = tcp_socket(&self.stream).filter(|socket| holds_much(socket))
+            && let (Ok(socket), Ok(runtime)) = (socket.try_clone(), tokio::runtime::Handle::try_current())
+        {
+            let empty = self.buffers.sending.share.sibling();
+            runtime.spawn(close(socket, std::mem::replace(&mut self.buffers.sending.share, empty)));
+        }
+    }
+}
+
+impl Buffers {
+    /// Gives a new connection small buffers.
+    pub(super) fn new(socket: &Socket, share: SocketShare) -> Self {
+        let send_bytes = if share.bytes() == 0 { SMALL_BYTES } else { 2 * share.bytes() };
+        let limited = limit_sending(socket, send_bytes).and(limit_receiving(socket, SMALL_BYTES));
+        report(limited.and(socket.set_tcp_notsent_lowat(UNSENT_BYTES)));
+        let buffer = |share, small_bytes| Buffer { share, small_bytes, is_grown: false, is_needed: false, passed: 0 };
+        Self {
+            receiving: buffer(share.sibling(), SMALL_BYTES),
+            sending: buffer(share, send_bytes),
+            round_trip: round_trip(socket).unwrap_or_default(),
+            received_at: Instant::now(),
+        }
+    }
+
+    fn extra(&self) -> usize {
+        self.sending.share.extra() + self.receiving.share.extra()
+    }
+
+    /// Keeps the reservation ahead of what the kernel holds. If memory is short, limits the buffer to what is reserved.
+    fn review_sending(&mut self, socket: &Socket) -> io::Result<()> {
+        let buffer = &mut self.sending;
+        buffer.passed = 0;
+        let held = queued(socket)?.sending;
+        if held < buffer.small_bytes / 2 {
+            return Ok(());
+        }
+        buffer.is_needed = true;
+        let was_grown = buffer.is_grown;
+        buffer.is_grown = buffer.share.resize((held + HEADROOM_BYTES).saturating_sub(buffer.small_bytes));
+        match (was_grown, buffer.is_grown) {
+            (false, true) => limit_sending(socket, GROWN_BYTES).and(unlock_send_buffer(socket)),
+            (true, false) => limit_sending(socket, buffer.small_bytes + buffer.share.extra()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Grows the receive buffer if a distant client sends a good part of it in each round trip.
+    fn review_receiving(&mut self, socket: &Socket) -> io::Result<()> {
+        let (buffer, now) = (&mut self.receiving, Instant::now());
+        buffer.passed = 0;
+        let took = now - std::mem::replace(&mut self.received_at, now);
+        buffer.is_needed |= self.round_trip >= NEARBY && took < self.round_trip;
+        if buffer.is_needed && !buffer.is_grown && buffer.share.resize(GROWN_BYTES - SMALL_BYTES) {
+            buffer.is_grown = true;
+            limit_receiving(socket, GROWN_BYTES)?;
+        }
+        Ok(())
+    }
+
+    fn end_period(&mut self, socket: &Socket) -> io::Result<()> {
+        if self.sending.is_due_to_shrink() {
+            limit_sending(socket, self.sending.small_bytes)?;
+            self.sending.shrink_to(queued(socket)?.sending);
+        }
+        if self.receiving.is_due_to_shrink() {
+            limit_receiving(socket, SMALL_BYTES)?;
+            self.receiving.shrink_to(queued(socket)?.receiving);
+        }
+        Ok(())
+    }
+}
+
+impl Buffer {
+    /// Also starts the next period.
+    fn is_due_to_shrink(&mut self) -> bool {
+        !std::mem::take(&mut self.is_needed) && self.share.extra() > 0
+    }
+
+    fn shrink_to(&mut self, held: usize) {
+        self.is_grown = false;
+        self.share.resize(held.saturating_sub(self.small_bytes));
+    }
+}
+
+/// Keeps the share until the send buffer is nearly delivered. If that takes too long, discards the buffer.
+async fn close(socket: Socket, _share: SocketShare) -> io::Result<()> {
+    socket.shutdown(Shutdown::Both)?;
+    for _ in 0..CLOSING_PERIODS_MAX {
+        sleep(PERIOD).await;
+        if !holds_much(&socket) {
+            return Ok(());
+        }
+    }
+    socket.set_linger(Some(Duration::ZERO))
+}
+
+fn holds_much(socket: &Socket) -> bool {
+    queued(socket).is_ok_and(|queued| queued.sending > SMALL_BYTES)
+}
+
+/// Returns the first slices that fit into `bytes_max`, or else only the first that isn't empty.
+fn leading<'a>(slices: &'a [IoSlice<'a>], bytes_max: usize) -> &'a [IoSlice<'a>] {
+    let slices = &slices[slices.iter().take_while(|slice| slice.is_empty()).count()..];
+    let mut bytes = 0;
+    let beyond = slices.iter().position(|slice| {
+        bytes += slice.len();
+        bytes > bytes_max
+    });
+    beyond.map_or(slices, |at| &slices[..at.max(1)])
+}
+
+fn tcp_socket(stream: &Stream) -> Option<SockRef<'_>> {
+    match stream {
+        Stream::Plain(socket) => Some(socket.into()),
+        Stream::Tls(stream) => Some(stream.get_ref().0.into()),
+        Stream::Local { .. } => None,
+    }
+}
+
+fn report(tuned: io::Result<()>) {
+    if let Err(error) = tuned {
+        tracing::debug!(%error, "the buffers of a connection keep their size");
+    }
+}
+
+#[cfg(test)]
+mod tests;
