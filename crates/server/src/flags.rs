@@ -152,6 +152,10 @@ fn with_command_first(mut arguments: Vec<String>) -> Vec<String> {
     while let Some(below) = arguments.get(end).and_then(|word| command.find_subcommand(word)) {
         (command, end) = (below, end + 1);
     }
+    // A misspelt command moves too, so that the error names it. After a flag without `=`, it may be a value.
+    if arguments[start - 1].contains('=') {
+        end = end.max(start + 1);
+    }
     arguments[..end].rotate_left(start);
     arguments
 }
@@ -369,7 +373,7 @@ mod tests {
         for (line, expected) in [
             ("--endpoints=a status -w json", "status --endpoints=a -w json"),
             ("--endpoints status --cacert=c snapshot save f", "snapshot save --endpoints status --cacert=c f"),
-            ("--endpoints=a nope", "--endpoints=a nope"),
+            ("--endpoints=a nope", "nope --endpoints=a"),
             ("--help serve", "--help serve"),
             ("serve --name status", "serve --name status"),
         ] {
