@@ -9,11 +9,14 @@ mod encoded;
 pub use encoded::Encoded;
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use http_body::Body;
+use http_body_util::BodyExt as _;
 
 /// Size of the prefix before each message: a compression flag and the big-endian length.
 pub const PREFIX_BYTES: usize = 5;
@@ -309,6 +312,15 @@ pub fn percent_decode(message: &[u8]) -> String {
         }
     }
     String::from_utf8_lossy(&out).into_owned()
+}
+
+/// Adds the size of each piece of `body` to `bytes` when it is read. That shows progress within a large message.
+#[must_use]
+pub fn counted(body: tonic::body::Body, bytes: Arc<AtomicU64>) -> tonic::body::Body {
+    tonic::body::Body::new(body.map_frame(move |piece| {
+        bytes.fetch_add(piece.data_ref().map_or(0, |data| data.len() as u64), Ordering::Relaxed);
+        piece
+    }))
 }
 
 #[cfg(test)]

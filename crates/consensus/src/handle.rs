@@ -21,12 +21,14 @@ use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared};
 use crate::{ConsensusConfig, PeerTransport, ProposeError, SourceReady};
 
 pub(crate) mod cells;
+mod freshness;
 mod healing;
 mod leases;
 mod mirror;
 mod notes;
 mod propose;
 
+pub use freshness::MemberFreshness;
 pub use healing::{Claim, ClaimError};
 pub use mirror::MirrorView;
 pub(crate) use propose::{over_quota, raise_no_space};

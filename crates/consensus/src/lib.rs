@@ -48,7 +48,9 @@ mod write_plane;
 pub use answer::{Answer, Applied, ApplyError, ProposeError};
 pub use auth::{Auth, AuthError, LeaseKeys, LoginMark, ROOT, Right, Shown, Vouched};
 pub use config::ConsensusConfig;
-pub use handle::{Claim, ClaimError, Consensus, ConsensusStatus, InstallError, LeaseInfo, MirrorView, StartError};
+pub use handle::{
+    Claim, ClaimError, Consensus, ConsensusStatus, InstallError, LeaseInfo, MemberFreshness, MirrorView, StartError,
+};
 pub use limits::{
     AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
 };
@@ -60,6 +62,7 @@ pub use past::{Difference, Past, Rank, Stranger};
 pub use peers::{NoPeers, PeerTransport};
 pub use replica::CatchUp;
 pub use replica::core::CLOCK_STEP_MS;
+pub use replica::leader_report::UpstreamLag;
 pub use start::{Chosen, SourceReady, assemble, assemble_at};
 pub use stored::{RestoredState, StoredLease, StoredRow, StoredState};
 pub use turned_away::{Misfit, TurnedAway};

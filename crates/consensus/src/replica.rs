@@ -6,12 +6,14 @@
 //!   waits for the replica thread.
 //! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
 //! * `entry`: decodes the commands in a raft entry, and checks that all members can read them.
+//! * `leader_report`: what the leader has committed, for members that lag.
 //! * `wall_clock`: the time of day, for hints and term numbers.
 
 pub(crate) mod apply;
 pub(crate) mod core;
 pub(crate) mod driver;
 pub(crate) mod entry;
+pub(crate) mod leader_report;
 pub(crate) mod lessor;
 pub(crate) mod level;
 pub(crate) mod log;

@@ -22,6 +22,7 @@ use crate::raft_log::{Disk, FoundLog, RaftLog, RaftLogConfig, RealDisk};
 use crate::replica::apply::Applier;
 use crate::replica::core::{CoreConfig, ReplicaCore, Standing};
 use crate::replica::driver::Driver;
+use crate::replica::leader_report::UpstreamLag;
 use crate::replica::lessor::Lessor;
 use crate::replica::log::LogWriter;
 use crate::replica::progress::Progress;
@@ -214,6 +215,8 @@ pub fn assemble_at(
         peers: Arc::clone(&peers),
         bootstrap: bootstrap_command(&shared.config, chosen.history_id, restored_digest(&events)?),
         standing: Standing::default(),
+        is_upstream_unreachable: false,
+        published_leader: (None, Term(0)),
         bootstrap_term: 0,
         promoted_term: 0,
         steady_ticks: 0,
@@ -363,6 +366,8 @@ fn shared(
         shown: AtomicU64::new(state.applied.0),
         serves_alone: AtomicBool::new(false),
         committed: AtomicU64::new(state.applied.0),
+        leader_report: Mutex::default(),
+        upstream_lag: Mutex::new(if machine.takes_writes() { UpstreamLag::NONE } else { UpstreamLag::default() }),
         replicated: AtomicU64::new(0),
         bootstrapped: AtomicBool::new(machine.bootstrapped()),
         level: AtomicU32::new(0),

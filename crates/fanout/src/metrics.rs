@@ -51,7 +51,7 @@ pub const LIST_BYTES: &str = "tailwater_fanout_list_bytes";
 pub const LIST_BYTES_MAX: &str = "tailwater_fanout_list_bytes_max";
 /// Counter: lists rejected because other lists had used up the memory.
 pub const LISTS_REFUSED_TOTAL: &str = "tailwater_fanout_lists_refused_total";
-/// Gauge: bytes that the kernel may buffer for client connections. Counts towards the memory limit for streams.
+/// Gauge: bytes reserved for client sockets and forwarded calls. Counts towards the memory limit for streams.
 pub const SOCKET_BYTES: &str = "tailwater_fanout_socket_bytes";
 /// Gauge: groups of watchers with the same range and options.
 pub const GROUPS: &str = "tailwater_fanout_groups";

@@ -9,6 +9,7 @@ use tailwater_api::{etcdserverpb as pb, mvccpb};
 use tailwater_model::{Event, History as _, HistoryError, HistoryPoint, KeyRange, Revision, StateQuery};
 
 use crate::etcd::LONG_TIMEOUT;
+use crate::etcd::Waited;
 use crate::etcd::watch::{BATCH_BYTES_MAX, Watch};
 use crate::mirror::Shared;
 use crate::trouble::blocking;
@@ -43,9 +44,15 @@ impl Shared {
         let decoded = ours.iter().filter_map(|event| mvccpb::Event::decode(event.bytes().clone()).ok());
         let ours: BTreeSet<Vec<u8>> = decoded.map(|event| event.encode_to_vec()).collect();
         let mut watch = etcd.watch(revision).await?;
-        let theirs = tokio::time::timeout(self.config.request_timeout, watch.first()).await;
         // A compaction at this revision removes the events that the same record supersedes, so theirs may be fewer.
-        if theirs.map_err(|_| Trouble::Hanging)??.all(|event| ours.contains(&event.encode_to_vec())) {
+        let is_same = loop {
+            match etcd.wait(self.config.request_timeout, watch.first()).await {
+                Waited::Done(theirs) => break theirs?.all(|event| ours.contains(&event.encode_to_vec())),
+                Waited::Receiving => {}
+                Waited::Silent => return Err(Trouble::Hanging),
+            }
+        };
+        if is_same {
             return Ok(Some(watch));
         }
         Err(Trouble::OtherHistory(format!("its revision {revision} differs from ours")))

@@ -22,6 +22,11 @@ use tailwater_api::{errors, etcdserverpb as pb};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a call that makes an etcd read all of its data.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(600);
+/// On a slow link, an answer waits behind the watch's events. A call's timeout starts again this often while they come.
+const CALL_EXTENSIONS_MAX: u32 = 12;
+/// Fewer bytes may be just the answer that a watch was created.
+const PROGRESS_BYTES_MIN: u64 = 1 << 10;
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Maximum number of concurrent calls about leases.
 pub(crate) const LEASE_CALLS_MAX: usize = 64;
 /// A key for reads that only want to know the revision. It doesn't matter whether the key exists.
@@ -43,6 +48,11 @@ pub trait Connection: Send + Sync {
 
     /// Sends all `requests` on a new stream, and returns the responses.
     fn stream(&self, path: &'static str, requests: Vec<Bytes>) -> BoxFuture<'static, Result<Responses, CallError>>;
+
+    /// Returns how many bytes watches have read, including those of incomplete messages; 0 if they aren't counted.
+    fn watched_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// Why a call to an etcd failed.
@@ -79,6 +89,14 @@ pub struct Etcd {
     pub(crate) cluster_id: u64,
 }
 
+/// The end of [`Etcd::wait`].
+pub(crate) enum Waited<T> {
+    Done(T),
+    /// The time is up, but a watch has received events meanwhile, or parts of them.
+    Receiving,
+    Silent,
+}
+
 impl Etcd {
     /// Makes a call that the etcd should answer quickly.
     pub(crate) async fn call<A: Message + Default>(
@@ -95,7 +113,25 @@ impl Etcd {
         path: &'static str,
         request: &impl Message,
     ) -> Result<A, CallError> {
-        decode(within(limit, self.connection.unary(path, request.encode_to_vec().into())).await?)
+        let mut call = self.connection.unary(path, request.encode_to_vec().into());
+        for _ in 0..=CALL_EXTENSIONS_MAX {
+            match self.wait(limit, &mut call).await {
+                Waited::Done(answer) => return decode(answer?),
+                Waited::Receiving if limit <= CALL_TIMEOUT => {}
+                Waited::Receiving | Waited::Silent => break,
+            }
+        }
+        Err(late(limit))
+    }
+
+    /// Waits up to `limit` for `work`.
+    pub(crate) async fn wait<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Waited<T> {
+        let before = self.connection.watched_bytes();
+        match tokio::time::timeout(limit, work).await {
+            Ok(done) => Waited::Done(done),
+            Err(_) if self.connection.watched_bytes() - before >= PROGRESS_BYTES_MIN => Waited::Receiving,
+            Err(_) => Waited::Silent,
+        }
     }
 
     /// Opens a stream that starts with `requests`.
@@ -242,6 +278,9 @@ pub(crate) async fn within<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, CallError>>,
 ) -> Result<T, CallError> {
-    let late = |_| Err(CallError::Unanswered(format!("no answer within {limit:?}")));
-    tokio::time::timeout(limit, call).await.unwrap_or_else(late)
+    tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(late(limit)))
+}
+
+fn late(limit: Duration) -> CallError {
+    CallError::Unanswered(format!("no answer within {limit:?}"))
 }

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use crate::job::Jobs;
 use crate::report::Problems;
+use crate::source::lag::{self, Lag};
 use crate::source::session::Session;
 use crate::standby::Fed;
 use crate::{Dialer, job, metrics, source, standby};
@@ -54,6 +55,7 @@ pub(crate) struct Shared {
     history: OnceLock<LocalSource>,
     /// The checked connection to the source, while this member leads and follows.
     pub(crate) session: watch::Sender<Option<Arc<Session>>>,
+    pub(crate) lag: Mutex<Lag>,
     /// How far the standby is, while this member feeds it.
     pub(crate) fed: watch::Sender<Option<Fed>>,
     pub(crate) problems: Mutex<Problems>,
@@ -70,6 +72,7 @@ impl Mirror {
             consensus,
             history: OnceLock::new(),
             session: watch::Sender::new(None),
+            lag: Mutex::new(Lag::new()),
             fed: watch::Sender::new(None),
             problems: Mutex::default(),
             jobs: Jobs::default(),
@@ -85,11 +88,13 @@ impl Mirror {
         ::metrics::counter!(metrics::COPIES).increment(0);
         loop {
             shared.refresh_gauges();
+            lag::publish(shared);
             if let Some(term) = shared.term_as_leader() {
                 shared.jobs.forget();
                 let deposed = async {
                     while shared.term_as_leader() == Some(term) {
                         shared.refresh_gauges();
+                        lag::publish(shared);
                         sleep(LEADER_INTERVAL).await;
                     }
                 };

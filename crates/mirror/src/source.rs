@@ -3,6 +3,7 @@
 mod copy;
 mod follow;
 mod guard;
+pub(crate) mod lag;
 pub(crate) mod poll;
 pub(crate) mod session;
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The default for `--election-timeout`, in heartbeat intervals.
 pub const ELECTION_TICKS: u32 = 10;
+/// The default for `--stuck-timeout`.
+pub const STUCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default for `--max-learners`.
 pub const LEARNERS_MAX: u32 = 1;
 /// The default for `--max-request-bytes`.

@@ -4,6 +4,7 @@
 //! * An [`Event`] is one change of one key. It is encoded once, and then stored, sent and delivered as the same bytes.
 //! * A [`Frame`] carries events and [`Fact`]s, and a [`Tail`] holds the newest frames for its readers.
 //! * A [`Source`] feeds a fanout. Start there: its documentation shows how a reader uses the other types.
+//! * [`Freshness`] decides how old a node's data is, and whether the node is stuck.
 //! * [`CountedTree`] is the ordered map that holds the keys in members and in fanouts.
 //!
 //! Invariants:
@@ -17,6 +18,7 @@ pub mod defaults;
 mod event;
 mod fact;
 mod frame;
+mod freshness;
 mod history;
 mod load;
 pub mod metrics;
@@ -36,6 +38,7 @@ pub use cursor::Cursor;
 pub use event::{Envelope, Event, EventKind, RowError};
 pub use fact::{Alarm, AlarmKind, AuthFacts, Fact, Member};
 pub use frame::Frame;
+pub use freshness::{Freshness, FreshnessReport};
 pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
 pub use load::{NodeLoad, PrefixLoad, SlowStream};
 pub use priority::Background;

@@ -115,6 +115,7 @@ pub(crate) struct Config {
     keepalive: Keepalive,
     /// How long clients have to disconnect when the server stops.
     pub(crate) drain_grace: Duration,
+    pub(crate) stuck_timeout: Duration,
     list_memory_bytes: usize,
     slow_request: Duration,
     slow_apply: Duration,
@@ -252,6 +253,7 @@ impl Config {
                 timeout: time("grpc-keepalive-timeout", &flags.grpc_keepalive_timeout)?,
             },
             drain_grace: time("drain-grace", &flags.drain_grace)?,
+            stuck_timeout: stuck_timeout(flags)?,
             slow_request: duration::parse(&flags.warning_unary_request_duration)
                 .map_err(|reason| format!("--warning-unary-request-duration: {reason}"))?,
             slow_apply: time("warning-apply-duration", &flags.warning_apply_duration)?,
@@ -501,6 +503,18 @@ fn progress_interval(flags: &Flags) -> Result<Duration, String> {
         return Err("--watch-progress-notify-interval must be at least 100ms, or 0 for 10m".into());
     }
     Ok(interval)
+}
+
+fn stuck_timeout(flags: &Flags) -> Result<Duration, String> {
+    let Some(text) = &flags.stuck_timeout else {
+        // An election must not make any node stuck.
+        return Ok(defaults::STUCK_TIMEOUT.max(5 * Duration::from_millis(flags.election_timeout.into())));
+    };
+    let timeout = duration::parse(text).map_err(|reason| format!("--stuck-timeout: {reason}"))?;
+    if timeout < Duration::from_secs(4) {
+        return Err("--stuck-timeout must be at least 4s, so that a node has time to try its other sources".into());
+    }
+    Ok(timeout)
 }
 
 fn at_least(flag: &str, value: usize, least: usize) -> Result<usize, String> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod cells;
+pub(crate) mod closed_links;
 pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod hashes;

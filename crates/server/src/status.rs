@@ -90,6 +90,15 @@ pub(crate) struct Node {
     /// What this member knows about the etcd that its cell mirrors or has moved from.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) mirror: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) closed_links: Vec<ClosedLink>,
+}
+
+/// The IDs of two members. One can't connect to the other, although the opposite direction works.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ClosedLink {
+    pub(crate) from: String,
+    pub(crate) to: String,
 }
 
 /// A half-open key range. An empty `end` means one key, and a zero byte means all keys from `start` on.
@@ -239,6 +248,11 @@ impl From<NodeDescription> for Node {
             load: node.load,
             format_level: node.format_level,
             mirror: node.mirror,
+            closed_links: node
+                .closed_links
+                .iter()
+                .map(|(from, to)| ClosedLink { from: hex(from.0), to: hex(to.0) })
+                .collect(),
         }
     }
 }

@@ -9,8 +9,8 @@ use tailwater_model::Revision;
 use tokio::sync::watch;
 
 use super::Consensus;
-use crate::ProposeError;
 use crate::replica::question::Question;
+use crate::{ProposeError, UpstreamLag};
 
 /// The mirror's state on this member.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +27,11 @@ impl Consensus {
     #[must_use]
     pub fn mirror(&self) -> watch::Receiver<MirrorView> {
         self.shared.mirror.subscribe()
+    }
+
+    /// Sets the lag that this member reports while it leads. A mirror must keep it current.
+    pub fn set_upstream_lag(&self, lag: UpstreamLag) {
+        *self.shared.upstream_lag.lock() = lag;
     }
 
     /// Whether this member has applied the entry that founded its cell. Until then it can't tell if the cell is a

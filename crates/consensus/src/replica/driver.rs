@@ -38,7 +38,7 @@ use crossbeam::sync::Parker;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
-use tailwater_model::{LeaseId, MemberId, Position};
+use tailwater_model::{LeaseId, MemberId, Position, Term};
 
 use super::apply::{ApplyJob, entry_bytes};
 use super::core::{Outputs, Pending, ReplicaCore, Standing};
@@ -79,6 +79,10 @@ pub(crate) struct Driver {
     /// The encoded bootstrap command, in case this member has to bootstrap the cell.
     pub(crate) bootstrap: Bytes,
     pub(crate) standing: Standing,
+    /// Whether the leader is silent, or reports that the etcd which the cell mirrors is.
+    pub(crate) is_upstream_unreachable: bool,
+    /// The leader and term that readers of the tail were last told.
+    pub(crate) published_leader: (Option<MemberId>, Term),
     /// The term in which the bootstrap command was proposed. The next field is the term in which the lessor was
     /// promoted.
     pub(crate) bootstrap_term: u64,
@@ -187,6 +191,7 @@ impl Driver {
         let stands_aside = self.shared.rival().is_some();
         self.core.stand_aside(stands_aside);
         self.core.tick();
+        self.report_to_self();
         self.publish_health();
         self.raise_level();
         let ticks = self.shared.ticks.fetch_add(1, Ordering::Relaxed) + 1;
@@ -250,7 +255,10 @@ impl Driver {
         }
         inbox.diverged.into_iter().for_each(|member| self.core.forget_committed(member.0));
         inbox.known.into_values().for_each(|known| self.core.learn_committed(known));
-        inbox.messages.into_iter().for_each(|message| self.core.step(message));
+        for message in inbox.messages {
+            self.read_report(&message);
+            self.core.step(message);
+        }
         inbox.unreachable.into_iter().for_each(|member| self.core.report_unreachable(member));
         inbox.move_leader.into_iter().for_each(|member| self.core.move_leader(member));
         for waiter in inbox.barriers {
@@ -301,7 +309,8 @@ impl Driver {
         }
         loop {
             // Do this first, so that cleaning up after the old leadership can't cancel work of the new one.
-            self.standing_changed()?;
+            self.standing_changed();
+            self.publish_leader()?;
             self.send_backlog()?;
             let term = self.standing.term.0;
             if self.core.needs_bootstrap() && self.bootstrap_term != term {
@@ -329,8 +338,9 @@ impl Driver {
         Ok(())
     }
 
-    fn carry_out(&mut self, outputs: Outputs) -> Result<(), String> {
+    fn carry_out(&mut self, mut outputs: Outputs) -> Result<(), String> {
         // 1. Send messages that depend on no unsynced data, so the leader replicates while it syncs.
+        self.write_report(&mut outputs.messages);
         send_all(&*self.peers, outputs.messages);
         // 2. Pass changes that must be durable to the log thread.
         if let Some(append) = outputs.append {
@@ -383,11 +393,11 @@ impl Driver {
         !self.backlog.is_empty() || self.shared.applying_bytes.load(Ordering::Relaxed) > APPLYING_BYTES_MAX
     }
 
-    fn standing_changed(&mut self) -> Result<(), String> {
+    fn standing_changed(&mut self) {
         let standing = self.core.standing();
         let before = std::mem::replace(&mut self.standing, standing);
         if (before.leader, before.term) == (standing.leader, standing.term) {
-            return Ok(());
+            return;
         }
         let elsewhere = standing.leader != MemberId(0) && !standing.is_leader;
         if before.is_leader {
@@ -408,8 +418,16 @@ impl Driver {
         }
         metrics::gauge!(crate::metrics::HAS_LEADER).set(if standing.leader == MemberId(0) { 0.0 } else { 1.0 });
         metrics::gauge!(crate::metrics::IS_LEADER).set(if standing.is_leader { 1.0 } else { 0.0 });
-        let leader = Some(standing.leader).filter(|leader| *leader != MemberId(0));
-        self.send_apply(ApplyJob::Leader(leader, standing.term))
+    }
+
+    /// Tells readers of the tail of a change of leader. For them, a mirror that is cut off from its etcd has none.
+    fn publish_leader(&mut self) -> Result<(), String> {
+        let Standing { leader, term, .. } = self.standing;
+        let leader = (leader != MemberId(0) && !self.is_upstream_unreachable).then_some(leader);
+        if std::mem::replace(&mut self.published_leader, (leader, term)) == (leader, term) {
+            return Ok(());
+        }
+        self.send_apply(ApplyJob::Leader(leader, term))
     }
 
     fn publish_health(&self) {

@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::core::{BarrierWaiter, CatchUp, Health, Install, Known, Pending};
 use super::driver::REMOVED;
+use super::leader_report::{LeaderReport, UpstreamLag};
 use super::lessor::Lessor;
 use super::level::LevelWishes;
 use super::progress::Progress;
@@ -92,6 +93,9 @@ pub(crate) struct Shared {
     /// Whether this member is the leader and the only member, so that its applied state has every acknowledged write.
     pub(crate) serves_alone: AtomicBool,
     pub(crate) committed: AtomicU64,
+    pub(crate) leader_report: Mutex<LeaderReport>,
+    /// The lag that this member reports while it leads.
+    pub(crate) upstream_lag: Mutex<UpstreamLag>,
     /// The index up to which all recently active members have the log.
     pub(crate) replicated: AtomicU64,
     pub(crate) bootstrapped: AtomicBool,
@@ -170,6 +174,9 @@ impl Shared {
             return;
         }
         self.lessor.lock().set_resting(!state.takes_writes(), self.config.election_ticks as u64);
+        if state.takes_writes() {
+            *self.upstream_lag.lock() = UpstreamLag::NONE;
+        }
         self.mirror.send_if_modified(|view| {
             let has_changed = *view.state != *state;
             if has_changed {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,15 +12,17 @@ use http::uri::{PathAndQuery, Uri};
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_api::grpc::Encoded;
+use tailwater_api::grpc::{Encoded, counted};
 use tailwater_tls::{ClientTls, Protocol, Target};
+use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
+use tower::ServiceExt as _;
 
 use super::connect::ANSWER_MAX;
-use super::{CallError, Connection, Dialer, Responses, decode, within};
+use super::{CallError, Connection, Dialer, Responses, WATCH, decode, within};
 
 /// How long an endpoint may take for each of TCP, TLS and its first byte.
 const STEP_MAX: Duration = Duration::from_secs(2);
@@ -39,6 +42,7 @@ pub struct GrpcDialer {
 struct GrpcConnection {
     channel: Channel,
     token: Option<MetadataValue<Ascii>>,
+    watched_bytes: Arc<AtomicU64>,
 }
 
 /// The error of every attempt to reopen a connection.
@@ -77,7 +81,7 @@ impl GrpcDialer {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(4 * WINDOW_BYTES);
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| unsent(&error))?;
-        let mut connection = GrpcConnection { channel, token: None };
+        let mut connection = GrpcConnection { channel, token: None, watched_bytes: Arc::default() };
         if let Some(login) = self.login {
             let answer = connection.unary("/etcdserverpb.Auth/Authenticate", login.encode_to_vec().into());
             let token = decode::<pb::AuthenticateResponse>(within(ANSWER_MAX, answer).await?)?.token;
@@ -94,14 +98,13 @@ impl Dialer for GrpcDialer {
 }
 
 impl GrpcConnection {
-    async fn prepare<T>(self, message: T) -> Result<(Grpc<Channel>, Request<T>), CallError> {
-        let mut grpc = Grpc::new(self.channel).max_decoding_message_size(usize::MAX);
-        grpc.ready().await.map_err(|error| CallError::Unsent(root_cause(&error)))?;
+    async fn prepare<T>(self, message: T) -> Result<(Channel, Request<T>), CallError> {
+        let channel = self.channel.ready_oneshot().await.map_err(|error| CallError::Unsent(root_cause(&error)))?;
         let mut request = Request::new(message);
         if let Some(token) = self.token {
             request.metadata_mut().insert("token", token);
         }
-        Ok((grpc, request))
+        Ok((channel, request))
     }
 }
 
@@ -109,7 +112,8 @@ impl Connection for GrpcConnection {
     fn unary(&self, path: &'static str, request: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let prepared = self.clone().prepare(request);
         Box::pin(async move {
-            let (mut grpc, request) = prepared.await?;
+            let (channel, request) = prepared.await?;
+            let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
             let answer = grpc.unary(request, PathAndQuery::from_static(path), Encoded).await;
             answer.map(tonic::Response::into_inner).map_err(|status| call_error(&status))
         })
@@ -117,12 +121,19 @@ impl Connection for GrpcConnection {
 
     fn stream(&self, path: &'static str, requests: Vec<Bytes>) -> BoxFuture<'static, Result<Responses, CallError>> {
         let prepared = self.clone().prepare(stream::iter(requests));
+        let bytes = if path == WATCH { self.watched_bytes.clone() } else { Arc::default() };
         Box::pin(async move {
-            let (mut grpc, request) = prepared.await?;
+            let (channel, request) = prepared.await?;
+            let count = move |response: http::Response<Body>| response.map(|body| counted(body, bytes));
+            let mut grpc = Grpc::new(channel.map_response(count)).max_decoding_message_size(usize::MAX);
             let answer = grpc.streaming(request, PathAndQuery::from_static(path), Encoded).await;
             let responses = answer.map_err(|status| call_error(&status))?.into_inner();
             Ok(responses.map_err(|status| call_error(&status)).boxed())
         })
+    }
+
+    fn watched_bytes(&self) -> u64 {
+        self.watched_bytes.load(Ordering::Relaxed)
     }
 }
 

@@ -8,7 +8,7 @@ use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::mvccpb::Event;
 
-use super::{CallError, Etcd, Responses, decode};
+use super::{CallError, Etcd, Responses, WATCH, decode};
 use crate::Trouble;
 
 /// A batch of records ends with the record that reaches this size.
@@ -41,7 +41,7 @@ impl Etcd {
             ..Default::default()
         };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        Ok(Watch::new(self.open("/etcdserverpb.Watch/Watch", &[request]).await?))
+        Ok(Watch::new(self.open(WATCH, &[request]).await?))
     }
 }
 

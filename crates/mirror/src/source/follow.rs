@@ -7,8 +7,9 @@ use std::time::Duration;
 use tailwater_api::mirror::{Records, State, step::Change};
 use tailwater_consensus::ProposeError;
 
-use super::poll;
 use super::session::Session;
+use super::{lag, poll};
+use crate::etcd::Waited;
 use crate::etcd::watch::Watch;
 use crate::mirror::{Published, Shared};
 use crate::report::Side;
@@ -34,7 +35,10 @@ pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration)
         None => session.etcd.watch(own + 1).await?,
     };
     tracing::info!(url = session.etcd.url, revision = own, "following etcd");
-    shared.set_problem(Side::Source, None);
+    // A new connection doesn't show that changes arrive again.
+    let is_stalled = session.known() > own && shared.lag.lock().is_stalled();
+    let stall = "The etcd answers, but its changes don't arrive. Check the link to it for a wrong MTU.";
+    shared.set_problem(Side::Source, is_stalled.then(|| stall.to_owned()));
     let _published = Published::new(&shared.session, session.clone());
     let _ends = session.ended.clone().drop_guard();
     tokio::select! {
@@ -42,6 +46,7 @@ pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration)
         () = session.ended.cancelled() => Err(CallError::Unanswered("the connection has failed".into()).into()),
         ended = repeat(shared, state, &session, watch, patience) => ended,
         ended = poll::run(shared, &session) => ended,
+        never = lag::probe(shared, &session) => match never {},
     }
 }
 
@@ -55,19 +60,25 @@ async fn repeat(
 ) -> Result<Infallible, Trouble> {
     loop {
         let (is_behind, received) = (session.known() > shared.revision(), watch.received);
-        let Ok(events) = tokio::time::timeout(*patience, watch.next()).await else {
-            if is_behind && watch.received == received {
+        let events = match session.etcd.wait(*patience, watch.next()).await {
+            Waited::Done(events) => events?,
+            Waited::Receiving => {
+                shared.lag.lock().on_progress();
+                continue;
+            }
+            Waited::Silent if is_behind && watch.received == received => {
                 *patience = (*patience * 2).min(PATIENCE_MAX);
                 return Err(Trouble::Hanging);
             }
-            continue;
+            Waited::Silent => continue,
         };
-        let events = events?;
         let last = events.last().expect("a batch has a record").revision();
         if last <= shared.revision() {
             continue;
         }
         session.learn(last);
+        shared.set_problem(Side::Source, None);
+        shared.lag.lock().on_progress();
         match shared.step(state, Change::Records(Records { events })).await {
             // A copy can carry such a record in pieces.
             Err(ProposeError::TooLarge) => return Err(Trouble::OtherHistory(format!("its revision {last} is huge"))),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::mirror::{Alarms, Lease, LeaseChanges, State, step::Change};
 use tailwater_model::Position;
+use tokio::time::Instant;
 
 use super::session::Session;
 use crate::mirror::Shared;
@@ -52,11 +53,12 @@ pub(crate) fn session_state(session: &Session) -> State {
 
 /// Reads the source's revision, and checks that the source hasn't gone back.
 pub(crate) async fn current_revision(shared: &Shared, session: &Session) -> Result<i64, Trouble> {
-    let own = shared.view();
+    let (own, asked) = (shared.view(), Instant::now());
     let (ours, theirs) = (own.log.revision.0, session.revision().await?);
     if theirs < ours && own.state.follows() {
         return Err(Trouble::OtherHistory(format!("it has gone back from revision {ours} to {theirs}")));
     }
+    shared.lag.lock().on_revision(theirs, asked);
     Ok(theirs)
 }
 

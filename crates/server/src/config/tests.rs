@@ -39,6 +39,13 @@ fn defaults_match_etcd() {
 }
 
 #[test]
+fn the_stuck_timeout_outlasts_an_election_by_default() {
+    for (flag, seconds) in [("--name=default", 15), ("--election-timeout=10s", 50), ("--stuck-timeout=1m", 60)] {
+        assert_eq!(config(&[flag]).expect("valid").stuck_timeout, Duration::from_secs(seconds));
+    }
+}
+
+#[test]
 fn initialized_member_ignores_initial_cluster_flags() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().to_str().expect("a name in UTF-8");
@@ -57,6 +64,7 @@ fn invalid_flags_are_rejected_with_a_fix() {
         (&["--initial-cluster=other=http://localhost:2380"], "must contain \"default\""),
         (&["--initial-cluster=default=http://localhost:1"], "make them equal"),
         (&["--initial-cluster-state=existing"], "needs --initial-cluster"),
+        (&["--stuck-timeout=0s"], "must be at least 4s"),
         (&["--election-timeout=400"], "at least five times --heartbeat-interval"),
         (&["--heartbeat-interval=858993460"], "at least five times --heartbeat-interval"),
         (&["--listen-client-http-urls=https://127.0.0.1:1"], "must be provided for client url https://127.0.0.1:1"),

@@ -113,7 +113,7 @@ pub(crate) struct Flags {
     /// Size of the output buffer of each watch stream
     #[arg(long, default_value = size_text(defaults::STREAM_CHUNK_BYTES), value_parser = size::<usize>)]
     pub(crate) stream_chunk_bytes: usize,
-    /// Total memory limit for watch streams and streamed lists
+    /// Total memory limit for watch streams, streamed lists, and the buffers for distant clients and replicas
     #[arg(long, default_value = size_text(defaults::WATCH_MEMORY_BYTES), value_parser = size::<usize>)]
     pub(crate) watch_memory_bytes: usize,
     /// Total memory limit for large single-message lists; lists that would exceed it are rejected
@@ -153,6 +153,9 @@ pub(crate) struct Flags {
     /// How long calls may continue after their connection reaches --max-connection-age
     #[arg(long, default_value = "10s")]
     pub(crate) max_connection_age_grace: String,
+    /// How long a node may be behind the leader without progress, until it turns unready and ends its watches [default: 15s, or five election timeouts if that is longer]
+    #[arg(long)]
+    pub(crate) stuck_timeout: Option<String>,
     /// How long clients have to disconnect when the server stops
     #[arg(long, default_value = "5s")]
     pub(crate) drain_grace: String,

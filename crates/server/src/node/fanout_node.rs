@@ -10,7 +10,7 @@ use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Code, Forwarder, Gateway, Voucher};
 use tailwater_model::{HistoryId, MemberId, Revision};
 use tailwater_transport::{
-    Description, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, describe, tail_metrics,
+    Description, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, describe,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -18,6 +18,7 @@ use crate::clients::front::{Front, Plain};
 use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::node::archiving;
+use crate::node::freshness::{self, STUCK};
 use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
 use crate::peers::discovery;
 use crate::peers::peer_server::PeerServer;
@@ -152,7 +153,8 @@ impl FanoutNode {
 
     fn start(&self, found: &Found) -> anyhow::Result<(&Started, RouteKeeper)> {
         let identity = Identity { member_id: self.id.0, cluster_id: found.cluster_id };
-        let remote = Arc::new(RemoteSource::new(self.remote_config(found))?);
+        let remote =
+            Arc::new(RemoteSource::new(self.remote_config(found))?.with_stuck_timeout(self.config.stuck_timeout));
         let directory = Arc::new(Directory::new(found.cluster_id));
         directory.set_members(&found.members);
         // ID 0 identifies this node as a non-member, which may connect from any address.
@@ -271,34 +273,41 @@ impl FanoutNode {
         answer.ok().map(|described| described.node.load.keys)
     }
 
-    /// Marks the gateway ready or unready, depending on whether the tail is live.
+    /// Marks the gateway ready or unready, depending on whether the tail is live and makes progress.
     async fn watch_tail(&self, started: &Started) -> anyhow::Result<()> {
         let silence_max = self.config.election_timeout() * SILENT_TIMEOUTS_MAX;
         let (mut unready, mut history) = (Some(TRANSFERRING), None::<HistoryId>);
-        let mut quiet_since = Instant::now();
+        let began = Instant::now();
+        let (mut quiet_since, mut leaderless_until) = (began, began);
         let mut given_up = GivenUp::new(self.turned_away.clone(), self.id, self.config.name.clone());
         loop {
             tokio::time::sleep(WATCH_PERIOD).await;
             let snapshot = started.fanout.snapshot();
             let word = started.remote.core_word();
-            if let Some(word) = &word {
-                // Set the gauge here rather than on receipt, because the age keeps growing while nothing arrives.
-                metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(word.age.as_secs_f64());
-            }
+            let (freshness, looked) = (started.remote.freshness(), Instant::now());
+            let report = freshness.report(looked);
+            // Set the gauge here rather than on receipt, because the age keeps growing while nothing arrives.
+            freshness::export_age(&report, began);
             let source = word.as_ref().and_then(|word| word.path.iter().nth_back(1).copied()).unwrap_or(0);
             given_up.look(&snapshot, MemberId(source));
+            if snapshot.leader.is_none() || report.is_leaderless {
+                // A new leader is named in a frame, and only a later heartbeat has the new age.
+                leaderless_until = looked + silence_max;
+            }
             let is_quiet = word.is_none_or(|word| {
                 let silence = started.remote.silence().unwrap_or(silence_max);
-                is_cut_off(silence, word.age, snapshot.leader.is_none(), silence_max)
+                is_cut_off(silence, word.age, looked < leaderless_until, silence_max)
             });
             if !is_quiet {
                 quiet_since = Instant::now();
             }
             let now = match (started.fanout.is_ready(), is_quiet) {
                 (false, _) => Some(TRANSFERRING),
-                // The transfer is complete, but the tail has not started yet.
-                (true, true) if unready == Some(TRANSFERRING) => unready,
-                (true, true) => Some(NOT_LIVE),
+                // Keep the reason: the tail starts after a transfer, and on a bad link silence and greetings take turns.
+                (true, true) => unready.or(Some(NOT_LIVE)),
+                (true, false) if freshness.is_stuck(looked) => Some(STUCK),
+                // A greeting alone doesn't show that the tail works again.
+                (true, false) if freshness.is_stalled(looked) => unready,
                 (true, false) => None,
             };
             if history.is_some_and(|history| history != snapshot.cursor.history) {
@@ -319,6 +328,10 @@ impl FanoutNode {
                     }
                     self.front.shut(false);
                     self.host.tell_ready(Some(snapshot.cursor.revision.0));
+                }
+                Some(STUCK) => {
+                    freshness::log_stuck(&report);
+                    started.fanout.end_streams();
                 }
                 Some(reason) => {
                     let quiet_ms = u64::try_from(quiet_since.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -351,8 +364,8 @@ impl FanoutNode {
     }
 }
 
-/// Whether a fanout has been out of date for too long. `silence` is the time since the last message from its source,
-/// and `core_age` is the age of the latest update from the leader. `core_age` is ignored while there is no leader: the
+/// Whether a fanout has lost contact with the cell. `silence` is the time since the last byte from its source,
+/// and `core_age` adds the silence of each link before that one. `core_age` is ignored while there is no leader: the
 /// tail stream already reports a missing leader, and that is no reason to send clients to another node.
 fn is_cut_off(silence: Duration, core_age: Duration, is_leaderless: bool, silence_max: Duration) -> bool {
     silence >= silence_max || (core_age >= silence_max && !is_leaderless)

@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
-use crate::node::{archiving, aside, mirroring};
+use crate::node::{archiving, member_readiness, mirroring};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::peer_side::PeerSide;
@@ -148,7 +148,7 @@ impl MemberNode {
         let mirroring = mirroring::start(config, &consensus, &mirror, &source)?;
         peer.serve_tail(source.clone());
         let write_plane: Arc<dyn WritePlane> = Arc::new(peer.router(&mirror, config));
-        let plain = Arc::new(MemberFront::new(config, &consensus, &source));
+        let plain = Arc::new(MemberFront::new(config, &consensus, &source, peer.age(&consensus)));
         let front = Front::new(plain, metrics, config, host.control.handle());
         front.describe_with(peer.description(&consensus, &mirror));
         let read = config.roles.serves_clients().then(|| {
@@ -174,7 +174,13 @@ impl MemberNode {
         let voucher = Voucher::new(&config.auth, state, write_plane.clone(), config.request_timeout());
         tail.vouch_with(logins::answer(voucher));
         let (told, stands_aside) = watch::channel(false);
-        let watching = host.control.spawn(aside::watch(consensus.clone(), tail, read.clone(), told));
+        let watching = host.control.spawn(member_readiness::watch(
+            consensus.clone(),
+            peer.age(&consensus),
+            tail,
+            read.clone(),
+            told,
+        ));
         let memory = read.as_ref().map(|(fanout, _)| super::memory::watch(fanout.clone(), config.soft_memory_bytes));
         Ok(Some(Self {
             archiving: archiving::start(config, write_plane.clone(), Arc::new(source.clone()))?,

@@ -9,20 +9,22 @@ use tailwater_model::{AlarmKind, Fact, Source as _};
 use crate::clients::front::Plain;
 use crate::config::Config;
 use crate::node::aside;
+use crate::node::freshness::{MemberAge, STUCK};
 
 /// Derives health and gauges from the write plane only.
 pub(crate) struct MemberFront {
     consensus: Consensus,
     source: LocalSource,
+    age: MemberAge,
     reported_version: String,
     quota_bytes: u64,
 }
 
 impl MemberFront {
-    pub(crate) fn new(config: &Config, consensus: &Consensus, source: &LocalSource) -> Self {
+    pub(crate) fn new(config: &Config, consensus: &Consensus, source: &LocalSource, age: MemberAge) -> Self {
         let reported_version = config.reported_version.clone();
         let quota_bytes = config.quota_bytes;
-        Self { consensus: consensus.clone(), source: source.clone(), reported_version, quota_bytes }
+        Self { consensus: consensus.clone(), source: source.clone(), age, reported_version, quota_bytes }
     }
 
     /// Returns the message for the first alarm whose kind satisfies `matters`.
@@ -42,6 +44,9 @@ impl MemberFront {
     fn leaderless(&self) -> Option<String> {
         if self.consensus.rival().is_some() {
             return Some(aside::REASON.to_owned());
+        }
+        if self.age.for_clients().1 {
+            return Some(STUCK.to_owned());
         }
         (self.consensus.status().leader.0 == 0).then(|| "RAFT NO LEADER".to_owned())
     }

@@ -12,15 +12,17 @@ use tailwater_model::{MemberId, Source};
 use tailwater_transport::{
     CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, PeerPort, Peers, PeersConfig, PortInfo,
     Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
-    WriteServiceConfig, copy_member_state,
+    WriteServiceConfig,
 };
 use tokio::runtime::{Builder, Runtime};
 
 use crate::config::{Config, Healing};
 use crate::data_dir::DataDir;
 use crate::node::describe::node_load;
+use crate::node::freshness::MemberAge;
 use crate::node::host::Bound;
 use crate::peers::address;
+use crate::peers::closed_links::ClosedLinks;
 use crate::peers::healing;
 use crate::peers::no_source::NoSource;
 use crate::peers::peer_server::PeerServer;
@@ -53,6 +55,9 @@ pub(crate) struct PeerSide {
     turned_away: Known,
     /// Members with empty data directories that have queried this member.
     askers: Arc<Askers>,
+    stuck_timeout: Duration,
+    age: OnceLock<MemberAge>,
+    closed_links: ClosedLinks,
 }
 
 impl PeerSide {
@@ -90,6 +95,9 @@ impl PeerSide {
             fanout: Arc::default(),
             turned_away: Known::default(),
             askers: Arc::default(),
+            stuck_timeout: config.stuck_timeout,
+            age: OnceLock::new(),
+            closed_links: ClosedLinks::default(),
         })
     }
 
@@ -98,6 +106,12 @@ impl PeerSide {
         let (peers, directory) = (self.peers.clone(), self.directory());
         let known = (self.turned_away.clone(), self.askers.clone());
         turned_away::watch(known, consensus.clone(), directory, move || peers.active())
+    }
+
+    /// Returns this member's freshness.
+    pub(crate) fn age(&self, consensus: &Consensus) -> MemberAge {
+        let new = || MemberAge::new(consensus.clone(), self.peers.clone(), self.fanout.clone(), self.stuck_timeout);
+        self.age.get_or_init(new).clone()
     }
 
     /// Returns the transport for the replica.
@@ -122,8 +136,9 @@ impl PeerSide {
             .add_service(healing::service(consensus, &self.healing, &self.link).into_server())
             .add_service(self.standing_service(consensus).into_server());
         *self.served.lock() = Some(PeerServer::start(port, write, tail, &listeners, self.runtime.handle())?);
-        let directory = self.peers.directory().clone();
-        self.runtime.spawn(catch_up(consensus.clone(), directory, self.link.clone()));
+        self.runtime.spawn(self.closed_links.clone().watch(self.peers.clone()));
+        self.runtime.spawn(self.age(consensus).ask_others(self.link.clone()));
+        self.runtime.spawn(catch_up(consensus.clone(), self.peers.clone(), self.link.clone()));
         Ok(())
     }
 
@@ -156,6 +171,8 @@ impl PeerSide {
         let service = TailService::new(config, Box::new(sources), log, Box::new(teller));
         let describer = self.describer(consensus, mirror);
         service.describe_with(Box::new(move || describer.describe()));
+        let age = self.age(consensus);
+        service.report_freshness_with(move || age.for_readers());
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
         service
     }
@@ -187,6 +204,8 @@ impl PeerSide {
             source: self.source.clone(),
             fanout: self.fanout.clone(),
             turned_away: self.turned_away.clone(),
+            age: self.age(consensus),
+            closed_links: self.closed_links.clone(),
         }
     }
 
@@ -254,16 +273,21 @@ struct Describer {
     source: Arc<OnceLock<LocalSource>>,
     fanout: Arc<OnceLock<Fanout>>,
     turned_away: Known,
+    age: MemberAge,
+    closed_links: ClosedLinks,
 }
 
 impl Describer {
     /// Describes this node, without listing the nodes that read its tail.
     fn describe(&self) -> Description {
         let (status, source) = (self.consensus.status(), self.source.get());
+        let (freshness, is_stuck) = self.age.for_clients();
         let node = NodeDescription {
             reached: source.map(|source| source.tail.end()).unwrap_or_default(),
             path: vec![self.announced.id.0],
-            ready: source.is_some(),
+            core_age: freshness.age.unwrap_or(NodeDescription::UNKNOWN_AGE),
+            ready: source.is_some() && !is_stuck,
+            closed_links: self.closed_links.get(),
             format_level: status.format_level,
             mirror: self.mirror.describe(),
             load: node_load(self.fanout.get()),
@@ -303,13 +327,13 @@ fn core_word(consensus: Consensus) -> impl Fn() -> CoreWord + Send + Sync {
 }
 
 /// Copies the state of another member whenever the local replica requests a copy.
-async fn catch_up(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig) {
+async fn catch_up(consensus: Consensus, peers: Peers, link: LinkConfig) {
     let mut wanted = consensus.catch_up_wanted();
     loop {
         let Ok(wish) = wanted.wait_for(Option::is_some).await.map(|wish| *wish) else { return };
         let wish = wish.expect("just waited for");
         // In a task of its own: tokio panics when it can't start a thread, and the next attempt must still come.
-        let copied = tokio::spawn(copy(consensus.clone(), directory.clone(), link.clone(), wish)).await;
+        let copied = tokio::spawn(copy(consensus.clone(), peers.clone(), link.clone(), wish)).await;
         match copied.unwrap_or_else(|error| Err(error.into())) {
             Ok(()) => {
                 tracing::info!(position = wish.position.0, "caught up with the state of another member");
@@ -324,8 +348,8 @@ async fn catch_up(consensus: Consensus, directory: Arc<Directory>, link: LinkCon
     }
 }
 
-async fn copy(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig, wish: CatchUp) -> anyhow::Result<()> {
-    let own = consensus.member_id();
+async fn copy(consensus: Consensus, peers: Peers, link: LinkConfig, wish: CatchUp) -> anyhow::Result<()> {
+    let (own, directory) = (consensus.member_id(), peers.directory());
     let mut sources: Vec<_> = directory.members().into_iter().filter(|member| member.id != own).collect();
     // The leader has enough to do: it is asked last.
     sources.sort_by_key(|member| member.id == wish.from);
@@ -334,6 +358,6 @@ async fn copy(consensus: Consensus, directory: Arc<Directory>, link: LinkConfig,
     let staging = tokio::task::spawn_blocking(move || log.staging()).await??;
     tracing::info!(position = wish.position.0, "copying the state of another member: the log does not reach back");
     let config = CopyConfig { cluster_id: directory.cluster_id(), link, ..CopyConfig::new(own) };
-    let staged = copy_member_state(&urls, staging, wish.position, &config).await?;
+    let staged = peers.copy_member_state(&urls, staging, wish.position, &config).await?;
     Ok(consensus.install(staged).await?)
 }

@@ -2,7 +2,7 @@
 //! leader.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::Instant;
 
 use tailwater_fanout::Fanout;
 use tailwater_model::MemberId;
@@ -36,11 +36,10 @@ impl Describer {
     /// Describes this node, without listing the nodes that read its tail.
     pub(crate) fn describe(&self) -> Description {
         let snapshot = self.fanout.snapshot();
-        let CoreWord { path, age, .. } = self.word();
         let node = NodeDescription {
             reached: snapshot.cursor,
-            path,
-            core_age: age,
+            path: self.word().path,
+            core_age: self.remote.freshness().report(Instant::now()).age.unwrap_or(NodeDescription::UNKNOWN_AGE),
             ready: (self.is_ready)(),
             load: node_load(Some(&self.fanout)),
             format_level: self.remote.format_level(),
@@ -61,7 +60,7 @@ impl Describer {
     /// Reports how recently this fanout was in contact with the cell. Before the first contact, the reported age is the
     /// largest possible value.
     fn word(&self) -> CoreWord {
-        let age = Duration::from_secs(u64::from(u32::MAX));
+        let age = NodeDescription::UNKNOWN_AGE;
         let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
         self.remote.core_word().unwrap_or_else(unheard)
     }
@@ -82,6 +81,8 @@ pub(crate) fn serve(
     let config = TailServiceConfig { cluster_id: describer.announced.cluster_id, ..Default::default() };
     let (fanout, words) = (describer.fanout.clone(), describer.clone());
     let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
+    let remote = describer.remote.clone();
+    tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
     tail.describe_with(Box::new(move || describer.describe()));
     let members = directory.clone();
     tail.serve_snapshots(snapshots::elsewhere(directory.clone(), link.clone()));

@@ -1,8 +1,12 @@
 //! Renders a survey as text.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use tailwater_ctl::without_controls;
 use tailwater_model::SlowStream;
 use tailwater_model::Term;
+use tailwater_transport::NodeDescription;
 use time::OffsetDateTime;
 
 use super::{Survey, Surveyed};
@@ -57,6 +61,7 @@ pub(crate) fn render(survey: &Survey) -> String {
         put_line(&mut out, &format!("What to do: {MANUAL}"));
         out.push('\n');
     }
+    put_closed_links(&mut out, survey);
     let mut rows = vec![
         [
             "NODE",
@@ -112,6 +117,23 @@ fn put_away(out: &mut String, away: &Away) {
     put_line(out, &format!("{name} ({}): {}. {} Since {since}.", away.id, away.reason, away.sides()));
 }
 
+fn put_closed_links(out: &mut String, survey: &Survey) {
+    let nodes = || survey.nodes.iter().map(|surveyed| &surveyed.node);
+    let find = |id: &str| nodes().find(|node| node.id == id);
+    let name =
+        |id: &str| find(id).map(|node| node.name.as_str()).filter(|name| !name.is_empty()).unwrap_or(id).to_owned();
+    let closed: BTreeSet<_> = nodes().flat_map(|node| &node.closed_links).collect();
+    for link in &closed {
+        let (from, to) = (name(&link.from), name(&link.to));
+        let urls = find(&link.to).map_or_else(|| "its peer URL".to_owned(), |node| node.peer_urls.join(","));
+        put_line(out, &format!("{from} can't connect to {to} at {urls}, although {to} connects to {from}."));
+    }
+    if !closed.is_empty() {
+        put_line(out, "Members need both directions. Check the firewall, that URL and the peer certificates.");
+        out.push('\n');
+    }
+}
+
 fn row(surveyed: &Surveyed) -> Vec<String> {
     let node = &surveyed.node;
     let indent = match surveyed.depth {
@@ -119,7 +141,11 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
         depth => format!("{}└ ", "  ".repeat(depth - 1)),
     };
     let load = &node.load;
-    let age = if surveyed.depth == 0 { "-".into() } else { format!("{}ms", node.core_age_ms) };
+    let age = match Duration::from_millis(node.core_age_ms) {
+        _ if !surveyed.answered || node.is_only_gateway() => "-".into(),
+        age if age >= NodeDescription::UNKNOWN_AGE => "unknown".into(),
+        age => format!("{}ms", age.as_millis()),
+    };
     let held = match load.held_bytes_max {
         0 => "-".into(),
         max => format!("{} of {}", bytes(load.held_bytes), bytes(max)),

@@ -7,6 +7,7 @@ const WIDTH = 180; // chart width
 const SILENCE_MAX_MS = 5000; // reconnect if the stream is silent for this long
 const HIDDEN_MAX_MS = 60000; // disconnect if the tab is hidden for this long
 const CHANGES_MAX = 12;
+const UNKNOWN_AGE_MS = 4294967295000; // the age of a node that hasn't been up to date since it started
 
 // The last few minutes of samples for one metric.
 class Series {
@@ -187,6 +188,11 @@ function showNodes(frame) {
   });
 }
 
+function age(milliseconds) {
+  if (milliseconds >= UNKNOWN_AGE_MS) return 'unknown';
+  return milliseconds < 10000 ? `${whole.format(milliseconds)} ms` : `${whole.format(Math.round(milliseconds / 1000))} s`;
+}
+
 function showNode(row, series, node, writesPerSecond) {
   const known = isKnown(node);
   const cell = (name, value) => text(row.querySelector(`.${name}`), known ? value : '–');
@@ -203,9 +209,8 @@ function showNode(row, series, node, writesPerSecond) {
   // writes.
   const late = known ? node.lag_revisions / Math.max(1, writesPerSecond) : 0;
   row.querySelector('.lag').className = `number lag${late > 5 ? ' bad' : late > 1 ? ' warn' : ''}`;
-  const unheard = node.depth > 0 && node.core_age_ms > 2000;
-  cell('heard', node.depth ? (node.core_age_ms < 100000 ? `${whole.format(node.core_age_ms)} ms` : 'long ago') : '–');
-  row.querySelector('.heard').className = `number heard${unheard ? ' warn' : ''}`;
+  cell('heard', node.kind === 'gateway' ? '–' : age(node.core_age_ms));
+  row.querySelector('.heard').className = `number heard${node.core_age_ms > 2000 ? ' warn' : ''}`;
   cell('streams', count(node.streams));
   cell('watchers', count(node.watchers));
   cell('behind', count(node.watchers_behind));

@@ -34,7 +34,7 @@ fn stored_seed(bug: MirrorBug) -> u64 {
         MirrorBug::NoFence => 1,
         MirrorBug::PartialFence => 1,
         MirrorBug::EarlyRevision => 2,
-        MirrorBug::RepeatedWrite => 4,
+        MirrorBug::RepeatedWrite => 3,
         MirrorBug::StuckFence => 1,
         MirrorBug::LostRenewal => 1,
     }

@@ -29,7 +29,7 @@ pub struct NodeDescription {
     pub reached: Cursor,
     /// The IDs of the nodes that the tail passes through, from the cell to this node.
     pub path: Vec<u64>,
-    /// The time since the last contact with the cell along `path`.
+    /// The age of the node's data (see [`tailwater_model::Freshness`]), or [`NodeDescription::UNKNOWN_AGE`].
     pub core_age: Duration,
     /// The program's version, "major.minor.patch".
     pub version: String,
@@ -45,6 +45,8 @@ pub struct NodeDescription {
     pub mirror: String,
     /// Signs the client's name in calls that are forwarded to this node.
     pub forwarding_secret: ForwardingSecret,
+    /// Pairs of this member and another, of which the first can't connect to the second, although the opposite works.
+    pub closed_links: Vec<(MemberId, MemberId)>,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -125,6 +127,9 @@ macro_rules! convert_load {
 }
 
 impl NodeDescription {
+    /// The age of a node that hasn't been up to date since it started.
+    pub const UNKNOWN_AGE: Duration = Duration::from_secs(u32::MAX as u64);
+
     pub(super) fn to_wire(&self) -> wire::Node {
         wire::Node {
             id: self.id.0,
@@ -143,6 +148,11 @@ impl NodeDescription {
             format_level: self.format_level,
             mirror: self.mirror.clone(),
             forwarding_secret: self.forwarding_secret.0.clone(),
+            closed_links: self
+                .closed_links
+                .iter()
+                .map(|(from, to)| wire::ClosedLink { from: from.0, to: to.0 })
+                .collect(),
         }
     }
 
@@ -164,6 +174,7 @@ impl NodeDescription {
             format_level: node.format_level,
             mirror: node.mirror,
             forwarding_secret: ForwardingSecret(node.forwarding_secret),
+            closed_links: node.closed_links.iter().map(|link| (MemberId(link.from), MemberId(link.to))).collect(),
         }
     }
 }
@@ -259,6 +270,7 @@ mod tests {
             },
             path: vec![9, 1],
             core_age: Duration::from_millis(5),
+            closed_links: vec![(MemberId(1), MemberId(2))],
             version: "0.1.0".into(),
             cluster_id: 7,
             ready: true,

@@ -6,7 +6,7 @@ pub const STREAMS: &str = "tailwater_tail_streams";
 pub const SENT_BYTES: &str = "tailwater_tail_sent_bytes_total";
 /// Counter: times that this node disconnected from a source, to switch sources or to reconnect.
 pub const SOURCES_LEFT: &str = "tailwater_tail_sources_left_total";
-/// Gauge, seconds: time since the first node on this node's upstream path was last in contact with the cell.
+/// Gauge, seconds: the age of this node's data; see [`tailwater_model::Freshness`].
 pub const CORE_AGE_SECONDS: &str = "tailwater_tail_core_age_seconds";
 /// Counter: row bytes received while copying another member's state.
 pub const COPIED_BYTES: &str = "tailwater_tail_member_copy_bytes_total";

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, Fact, Frame, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, MemberId, Position,
-    Revision, Source, SourceError, StateChunk, StateQuery, TailError,
+    Cursor, Fact, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, MemberId,
+    Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError, defaults,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -20,6 +20,7 @@ use crate::LinkConfig;
 
 mod following;
 mod reading;
+mod reports;
 mod transferring;
 
 use following::Following;
@@ -107,10 +108,25 @@ struct Shared {
     /// Must be dropped before the runtime that runs its task.
     uplink: Uplink,
     runtime: OwnRuntime,
-    /// The cell status from the latest heartbeat, and when it arrived.
-    word: Mutex<Option<(CoreWord, Instant)>>,
+    contact: Mutex<Contact>,
+    freshness: Mutex<Freshness>,
     transferred_rows: AtomicU64,
     transferred_bytes: AtomicU64,
+}
+
+/// What was last heard from any source.
+#[derive(Default)]
+struct Contact {
+    /// The cell status from the latest heartbeat.
+    word: Option<CoreWord>,
+    /// When bytes last arrived. `None` while the reader applies frames, and so isn't listening.
+    heard: Option<Instant>,
+}
+
+impl Contact {
+    fn silence(&self) -> Duration {
+        self.heard.map_or(Duration::ZERO, |heard| heard.elapsed())
+    }
 }
 
 impl RemoteSource {
@@ -138,21 +154,36 @@ impl RemoteSource {
             config,
             uplink,
             runtime: OwnRuntime(Some(runtime)),
-            word: Mutex::new(None),
+            contact: Mutex::default(),
+            freshness: Mutex::new(Freshness::new(defaults::STUCK_TIMEOUT, Instant::now())),
             transferred_rows: AtomicU64::new(0),
             transferred_bytes: AtomicU64::new(0),
         };
         Ok(Self { shared, following: Mutex::default(), transferring: Mutex::default() })
     }
 
+    /// Sets how long a stall may last until the reader is stuck. Default [`defaults::STUCK_TIMEOUT`].
+    #[must_use]
+    pub fn with_stuck_timeout(self, timeout: Duration) -> Self {
+        *self.shared.freshness.lock() = Freshness::new(timeout, Instant::now());
+        self
+    }
+
+    /// Returns the reader's freshness. The cursor that it last passed to [`Source::follow`] counts as applied.
+    #[must_use]
+    pub fn freshness(&self) -> Freshness {
+        self.shared.freshness.lock().clone()
+    }
+
     /// Returns the cell status to send to this node's own readers, with this node appended to the path. Returns `None`
     /// before the first heartbeat.
     #[must_use]
     pub fn core_word(&self) -> Option<CoreWord> {
-        self.shared.word.lock().as_ref().map(|(word, at)| {
+        let contact = self.shared.contact.lock();
+        contact.word.as_ref().map(|word| {
             let mut path = word.path.clone();
             path.push(self.shared.config.reader_id.0);
-            CoreWord { path, age: word.age + at.elapsed(), ..*word }
+            CoreWord { path, age: word.age + contact.silence(), ..*word }
         })
     }
 
@@ -170,10 +201,11 @@ impl RemoteSource {
         }
     }
 
-    /// Returns the time since the last heartbeat, or `None` before the first one.
+    /// Returns how long the reader has listened without getting a byte, or `None` before the first heartbeat.
     #[must_use]
     pub fn silence(&self) -> Option<Duration> {
-        self.shared.word.lock().as_ref().map(|(_, at)| at.elapsed())
+        let contact = self.shared.contact.lock();
+        contact.word.is_some().then(|| contact.silence())
     }
 
     /// Returns the number of rows and bytes received so far in the latest transfer.
@@ -212,7 +244,9 @@ impl Source for RemoteSource {
 
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
         let mut transferring = self.transferring.lock();
-        self.shared.runtime.handle().block_on(transferring.begin(&self.shared))
+        let begun = self.shared.runtime.handle().block_on(transferring.begin(&self.shared))?;
+        self.shared.freshness.lock().forget_positions();
+        Ok(begun)
     }
 
     fn transfer_end(&self) -> Revision {

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
@@ -10,7 +10,7 @@ use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_server::{Tail, TailServer};
 use tailwater_consensus::{Shown, Vouched};
 use tailwater_eventlog::{EventLog, HashError, StoreHash};
-use tailwater_model::{Background, KeyRange, MemberId, Position, Revision, Scope, Source};
+use tailwater_model::{Background, FreshnessReport, KeyRange, MemberId, Position, Revision, Scope, Source};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
@@ -119,6 +119,9 @@ struct Inner {
     /// The event log, which other members copy and whose rows are retained during transfers. `None` on a relay.
     log: Option<EventLog>,
     word: CoreWordTeller,
+    freshness: OnceLock<Box<dyn Fn() -> FreshnessReport + Send + Sync>>,
+    /// The zero of the clock in heartbeats.
+    started: Instant,
     description: OnceLock<DescriptionTeller>,
     hashes: OnceLock<HashForwarder>,
     snapshots: OnceLock<SnapshotOpener>,
@@ -155,6 +158,8 @@ impl TailService {
             source,
             log,
             word,
+            freshness: OnceLock::new(),
+            started: Instant::now(),
             description: OnceLock::new(),
             hashes: OnceLock::new(),
             snapshots: OnceLock::new(),
@@ -182,6 +187,14 @@ impl TailService {
     /// If called twice.
     pub fn describe_with(&self, teller: DescriptionTeller) {
         assert!(self.inner.description.set(teller).is_ok(), "a node is described in one way");
+    }
+
+    /// Sets the function that reports this node's freshness. Without it, readers take this node to be up to date.
+    ///
+    /// # Panics
+    /// If called twice.
+    pub fn report_freshness_with(&self, report: impl Fn() -> FreshnessReport + Send + Sync + 'static) {
+        assert!(self.inner.freshness.set(Box::new(report)).is_ok(), "freshness is reported in one way");
     }
 
     /// Sets the handler that forwards Hash requests if this node has no log.

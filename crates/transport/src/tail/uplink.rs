@@ -1,8 +1,13 @@
 //! The connection to one of several sources, maintained by a background task.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_client::TailClient;
 use tailwater_model::{KeyRange, MemberId, Scope};
@@ -15,7 +20,7 @@ use super::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION};
 use super::description::Description;
 use super::metrics;
 use crate::endpoint::{Received, connect_counting};
-use crate::{Backoff, LinkConfig};
+use crate::{Backoff, ConnectError, LinkConfig};
 
 /// A connection that lasts this long resets the backoff.
 const STABLE: Duration = Duration::from_secs(5);
@@ -26,13 +31,27 @@ const TELL_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between rounds of searching for a better source.
 const SEEK_PAUSE: Duration = Duration::from_millis(500);
 
+/// A source that fell silent comes after the others for this long. It may well describe itself as healthy, for
+/// example if the link to it loses only large packets.
+const SILENCE_REMEMBERED: Duration = Duration::from_secs(30);
+
+/// An older source isn't worth moving to. This is below the stall that makes a reader look elsewhere, or readers would
+/// hop between sources that are equally stale.
+const FRESH_AGE_MAX: Duration = Duration::from_millis(1500);
+
+/// When each URL was last left for its silence.
+type Silences = Arc<Mutex<BTreeMap<String, Instant>>>;
+
 /// An established connection.
 #[derive(Clone)]
 pub(super) struct Connected {
     /// The connection's sequence number.
     pub(super) number: u64,
     pub(super) url: String,
+    pub(super) channel: Channel,
     pub(super) client: TailClient<Channel>,
+    /// Whether this source was recently left for its silence.
+    pub(super) was_silent: bool,
     /// Bytes received on the connection, across all calls.
     pub(super) received: Received,
     /// The cluster's format level as reported by the source on connecting; 0 if not reported.
@@ -41,7 +60,7 @@ pub(super) struct Connected {
 
 /// A source that accepted a connection.
 struct Found {
-    client: TailClient<Channel>,
+    channel: Channel,
     received: Received,
     format_level: u32,
 }
@@ -51,6 +70,7 @@ pub(super) struct Uplink {
     connected: watch::Sender<Option<Connected>>,
     /// Sequence number of the connection that should be replaced by a better one; 0 if none.
     unloved: watch::Sender<u64>,
+    silences: Silences,
     sources: usize,
     task: AbortHandle,
 }
@@ -58,18 +78,20 @@ pub(super) struct Uplink {
 impl Uplink {
     pub(super) fn start(runtime: &Handle, urls: Vec<String>, config: LinkConfig, wishes: Wishes) -> Self {
         let (connected, unloved) = (watch::Sender::new(None), watch::Sender::new(0));
-        let sources = urls.len();
+        let (sources, silences) = (urls.len(), Silences::default());
         let keeper = Keeper {
             urls,
             config,
             wishes,
             connected: connected.clone(),
             unloved: unloved.subscribe(),
+            silences: silences.clone(),
+            warned: Mutex::default(),
             at: 0,
             number: 0,
         };
         let task = runtime.spawn(keeper.run()).abort_handle();
-        Self { connected, unloved, sources, task }
+        Self { connected, unloved, silences, sources, task }
     }
 
     /// Whether more than one source is configured.
@@ -112,6 +134,12 @@ impl Uplink {
         }
     }
 
+    /// Like [`Uplink::leave`], and prefers the other sources for a while.
+    pub(super) fn leave_silent(&self, left: &Connected) {
+        self.silences.lock().insert(left.url.clone(), Instant::now());
+        self.leave(left, "the source is silent");
+    }
+
     /// Switches to the next source, unless this connection is no longer the current one.
     pub(super) fn leave(&self, left: &Connected, reason: &str) {
         let is_left = self.connected.send_if_modified(|connected| {
@@ -147,9 +175,9 @@ pub(super) struct Wishes {
     pub(super) cluster_id: u64,
     /// The ranges that a source must hold. Empty means all keys.
     pub(super) ranges: Vec<KeyRange>,
-    /// A source that has had no contact with the cell for this long is only used as a last resort.
+    /// A source whose data is older than this is only used as a last resort.
     pub(super) core_age_max: Duration,
-    /// Timeout for fetching a source's description. A source that times out is only used as a last resort.
+    /// How long a source may be silent when asked for its description. After that it is only used as a last resort.
     pub(super) answer_max: Duration,
 }
 
@@ -157,6 +185,8 @@ pub(super) struct Wishes {
 #[derive(Debug, PartialEq, Eq)]
 enum Worth {
     Good,
+    /// Up to date, but the others come first.
+    Spare(&'static str),
     /// Only usable as a last resort.
     Last(&'static str),
     Never(&'static str),
@@ -165,15 +195,15 @@ enum Worth {
 impl Wishes {
     /// Returns a source's rating and format level. A source is rated before it is used, because a transfer takes a long
     /// time and should not burden the leader, which is already busy.
-    async fn judge(&self, mut client: TailClient<Channel>) -> (Worth, u32) {
+    async fn judge(&self, mut client: TailClient<Channel>, received: &Received) -> (Worth, u32) {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id: self.cluster_id };
-        match tokio::time::timeout(self.answer_max, client.describe(request)).await {
-            Ok(Ok(answer)) => {
+        match received.wait(self.answer_max, client.describe(request)).await {
+            Some(Ok(answer)) => {
                 let source = Description::from_wire(answer.into_inner());
                 (self.worth(&source), source.node.format_level)
             }
             // The source itself answered that it has no description yet. Its heartbeats will show how good it is.
-            Ok(Err(status)) if status.code() == tonic::Code::Unavailable && status.source().is_none() => {
+            Some(Err(status)) if status.code() == tonic::Code::Unavailable && status.source().is_none() => {
                 (Worth::Good, 0)
             }
             // The source may still be able to serve the tail, but it must not replace one that works.
@@ -187,12 +217,12 @@ impl Wishes {
             Worth::Never("it is downstream of this node")
         } else if !Scope::new(&node.ranges).covers_all(&self.ranges) {
             Worth::Never("it does not hold the required key ranges")
-        } else if !node.ready || node.path.is_empty() || node.core_age > self.core_age_max {
+        } else if !node.ready || node.path.is_empty() || node.core_age > self.core_age_max.min(FRESH_AGE_MAX) {
             Worth::Last("it is not up to date")
         } else if leader.is_none() {
             Worth::Last("it knows no leader")
         } else if *leader == Some(node.id) {
-            Worth::Last("it is the leader, which has enough to do")
+            Worth::Spare("it is the leader, which has enough to do")
         } else {
             Worth::Good
         }
@@ -206,6 +236,9 @@ struct Keeper {
     wishes: Wishes,
     connected: watch::Sender<Option<Connected>>,
     unloved: watch::Receiver<u64>,
+    silences: Silences,
+    /// When an unreachable source was last logged as a warning.
+    warned: Mutex<Option<Instant>>,
     /// Index of the next URL to try.
     at: usize,
     /// The number of the newest connection.
@@ -215,44 +248,70 @@ struct Keeper {
 impl Keeper {
     async fn run(mut self) {
         let mut backoff = Backoff::new(self.config.backoff.0, self.config.backoff.1);
-        let mut told = None;
-        // Number of URLs tried since a source was last accepted.
-        let mut tried = 0;
         loop {
-            let url = self.urls[self.at].clone();
-            self.at = (self.at + 1) % self.urls.len();
-            tried += 1;
-            match connect_counting(&url, &self.config).await {
-                Ok((channel, received)) => {
-                    let client = client(channel);
-                    let (worth, format_level) = self.wishes.judge(client.clone()).await;
-                    match worth {
-                        Worth::Last(reason) if tried <= self.urls.len() && self.urls.len() > 1 => {
-                            tracing::debug!(source = url, reason, "passing over a source of the tail");
-                            continue;
-                        }
-                        Worth::Never(reason) => {
-                            tracing::debug!(source = url, reason, "passing over a source of the tail");
-                            // Without a pause, this would loop as fast as connections can be opened.
-                            tokio::time::sleep(backoff.pause()).await;
-                            continue;
-                        }
-                        Worth::Good | Worth::Last(_) => tried = 0,
-                    }
-                    let since = Instant::now();
-                    self.hold(url, Found { client, received, format_level }).await;
-                    if since.elapsed() >= STABLE {
-                        backoff.reset();
-                    }
+            let count = self.urls.len();
+            // Last resorts take turns, in case one of them describes itself but can't serve.
+            let usable = self.search((0..count).map(|step| (self.at + step) % count)).await;
+            if let Some((at, _, found)) = usable.into_iter().min_by_key(|(at, ..)| (at + count - self.at) % count) {
+                self.at = (at + 1) % count;
+                let since = Instant::now();
+                self.hold(self.urls[at].clone(), found).await;
+                if since.elapsed() >= STABLE {
+                    backoff.reset();
                 }
-                Err(error) if told.is_none_or(|told: Instant| told.elapsed() >= TELL_INTERVAL) => {
-                    told = Some(Instant::now());
-                    tracing::warn!(source = url, %error, "a source of the tail can't be reached");
-                }
-                Err(error) => tracing::debug!(source = url, %error, "a source of the tail can't be reached"),
             }
             tokio::time::sleep(backoff.pause()).await;
         }
+    }
+
+    /// Tries the URLs with these indexes in order. Returns the first good source alone, or else all usable ones. A slow
+    /// attempt goes on beside the next, so that one slow name lookup doesn't hold up the others.
+    async fn search(&self, mut order: impl Iterator<Item = usize>) -> Vec<(usize, Worth, Found)> {
+        let (mut attempts, mut usable) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            let next = order.next();
+            attempts.extend(next.map(|at| async move { (at, self.try_source(&self.urls[at]).await) }));
+            let (at, tried) = match tokio::time::timeout(self.config.connect_timeout, attempts.next()).await {
+                Ok(Some(ended)) => ended,
+                Err(_) if next.is_some() || usable.is_empty() => continue,
+                Ok(None) | Err(_) => return usable,
+            };
+            let source = &self.urls[at];
+            match tried {
+                Ok((Worth::Good, found)) => return vec![(at, Worth::Good, found)],
+                Ok((Worth::Never(reason), _)) => tracing::debug!(source, reason, "passing over a source of the tail"),
+                Ok((worth @ (Worth::Spare(reason) | Worth::Last(reason)), found)) => {
+                    tracing::debug!(source, reason, "trying other sources of the tail first");
+                    usable.push((at, worth, found));
+                }
+                Err(error) => self.log_unreachable(source, &error),
+            }
+        }
+    }
+
+    fn log_unreachable(&self, source: &str, error: &ConnectError) {
+        let mut warned = self.warned.lock();
+        if warned.is_none_or(|warned| warned.elapsed() >= TELL_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!(source, %error, "a source of the tail can't be reached");
+        } else {
+            tracing::debug!(source, %error, "a source of the tail can't be reached");
+        }
+    }
+
+    /// Connects to a source and rates it.
+    async fn try_source(&self, url: &str) -> Result<(Worth, Found), ConnectError> {
+        let (channel, received) = connect_counting(url, &self.config).await?;
+        let (mut worth, format_level) = self.wishes.judge(client(channel.clone()), &received).await;
+        if worth == Worth::Good && self.silent_at(url).is_some() {
+            worth = Worth::Spare("it fell silent a moment ago");
+        }
+        Ok((worth, Found { channel, received, format_level }))
+    }
+
+    /// Returns when a source was left for its silence, if that was recently.
+    fn silent_at(&self, url: &str) -> Option<Instant> {
+        self.silences.lock().get(url).copied().filter(|at| at.elapsed() < SILENCE_REMEMBERED)
     }
 
     /// Keeps a connection until the reader gives up on it. Searches for a better source on request.
@@ -291,21 +350,27 @@ impl Keeper {
     fn give_out(&mut self, url: &str, found: Found) {
         self.number += 1;
         tracing::debug!(source = url, "connected to a source of the tail");
-        let Found { client, received, format_level } = found;
+        let Found { channel, received, format_level } = found;
+        let (client, was_silent) = (client(channel.clone()), self.silent_at(url).is_some());
         let (number, url) = (self.number, url.to_owned());
-        self.connected.send_replace(Some(Connected { number, url, client, received, format_level }));
+        self.connected.send_replace(Some(Connected {
+            number,
+            url,
+            channel,
+            client,
+            was_silent,
+            received,
+            format_level,
+        }));
     }
 
-    /// Returns the first good source other than `url`.
+    /// Returns an up-to-date source other than `url`: the first good one, or else the one that fell silent least
+    /// recently.
     async fn better_than(&self, url: &str) -> Option<(usize, Found)> {
-        for (at, other) in self.urls.iter().enumerate().filter(|(_, other)| *other != url) {
-            let Ok((channel, received)) = connect_counting(other, &self.config).await else { continue };
-            let client = client(channel);
-            if let (Worth::Good, format_level) = self.wishes.judge(client.clone()).await {
-                return Some((at, Found { client, received, format_level }));
-            }
-        }
-        None
+        let others: Vec<usize> = (0..self.urls.len()).filter(|at| self.urls[*at] != url).collect();
+        let usable = self.search(others.into_iter()).await.into_iter();
+        let fresh = usable.filter(|(_, worth, _)| !matches!(worth, Worth::Last(_))).map(|(at, _, found)| (at, found));
+        fresh.min_by_key(|(at, _)| self.silent_at(&self.urls[*at]))
     }
 }
 
@@ -325,6 +390,6 @@ mod tests {
             core_age_max: Duration::MAX,
             answer_max: Duration::from_millis(50),
         };
-        assert!(matches!(wishes.judge(client(channel)).await, (Worth::Last(_), 0)));
+        assert!(matches!(wishes.judge(client(channel), &Received::default()).await, (Worth::Last(_), 0)));
     }
 }

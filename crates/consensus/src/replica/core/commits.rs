@@ -9,6 +9,11 @@ use raft::eraftpb::{Entry, EntryType};
 use super::{Append, ReplicaCore};
 
 impl ReplicaCore {
+    /// Whether the commit index covers everything that earlier leaders have committed.
+    pub(crate) fn knows_all_commits(&self) -> bool {
+        self.node.raft.commit_to_current_term()
+    }
+
     /// Returns an append that records the commit index, if the log is idle and the recorded commit index is out of
     /// date. Returns at most one append per tick.
     pub(super) fn commit_note(&mut self) -> Option<Append> {

@@ -54,6 +54,14 @@ impl ReplicaCore {
         }
     }
 
+    /// Whether the leader has been silent for longer than any voter waits. Raft notices that only in members that
+    /// campaign, so a learner would name its leader for ever.
+    pub(crate) fn has_silent_leader(&self) -> bool {
+        let raft = &self.node.raft;
+        let ticks_max = 3 * self.config.election_ticks as u64 + self.grace();
+        raft.leader_id != raft::INVALID_ID && raft.election_elapsed as u64 >= ticks_max
+    }
+
     /// Picks a random delay before the next election: one to two election timeouts, plus up to one more for a candidate
     /// if disks are slow. Raft-rs would use a global random generator, which a simulation couldn't reproduce.
     fn choose_election_timeout(&mut self) {

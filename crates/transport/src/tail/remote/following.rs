@@ -1,24 +1,33 @@
 //! The frame stream from a remote source. Every wait can be cancelled, and the next call resumes it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use tailwater_api::grpc::counted;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
+use tailwater_api::tail::tail_client::TailClient;
 use tailwater_model::{Cursor, Fact, Frame, Position, TailError, Term};
 use tokio::task::JoinHandle;
+use tonic::body::Body;
 use tonic::{Status, Streaming};
+use tower::ServiceExt as _;
 
-use super::Shared;
-use crate::tail::codec::{PROTOCOL_VERSION, cursor_out, range_out};
+use super::reports::Reports;
+use super::{Contact, Shared};
+use crate::tail::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION, cursor_out, range_out};
 use crate::tail::description::NodeDescription;
 use crate::tail::pieces::Assembly;
 use crate::tail::server::CoreWord;
 use crate::tail::uplink::Connected;
 
 /// If at least this many bytes arrive within the silence timeout, the source is sending a large message and doesn't
-/// count as silent. Pings and other calls on the same connection are much smaller.
-const PART_BYTES_MIN: u64 = 64 << 10;
+/// count as silent. Pings are much smaller.
+const PART_BYTES_MIN: u64 = 1 << 10;
+/// A source that was left for its silence is only tried again after the others. It then gets this many silence timeouts
+/// for its first frame, because it may be reading a huge record, or be behind a congested link.
+const SECOND_TRY_TIMEOUTS: u32 = 8;
 
 /// State kept between calls.
 #[derive(Default)]
@@ -26,6 +35,9 @@ pub(super) struct Following {
     stage: Stage,
     /// The highest term that any source has reported.
     term: Term,
+    /// The reader's cursor, and the most bytes of the next frame that any stream has brought. Bytes that arrive a
+    /// second time are no progress.
+    furthest: (Cursor, u64),
 }
 
 #[derive(Default)]
@@ -39,7 +51,9 @@ enum Stage {
 struct Opening {
     source: Connected,
     cursor: Cursor,
-    stream: JoinHandle<Result<Streaming<wire::FollowResponse>, Status>>,
+    /// Yields `None` if the source doesn't answer.
+    stream: JoinHandle<Option<Result<Streaming<wire::FollowResponse>, Status>>>,
+    partial_bytes: Arc<AtomicU64>,
 }
 
 impl Drop for Opening {
@@ -52,11 +66,17 @@ struct Open {
     source: Connected,
     stream: Streaming<wire::FollowResponse>,
     assembly: Assembly,
+    reports: Reports,
+    /// Bytes that have arrived on this stream since the last message that left no frame incomplete.
+    partial_bytes: Arc<AtomicU64>,
+    silence_max: Duration,
+    /// Whether a heartbeat has shown that the source isn't downstream of this node.
+    is_accepted: bool,
     heard: Instant,
     /// Bytes that the connection had received at the time stored in `heard`.
     received: u64,
-    /// When the reader last polled.
-    asked: Instant,
+    /// When the reader last polled, and the bytes that the connection had received then.
+    asked: (Instant, u64),
     /// When the source started reporting that it has no leader.
     leaderless: Option<Instant>,
     /// Heartbeats since the last frame. Two in a row mean that the source has nothing more to send.
@@ -70,6 +90,8 @@ enum Told {
     Resync(Reason),
     /// The reader should disconnect from this source, for the given reason.
     Leave(String),
+    /// Nothing has arrived for too long.
+    Silent,
 }
 
 impl Following {
@@ -84,9 +106,27 @@ impl Following {
         }
     }
 
+    /// Notes that the reader has applied everything up to `cursor`, and how much of the next frame has arrived.
+    fn note_progress(&mut self, shared: &Shared, cursor: Cursor) {
+        let now = Instant::now();
+        shared.contact.lock().heard.get_or_insert(now);
+        let partial_bytes = match &self.stage {
+            Stage::Open(open) => open.partial_bytes.load(Ordering::Relaxed),
+            Stage::Idle | Stage::Opening(_) => 0,
+        };
+        let (before, bytes_before) = self.furthest;
+        let mut freshness = shared.freshness.lock();
+        freshness.on_applied(cursor.position, now);
+        if cursor != before || partial_bytes > bytes_before {
+            self.furthest = (cursor, partial_bytes);
+            freshness.on_progress(now);
+        }
+    }
+
     /// Waits for frames after `cursor`.
     pub(super) async fn frames(&mut self, shared: &Shared, cursor: Cursor) -> Result<Vec<Arc<Frame>>, TailError> {
         loop {
+            self.note_progress(shared, cursor);
             match &mut self.stage {
                 // A better source was found meanwhile.
                 Stage::Open(open) if !shared.uplink.is_current(&open.source) => self.stage = Stage::Idle,
@@ -95,7 +135,10 @@ impl Following {
                     self.term = self.term.max(open.assembly.term());
                     match told {
                         Told::Frames(frames) if frames.is_empty() => {}
-                        Told::Frames(frames) => return Ok(frames),
+                        Told::Frames(frames) => {
+                            shared.contact.lock().heard = None;
+                            return Ok(frames);
+                        }
                         Told::Resync(reason) => {
                             self.stage = Stage::Idle;
                             return Err(match reason {
@@ -107,6 +150,10 @@ impl Following {
                                 Reason::Compacted | Reason::Unknown => TailError::Behind(cursor),
                             });
                         }
+                        Told::Silent => {
+                            shared.uplink.leave_silent(&open.source);
+                            self.stage = Stage::Idle;
+                        }
                         Told::Leave(reason) => {
                             shared.uplink.leave(&open.source, &reason);
                             self.stage = Stage::Idle;
@@ -117,17 +164,25 @@ impl Following {
                     let opened = (&mut opening.stream).await;
                     let source = opening.source.clone();
                     self.stage = match opened {
-                        Ok(Ok(stream)) => Stage::Open(Box::new(Open {
+                        Ok(Some(Ok(stream))) => Stage::Open(Box::new(Open {
+                            reports: Reports::new(Instant::now()),
+                            partial_bytes: opening.partial_bytes.clone(),
+                            silence_max: first_silence_max(shared, &source),
+                            asked: (Instant::now(), source.received.bytes()),
                             received: source.received.bytes(),
                             source,
                             stream,
                             assembly: Assembly::new(cursor, shared.config.ranges.is_empty(), self.term),
                             heard: Instant::now(),
-                            asked: Instant::now(),
                             leaderless: None,
                             quiet: 0,
+                            is_accepted: false,
                         })),
-                        Ok(Err(status)) => {
+                        Ok(None) => {
+                            shared.uplink.leave_silent(&source);
+                            Stage::Idle
+                        }
+                        Ok(Some(Err(status))) => {
                             shared.uplink.leave(&source, status.message());
                             Stage::Idle
                         }
@@ -143,6 +198,11 @@ impl Following {
             }
         }
     }
+}
+
+/// Returns how long a source may be silent until its stream has proved to work.
+fn first_silence_max(shared: &Shared, source: &Connected) -> Duration {
+    shared.config.silence_max * if source.was_silent { SECOND_TRY_TIMEOUTS } else { 1 }
 }
 
 /// Opens a stream in a separate task, because on a high-latency link this can outlast the timeout of one call.
@@ -162,34 +222,39 @@ fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
         reader: Some(announced.to_wire()),
         without_secrets: shared.config.without_secrets,
     };
-    let (mut client, silence_max) = (source.client.clone(), shared.config.silence_max);
+    let (partial_bytes, silence_max) = (Arc::new(AtomicU64::new(0)), first_silence_max(shared, &source));
+    let bytes = partial_bytes.clone();
+    let count = move |response: http::Response<Body>| response.map(|body| counted(body, bytes));
+    let mut client =
+        TailClient::new(source.channel.clone().map_response(count)).max_decoding_message_size(ANSWER_BYTES_MAX);
     let stream = shared.runtime.handle().spawn(async move {
-        match tokio::time::timeout(silence_max, client.follow(request)).await {
-            Ok(answer) => answer.map(tonic::Response::into_inner),
-            Err(_) => Err(Status::deadline_exceeded("the source does not answer")),
-        }
+        let answer = tokio::time::timeout(silence_max, client.follow(request)).await.ok()?;
+        Some(answer.map(tonic::Response::into_inner))
     });
-    Opening { source, cursor, stream }
+    Opening { source, cursor, stream, partial_bytes }
 }
 
 impl Open {
     /// Reads the next message. Cancel safe.
     async fn next(&mut self, shared: &Shared) -> Told {
+        let (now, received) = (Instant::now(), self.source.received.bytes());
+        let (asked, received_before) = std::mem::replace(&mut self.asked, (now, received));
+        if self.is_accepted && received != received_before {
+            shared.contact.lock().heard = Some(now);
+        }
         // Time that the reader spent on other work doesn't count as silence.
-        if self.asked.elapsed() > shared.config.silence_max / 2 {
+        if now - asked > self.silence_max / 2 || received - self.received >= PART_BYTES_MIN {
             self.hear();
         }
-        self.asked = Instant::now();
-        let silent_at = tokio::time::Instant::from_std(self.heard + shared.config.silence_max);
+        let silent_at = tokio::time::Instant::from_std(self.heard + self.silence_max);
         let message = match tokio::time::timeout_at(silent_at, self.stream.message()).await {
             Ok(Ok(Some(message))) => message,
             Ok(Ok(None)) => return Told::Leave("the stream has ended".into()),
             Ok(Err(status)) => return Told::Leave(status.message().to_owned()),
             Err(_) if self.source.received.bytes() - self.received >= PART_BYTES_MIN => {
-                self.hear();
                 return Told::Frames(Vec::new());
             }
-            Err(_) => return Told::Leave("the source is silent".into()),
+            Err(_) => return Told::Silent,
         };
         self.hear();
         self.quiet = if message.frames.is_empty() { self.quiet.saturating_add(1) } else { 0 };
@@ -199,8 +264,15 @@ impl Open {
         if let Some(reason) = message.heartbeat.and_then(|heartbeat| self.judge(shared, heartbeat)) {
             return Told::Leave(reason);
         }
+        let (before, is_continued) = (self.assembly.cursor(), message.frames.last().is_some_and(|last| last.continued));
         match self.assembly.add(message.frames) {
             Ok(frames) => {
+                if !is_continued {
+                    self.partial_bytes.store(0, Ordering::Relaxed);
+                }
+                if self.quiet >= 2 || self.assembly.cursor().revision > before.revision {
+                    self.silence_max = shared.config.silence_max;
+                }
                 self.note_leader(&frames);
                 Told::Frames(frames)
             }
@@ -227,22 +299,25 @@ impl Open {
     }
 
     /// Processes a heartbeat. Returns a reason if the reader should disconnect from this source.
-    fn judge(&self, shared: &Shared, heartbeat: wire::Heartbeat) -> Option<String> {
+    fn judge(&mut self, shared: &Shared, heartbeat: wire::Heartbeat) -> Option<String> {
+        let report = self.reports.read(&heartbeat, self.heard);
         let wire::Heartbeat { path, core_age_ms, store_bytes, store_bytes_in_use, .. } = heartbeat;
         let age = Duration::from_millis(core_age_ms);
         let word = CoreWord { path, age, store_bytes: (store_bytes, store_bytes_in_use) };
         if word.path.contains(&shared.config.reader_id.0) {
             return Some("it is downstream of this node".into());
         }
+        self.is_accepted = true;
         let age_max = shared.config.core_age_max;
         let is_old = word.age > age_max;
-        *shared.word.lock() = Some((word, Instant::now()));
+        *shared.contact.lock() = Contact { word: Some(word), heard: Some(self.heard) };
+        shared.freshness.lock().on_report(report, self.heard);
         if shared.uplink.has_others() {
             let is_leaderless = self.leaderless.is_some_and(|since| since.elapsed() > age_max);
             let reason = match (is_old, is_leaderless) {
                 (true, _) => Some("it has not heard of the core for long"),
                 (false, true) => Some("it has known no leader for long"),
-                (false, false) => None,
+                (false, false) => shared.freshness.lock().has_stale_source().then_some("it stays behind the leader"),
             };
             // Stay connected until a better source is found. A stale source is better than none.
             shared.uplink.seek(&self.source, reason);

@@ -1,6 +1,6 @@
 //! Serves one follower: sends the frames after its cursor, and periodic heartbeats.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
@@ -90,12 +90,22 @@ fn greeting(inner: &Inner, (at, facts): (Cursor, Vec<Fact>), cursor: Cursor) -> 
 
 fn word(inner: &Inner, cursor: Cursor) -> wire::Heartbeat {
     let word = (inner.word)();
+    let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let freshness = inner.freshness.get().map(|report| report()).map(|report| wire::Freshness {
+        position: report.position.0,
+        age_ms: report.age.map(milliseconds),
+        committed: report.committed.0,
+        stalled_ms: milliseconds(report.stalled),
+        is_leaderless: report.is_leaderless,
+        clock_ms: milliseconds(inner.started.elapsed()),
+    });
     wire::Heartbeat {
         reached: Some(cursor_out(cursor)),
         path: word.path,
-        core_age_ms: u64::try_from(word.age.as_millis()).unwrap_or(u64::MAX),
+        core_age_ms: milliseconds(word.age),
         store_bytes: word.store_bytes.0,
         store_bytes_in_use: word.store_bytes.1,
+        freshness,
     }
 }
 

@@ -107,6 +107,18 @@ fn timed_a_stale_source_is_kept_until_there_is_a_better_one() {
 }
 
 #[test]
+fn a_source_that_takes_long_to_answer_does_not_hold_up_the_next() {
+    let mut writer = Writer::new();
+    writer.fill(1, 10);
+    let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let node = Node::start(&writer, TailServiceConfig::default());
+    let urls = vec![format!("http://{}", hung.local_addr().unwrap()), node.url()];
+    let mut config = RemoteSourceConfig::new(urls, MemberId(50));
+    (config.silence_max, config.link.keepalive_timeout) = (Duration::from_secs(3600), Duration::from_secs(3600));
+    assert_eq!(follow_to(&RemoteSource::new(config).unwrap(), begin(), writer.tail.end()).1.len(), 1);
+}
+
+#[test]
 fn finds_members_that_still_have_a_leader() {
     let writer = Writer::new();
     let node = Node::start(&writer, TailServiceConfig::default());

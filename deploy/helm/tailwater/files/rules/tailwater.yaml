@@ -23,6 +23,11 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: the others have a leader, this member does not know it."}
+  - alert: TailwaterMemberLags
+    expr: tailwater_tail_core_age_seconds{job="tailwater-members"} > 2 and etcd_server_has_leader{job="tailwater-members"} == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.instance }}: the member knows a leader, but its data is {{ $value }} s old."}
   - alert: TailwaterTurnedAway
     expr: max by (job, namespace, kind) (tailwater_turned_away{job="tailwater-members"}) > 0
     for: 1m
@@ -137,7 +142,7 @@ groups:
     expr: tailwater_tail_core_age_seconds{job="tailwater-fanouts"} > 2
     for: 1m
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.instance }}: what it has heard of the leader is {{ $value }} s old."}
+    annotations: {summary: "{{ $labels.instance }}: its data is {{ $value }} s old."}
   - alert: TailwaterFanoutRestless
     expr: increase(tailwater_tail_sources_left_total{job="tailwater-fanouts"}[30m]) > 10
     labels: {severity: warning}

@@ -1,0 +1,69 @@
+//! Derives a member's freshness from its leader's reports.
+
+use std::time::{Duration, Instant};
+
+use tailwater_model::{Freshness, FreshnessReport, MemberId, Position};
+
+use super::Consensus;
+use crate::replica::leader_report::LeaderReport;
+
+/// The freshness of a member's state, or of the fanout in its process. The replica reads no clock for it, so the
+/// owner must call [`MemberFreshness::update`] about once per heartbeat.
+#[derive(Debug)]
+pub struct MemberFreshness {
+    freshness: Freshness,
+    /// The number of the last report that was taken.
+    report_number: u64,
+    received_bytes: u64,
+    updated: Instant,
+}
+
+impl MemberFreshness {
+    /// See [`Freshness::new`].
+    #[must_use]
+    pub fn new(stuck_timeout: Duration, now: Instant) -> Self {
+        Self { freshness: Freshness::new(stuck_timeout, now), report_number: 0, received_bytes: 0, updated: now }
+    }
+
+    /// Notes how far another member is that follows a leader, while this one knows none.
+    pub fn on_other_member(&mut self, position: Position, age: Duration, now: Instant) {
+        let report = FreshnessReport { position, age: Some(age), committed: position, ..FreshnessReport::default() };
+        self.freshness.on_report(report, now);
+    }
+
+    /// Takes the replica's newest state. `served` is the fanout's position, if that is what counts. `received_bytes`
+    /// counts the bytes of entries and of copied state that have arrived from other members.
+    pub fn update(
+        &mut self,
+        consensus: &Consensus,
+        served: Option<Position>,
+        received_bytes: u64,
+        now: Instant,
+    ) -> &Freshness {
+        let shared = &consensus.shared;
+        let (report, status) = (*shared.leader_report.lock(), shared.status.lock().clone());
+        let applied = served.unwrap_or_else(|| Position(shared.applied.get()));
+        self.freshness.on_applied(applied, now);
+        // More bytes don't help a member that fails to apply the entries that it has.
+        if std::mem::replace(&mut self.received_bytes, received_bytes) != received_bytes
+            && applied.0 >= status.committed
+        {
+            self.freshness.on_progress(now);
+        }
+        let is_current = status.leader != MemberId(0) && status.term == report.term;
+        let is_new = std::mem::replace(&mut self.report_number, report.number) != report.number;
+        let LeaderReport { committed, upstream, .. } = if is_current { report } else { LeaderReport::default() };
+        // A new report may have come just after the last update.
+        let waited = now - std::mem::replace(&mut self.updated, now);
+        let report = FreshnessReport {
+            position: committed,
+            age: upstream.age.filter(|_| is_new).map(|age| age + waited),
+            committed: committed.max(Position(status.committed)),
+            stalled: upstream.stalled,
+            // A leader that has committed nothing yet can confirm nothing.
+            is_leaderless: status.leader == MemberId(0) || is_new && upstream.age.is_none() || upstream.is_unreachable,
+        };
+        self.freshness.on_report(report, now);
+        &self.freshness
+    }
+}

@@ -1,0 +1,98 @@
+//! Tells every member what the leader has committed. Raft doesn't: its heartbeats name only what the follower has
+//! acknowledged, so a follower that gets no entries seems up to date to itself.
+//!
+//! The report travels in fields that raft doesn't use in heartbeats. Earlier releases leave them at 0 and ignore them.
+//!
+//! | field | holds |
+//! |---|---|
+//! | `index` | the leader's commit index |
+//! | `commit_term` | [`UpstreamLag::age`] in milliseconds; all ones if unknown |
+//! | `request_snapshot` | [`UpstreamLag::stalled`] in milliseconds |
+//! | `reject` | [`UpstreamLag::is_unreachable`] |
+
+use std::time::Duration;
+
+use raft::eraftpb::{Message, MessageType};
+use tailwater_model::{Position, Term};
+
+use super::driver::Driver;
+
+/// How far a mirror's leader is behind its etcd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpstreamLag {
+    /// The leader has everything that the etcd had this long ago. `None` if unknown.
+    pub age: Option<Duration>,
+    /// How long the leader has been behind without progress.
+    pub stalled: Duration,
+    /// Whether the etcd doesn't answer. Readers of the tail are then told that there is no leader.
+    pub is_unreachable: bool,
+}
+
+impl UpstreamLag {
+    /// The lag of a cell that takes writes itself.
+    pub const NONE: Self = Self { age: Some(Duration::ZERO), stalled: Duration::ZERO, is_unreachable: false };
+}
+
+/// The newest report of a leader, which may be this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LeaderReport {
+    /// Counts the reports, so that a reader can tell a new one from a repeated one.
+    pub(crate) number: u64,
+    pub(crate) term: Term,
+    pub(crate) committed: Position,
+    pub(crate) upstream: UpstreamLag,
+}
+
+fn is_heartbeat(message: &Message) -> bool {
+    message.msg_type() == MessageType::MsgHeartbeat
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Driver {
+    fn own_lag(&self) -> UpstreamLag {
+        let lag = *self.shared.upstream_lag.lock();
+        UpstreamLag { age: lag.age.filter(|_| self.core.knows_all_commits()), ..lag }
+    }
+
+    /// Adds this leader's report to its heartbeats.
+    pub(super) fn write_report(&self, messages: &mut [Message]) {
+        for heartbeat in messages.iter_mut().filter(|message| is_heartbeat(message)) {
+            let lag = self.own_lag();
+            heartbeat.index = self.core.committed();
+            heartbeat.commit_term = lag.age.map_or(u64::MAX, milliseconds);
+            heartbeat.request_snapshot = milliseconds(lag.stalled);
+            heartbeat.reject = lag.is_unreachable;
+        }
+    }
+
+    /// Takes the report from a message, if it is a heartbeat of the current term or a later one.
+    pub(super) fn read_report(&mut self, message: &Message) {
+        if is_heartbeat(message) && message.term >= self.core.standing().term.0 {
+            let upstream = UpstreamLag {
+                age: (message.commit_term != u64::MAX).then(|| Duration::from_millis(message.commit_term)),
+                stalled: Duration::from_millis(message.request_snapshot),
+                is_unreachable: message.reject,
+            };
+            self.publish_report(Term(message.term), message.index.max(message.commit), upstream);
+        }
+    }
+
+    /// Takes this member's own report if it leads, or if its leader has fallen silent.
+    pub(super) fn report_to_self(&mut self) {
+        let standing = self.core.standing();
+        if standing.is_leader {
+            self.publish_report(standing.term, self.core.committed(), self.own_lag());
+        } else if self.core.has_silent_leader() {
+            self.publish_report(standing.term, 0, UpstreamLag { is_unreachable: true, ..UpstreamLag::default() });
+        }
+    }
+
+    fn publish_report(&mut self, term: Term, committed: u64, upstream: UpstreamLag) {
+        self.is_upstream_unreachable = upstream.is_unreachable;
+        let mut report = self.shared.leader_report.lock();
+        *report = LeaderReport { number: report.number + 1, term, committed: Position(committed), upstream };
+    }
+}

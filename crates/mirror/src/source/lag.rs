@@ -1,0 +1,89 @@
+//! Measures how far the leader is behind the source. The replica passes the result on to all members and fanouts.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tailwater_api::mirror::Phase;
+use tailwater_consensus::UpstreamLag;
+use tailwater_model::{Freshness, FreshnessReport, Position, defaults};
+use tokio::time::{Instant, sleep};
+
+use super::session::Session;
+use crate::mirror::Shared;
+
+/// Time between two reads of the source's revision. They add nothing to its raft log.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// A source that is silent for this long is unreachable. That is enough for an election there, and to replace a
+/// connection whose calls have timed out.
+const SILENCE_MAX: Duration = Duration::from_secs(7);
+
+/// The leader's freshness, with the source's revisions as positions.
+pub(crate) struct Lag {
+    freshness: Freshness,
+    /// When the source last answered, or this member began to need it.
+    heard: Instant,
+}
+
+fn position(revision: i64) -> Position {
+    Position(revision.unsigned_abs())
+}
+
+impl Lag {
+    pub(crate) fn new() -> Self {
+        let now = Instant::now();
+        Self { freshness: Freshness::new(defaults::STUCK_TIMEOUT, now.into_std()), heard: now }
+    }
+
+    /// Notes that a part of the missing revisions has arrived.
+    pub(super) fn on_progress(&mut self) {
+        self.heard = Instant::now();
+        self.freshness.on_progress(self.heard.into_std());
+    }
+
+    /// Notes the answer to a read of the source's revision that began at `asked`.
+    pub(super) fn on_revision(&mut self, revision: i64, asked: Instant) {
+        self.heard = Instant::now();
+        let (position, age) = (position(revision), Some(self.heard - asked));
+        let report = FreshnessReport { position, age, committed: position, ..FreshnessReport::default() };
+        self.freshness.on_report(report, self.heard.into_std());
+    }
+
+    /// See [`Freshness::is_stalled`].
+    pub(super) fn is_stalled(&self) -> bool {
+        self.freshness.is_stalled(Instant::now().into_std())
+    }
+
+    fn measure(&mut self, own_revision: i64) -> UpstreamLag {
+        let (now, is_unreachable) = (Instant::now().into_std(), self.heard.elapsed() >= SILENCE_MAX);
+        if position(own_revision) < self.freshness.report(now).position {
+            // A restored source was copied again.
+            self.freshness.forget_positions();
+        }
+        self.freshness.on_applied(position(own_revision), now);
+        self.freshness.on_report(FreshnessReport { is_leaderless: is_unreachable, ..FreshnessReport::default() }, now);
+        let FreshnessReport { age, stalled, .. } = self.freshness.report(now);
+        UpstreamLag { age, stalled, is_unreachable }
+    }
+}
+
+/// Gives the replica the current lag.
+pub(crate) fn publish(shared: &Shared) {
+    let (view, is_leader) = (shared.view(), shared.term_as_leader().is_some());
+    let has_source = view.state.follows() || view.state.phase() == Phase::Copying;
+    let lag = if has_source && is_leader && !view.state.awaits_first_copy() {
+        shared.lag.lock().measure(view.log.revision.0)
+    } else {
+        *shared.lag.lock() = Lag::new();
+        if has_source { UpstreamLag::default() } else { UpstreamLag::NONE }
+    };
+    shared.consensus.set_upstream_lag(lag);
+}
+
+/// Keeps reading the source's revision. The poll reads it too, but with many leases a poll takes long.
+pub(super) async fn probe(shared: &Shared, session: &Session) -> Infallible {
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        // The poll ends a session whose calls fail.
+        super::poll::current_revision(shared, session).await.ok();
+    }
+}

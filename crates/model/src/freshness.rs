@@ -1,0 +1,153 @@
+//! How old a node's data is, and whether the node is stuck. Members, mirrors, relays and fanouts share this rule.
+//!
+//! A node's *age* is the time since the last moment for which it has everything that the leader had committed. A node
+//! is *stalled* while its age grows and it neither receives nor applies entries, unless there is no leader to send any.
+//! A long stall makes it *stuck*.
+//!
+//! Each node derives both from its source's reports, and reports to its own readers in turn. Reports carry durations,
+//! so no two clocks have to agree. `docs/design/0021-freshness.md` gives the reasons.
+
+use std::time::{Duration, Instant};
+
+use crate::Position;
+
+/// A node that lags keeps about this many reports, evenly spaced. It overstates its age by at most one such space.
+const PENDING_STEPS: u32 = 64;
+/// Heartbeats and elections cause shorter stalls than this.
+const USUAL_STALL_MAX: Duration = Duration::from_secs(3);
+
+/// What a node tells its readers about its data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FreshnessReport {
+    /// The position that `age` refers to.
+    pub position: Position,
+    /// This long ago, the leader had committed nothing after `position`. `None` if unknown.
+    pub age: Option<Duration>,
+    /// The highest position known to be committed.
+    pub committed: Position,
+    /// How long the node has been stalled.
+    pub stalled: Duration,
+    /// Whether no leader is known that could confirm anything, so that a growing age is no stall.
+    pub is_leaderless: bool,
+}
+
+/// Tracks one node's age and stall. It does no IO, and all times come from the node's own monotonic clock.
+#[derive(Clone, Debug)]
+pub struct Freshness {
+    stuck_timeout: Duration,
+    applied: Position,
+    /// The node has everything that was committed at this time.
+    fresh_at: Option<Instant>,
+    /// Positions above `applied`, each with the value that `fresh_at` takes there. Ordered by time.
+    pending: Vec<(Position, Instant)>,
+    /// The source's latest report.
+    source: FreshnessReport,
+    /// When a report last showed that the node is behind. `None` if its position has changed since.
+    behind_at: Option<Instant>,
+    /// When the node last made progress, or had no leader to wait for.
+    stalled_since: Instant,
+}
+
+impl Freshness {
+    /// Starts with an unknown age. A stall of `stuck_timeout` makes the node stuck.
+    #[must_use]
+    pub fn new(stuck_timeout: Duration, now: Instant) -> Self {
+        Self {
+            stuck_timeout,
+            applied: Position(0),
+            fresh_at: None,
+            pending: Vec::new(),
+            source: FreshnessReport::default(),
+            behind_at: None,
+            stalled_since: now,
+        }
+    }
+
+    /// Forgets all positions, because the node loads a new state that may be of another history.
+    pub fn forget_positions(&mut self) {
+        *self = Self::new(self.stuck_timeout, self.stalled_since);
+    }
+
+    /// Takes a report of the node's source. Its age must include the time that it spent on the way.
+    pub fn on_report(&mut self, report: FreshnessReport, now: Instant) {
+        self.source = report;
+        if let Some(at) = report.age.and_then(|age| now.checked_sub(age)) {
+            self.add_pending(report.position, at);
+        }
+        // A source without a leader may just be cut off, while another one has the missing entries. So a stall ends
+        // only when no source has named them for a while.
+        if report.committed > self.applied {
+            self.behind_at = Some(now);
+        } else if report.is_leaderless && self.behind_at.is_none_or(|at| now - at >= self.stuck_timeout / 2) {
+            self.stalled_since = now;
+        }
+    }
+
+    fn add_pending(&mut self, position: Position, at: Instant) {
+        if position <= self.applied {
+            self.fresh_at = self.fresh_at.max(Some(at));
+            return;
+        }
+        let first = self.pending.first().map_or(at, |(_, first)| *first);
+        match self.pending.last_mut() {
+            Some((last, last_at)) if *last == position => *last_at = at.max(*last_at),
+            Some((_, last_at)) if at <= *last_at + (*last_at - first) / PENDING_STEPS => {}
+            _ => self.pending.push((position, at)),
+        }
+    }
+
+    /// Notes progress that doesn't change the position yet, such as a part of a large entry.
+    pub fn on_progress(&mut self, now: Instant) {
+        self.stalled_since = now;
+    }
+
+    /// Notes the position that the node has applied.
+    pub fn on_applied(&mut self, applied: Position, now: Instant) {
+        if applied <= self.applied {
+            return;
+        }
+        (self.applied, self.behind_at, self.stalled_since) = (applied, None, now);
+        let reached = self.pending.extract_if(.., |(position, _)| *position <= applied);
+        self.fresh_at = self.fresh_at.max(reached.map(|(_, at)| at).max());
+    }
+
+    /// Returns the node's own report. A node that gets no reports counts as stalled, because it may be behind.
+    #[must_use]
+    pub fn report(&self, now: Instant) -> FreshnessReport {
+        let age = self.fresh_at.map(|at| now - at);
+        // A node that has all of its source's data shares the source's stall. So the timeouts of a chain don't add up.
+        let shared = if self.applied >= self.source.position { self.source.stalled } else { Duration::ZERO };
+        FreshnessReport {
+            position: self.applied,
+            age,
+            committed: self.source.committed.max(self.applied),
+            stalled: shared.max(now - self.stalled_since).min(age.unwrap_or(Duration::MAX)),
+            is_leaderless: self.source.is_leaderless,
+        }
+    }
+
+    /// Whether the node must turn unready and end its watches.
+    #[must_use]
+    pub fn is_stuck(&self, now: Instant) -> bool {
+        self.report(now).stalled >= self.stuck_timeout
+    }
+
+    /// Whether the node has been stalled for longer than usual. An unready node must not turn ready then.
+    #[must_use]
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.report(now).stalled >= self.usual_stall_max()
+    }
+
+    fn usual_stall_max(&self) -> Duration {
+        USUAL_STALL_MAX.min(self.stuck_timeout / 2)
+    }
+
+    /// Whether the node should look for a better source. That begins early enough to try several before it is stuck.
+    #[must_use]
+    pub fn has_stale_source(&self) -> bool {
+        self.source.stalled >= self.usual_stall_max() || self.source.age >= Some(self.stuck_timeout / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,102 @@
+//! Connects the rule for freshness ([`Freshness`]) to this process's clock and metrics.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tailwater_consensus::{Consensus, MemberFreshness};
+use tailwater_fanout::Fanout;
+use tailwater_model::{Freshness, FreshnessReport, Position};
+use tailwater_transport::{DescribeClient, Description, LinkConfig, Peers, tail_metrics};
+
+/// The error message that clients and probes get from a stuck node.
+pub(crate) const STUCK: &str = "tailwater: this node is stuck behind the leader; use another one";
+
+/// How often a member without a leader asks the others, and how long each may be silent.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that is older may name a leader that is gone.
+const LED_AGE_MAX: Duration = Duration::from_millis(1500);
+
+/// Whether a node's description shows that its cell has a leader.
+pub(crate) fn is_led(described: &Description) -> bool {
+    described.leader.is_some() && described.node.core_age <= LED_AGE_MAX
+}
+
+/// Sets the gauge of this node's age. An unknown age is at least the time since the node `started`.
+pub(crate) fn export_age(report: &FreshnessReport, started: Instant) {
+    metrics::gauge!(tail_metrics::CORE_AGE_SECONDS).set(report.age.unwrap_or_else(|| started.elapsed()));
+}
+
+pub(crate) fn log_stuck(report: &FreshnessReport) {
+    tracing::warn!(
+        position = report.position.0,
+        committed = report.committed.0,
+        stalled = ?report.stalled,
+        "not ready: this node is stuck behind the leader. See \"A node is stuck\" in docs/operating/freshness.md"
+    );
+}
+
+/// A member's freshness. Each call brings it up to date. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct MemberAge {
+    consensus: Consensus,
+    peers: Peers,
+    fanout: Arc<OnceLock<Fanout>>,
+    of_log: Arc<Mutex<MemberFreshness>>,
+    of_fanout: Arc<Mutex<MemberFreshness>>,
+}
+
+impl MemberAge {
+    pub(crate) fn new(
+        consensus: Consensus,
+        peers: Peers,
+        fanout: Arc<OnceLock<Fanout>>,
+        stuck_timeout: Duration,
+    ) -> Self {
+        let new = || Arc::new(Mutex::new(MemberFreshness::new(stuck_timeout, Instant::now())));
+        Self { consensus, peers, fanout, of_log: new(), of_fanout: new() }
+    }
+
+    /// Returns the freshness of the event log, which other nodes follow.
+    pub(crate) fn for_readers(&self) -> FreshnessReport {
+        self.update(&self.of_log, None).0
+    }
+
+    /// Returns the freshness of what clients see, and whether the member is stuck.
+    pub(crate) fn for_clients(&self) -> (FreshnessReport, bool) {
+        let of_log = self.update(&self.of_log, None);
+        match self.fanout.get().map(|fanout| fanout.snapshot().cursor.position) {
+            // No client is served before the fanout has loaded its first state.
+            None | Some(Position(0)) => of_log,
+            served => self.update(&self.of_fanout, served),
+        }
+    }
+
+    /// Asks the other members how far they are whenever this one has no leader, because it may be the only one that is
+    /// cut off. Never returns.
+    pub(crate) async fn ask_others(self, link: LinkConfig) {
+        let (client, directory) = (DescribeClient::new(&link), self.peers.directory());
+        loop {
+            tokio::time::sleep(ASK_INTERVAL).await;
+            if !self.for_readers().is_leaderless {
+                continue;
+            }
+            let urls: Vec<String> = self.peers.active().into_iter().flat_map(|id| directory.peer_urls(id)).collect();
+            let answers =
+                join_all(urls.iter().map(|url| client.describe(url, directory.cluster_id(), ASK_TIMEOUT))).await;
+            for Description { node, .. } in answers.into_iter().flatten().filter(is_led) {
+                for tracker in [&self.of_log, &self.of_fanout] {
+                    tracker.lock().on_other_member(node.reached.position, node.core_age, Instant::now());
+                }
+            }
+        }
+    }
+
+    fn update(&self, tracker: &Mutex<MemberFreshness>, served: Option<Position>) -> (FreshnessReport, bool) {
+        let (mut tracker, now) = (tracker.lock(), Instant::now());
+        let freshness: &Freshness = tracker.update(&self.consensus, served, self.peers.append_bytes_received(), now);
+        (freshness.report(now), freshness.is_stuck(now))
+    }
+}

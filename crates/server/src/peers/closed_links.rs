@@ -1,0 +1,36 @@
+//! Finds pairs of members that can connect in only one direction. A member sends only on connections that it has
+//! opened, so such a pair can't work together.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tailwater_model::MemberId;
+use tailwater_transport::Peers;
+
+/// A direction counts as closed if two looks in a row find it so. After a restart, both directions open sooner.
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The closed directions between this member and others, as pairs of caller and callee. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct ClosedLinks(Arc<Mutex<Vec<(MemberId, MemberId)>>>);
+
+impl ClosedLinks {
+    pub(crate) fn get(&self) -> Vec<(MemberId, MemberId)> {
+        self.0.lock().clone()
+    }
+
+    /// Keeps the list current. Never returns.
+    pub(crate) async fn watch(self, peers: Peers) {
+        let (own, mut suspects) = (peers.greeter().member_id(), Vec::new());
+        loop {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            let (outgoing, incoming) = (peers.active(), peers.reached_by());
+            let to = incoming.iter().filter(|other| !outgoing.contains(other)).map(|other| (own, *other));
+            let from = outgoing.iter().filter(|other| !incoming.contains(other)).map(|other| (*other, own));
+            let mut closed = std::mem::replace(&mut suspects, to.chain(from).collect());
+            closed.retain(|link| suspects.contains(link));
+            *self.0.lock() = closed;
+        }
+    }
+}
