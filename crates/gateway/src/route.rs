@@ -36,7 +36,7 @@ use crate::caller::Answering;
 use crate::cell::ticket::TICKET;
 use crate::methods::{self, Kind, Method};
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::rpc::{Decoded, not_post, refusal};
+use crate::rpc::{Decoded, UNREADY, not_post, refusal};
 use crate::status::{Code, Fault};
 use crate::{AccessControl, Gateway, inflate, json};
 
@@ -185,6 +185,9 @@ impl Forwarder {
             let Some(replica) = replica else { continue };
             replica.sign_names_with(secret);
             replica.refresh(info);
+            if replica.has_refused() {
+                runtime.spawn(Arc::clone(replica).check_health());
+            }
             let probe = replica.probe().filter(|_| info.is_ready);
             probes.extend(probe.map(|probe| tokio::spawn(Arc::clone(probe).run_if_due())));
         }
@@ -195,6 +198,18 @@ impl Forwarder {
             probes.await;
         }
         self.publish(replicas);
+    }
+
+    /// Checks in the background whether the known replicas can still be reached.
+    pub fn probe_again(&self, runtime: &Handle) {
+        for replica in self.shared.replicas.read().iter() {
+            let Some(probe) = replica.probe() else { continue };
+            probe.make_due();
+            runtime.spawn(Arc::clone(probe).run_if_due());
+            if replica.has_refused() {
+                runtime.spawn(Arc::clone(replica).check_health());
+            }
+        }
     }
 
     /// Returns the known or a new replica for each of `found`, unless its URL is unusable.
@@ -241,7 +256,10 @@ impl Forwarder {
     /// If no replica is ready and connections to one of them fail, says why.
     #[must_use]
     pub fn connection_problem(&self) -> Option<String> {
-        let problem = self.shared.replicas.read().iter().find_map(|replica| replica.probe()?.problem())?;
+        // This process also finds itself, and refuses its own probe while it starts.
+        let is_other = |replica: &&Arc<Replica>| self.shared.here.get().is_none_or(|here| here.id() != replica.id());
+        let problem =
+            self.shared.replicas.read().iter().filter(is_other).find_map(|replica| replica.probe()?.problem())?;
         (!self.has_replica()).then(|| format!("tailwater: {problem}"))
     }
 
@@ -355,7 +373,7 @@ impl Forwarder {
     }
 
     /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.
-    /// A write goes to another replica only if none of it was sent.
+    /// A write goes to another replica only if none of it was sent, or the first one was not ready.
     async fn forward_message(
         &self,
         path: &'static str,
@@ -381,6 +399,7 @@ impl Forwarder {
                 continue;
             }
             let is_final = match answer {
+                Ok(call) if crate::headers::has(call.response.headers(), &UNREADY) => false,
                 Ok(call) => !is_read || !is_elsewhere(call.response.headers()),
                 // After its deadline the client is no longer waiting, so don't retry.
                 Err(Unanswered::Late) => true,
@@ -408,7 +427,7 @@ impl Forwarder {
         let count = replicas.len();
         let rotated = (0..count).map(|at| &replicas[(at + turn) % count]);
         let others = rotated.filter(|replica| own.is_none_or(|here| here.id() != replica.id()));
-        others.filter(is_fit).min_by_key(|replica| (replica.is_member(), replica.load())).cloned()
+        others.filter(is_fit).min_by_key(|replica| (replica.is_suspect(), replica.is_member(), replica.load())).cloned()
     }
 
     /// Builds the forwarded request: the client's headers and body, plus the minimum position for the response.

@@ -40,8 +40,10 @@ const SERVED_BY_LEARNERS: &[&str] = &[
 ];
 
 /// The methods that a node serves before it is ready. They report its status, not its data.
-const SERVED_UNREADY: &[&str] =
-    &["/etcdserverpb.Maintenance/Status", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+const SERVED_UNREADY: &[&str] = &["/etcdserverpb.Maintenance/Status", HEALTH_CHECK, "/grpc.health.v1.Health/Watch"];
+pub(crate) const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+/// Marks the refusal of a node that is not ready. The call had no effect, so even a write may go to another node.
+pub(crate) const UNREADY: HeaderName = HeaderName::from_static("tailwater-unready");
 
 /// The body of a call. Routing among cells may have read it already.
 pub(crate) enum Input {
@@ -169,7 +171,11 @@ impl Gateway {
             }
             Err(fault) => {
                 observation.end(fault.status().0 as i32);
-                refusal(&fault)
+                let mut response = refusal(&fault);
+                if self.unready() == Some(fault.status().1) {
+                    response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
+                }
+                response
             }
         }
     }

@@ -114,7 +114,8 @@ impl Channel {
         let attempt = self.runtime.spawn(async move {
             let stream = probe.dial().await?;
             keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
-            let open = Connection::open(stream, memory).await.map_err(io::Error::other)?;
+            let open =
+                Connection::open(stream, memory, move || probe.mark_suspect()).await.map_err(io::Error::other)?;
             Ok(current.insert(open).clone())
         });
         attempt.await?
@@ -122,7 +123,11 @@ impl Channel {
 }
 
 impl Connection {
-    async fn open(socket: impl AsyncRead + AsyncWrite + Send + 'static, memory: Memory) -> Result<Self, h2::Error> {
+    async fn open(
+        socket: impl AsyncRead + AsyncWrite + Send + 'static,
+        memory: Memory,
+        on_silence: impl FnOnce() + Send + 'static,
+    ) -> Result<Self, h2::Error> {
         let wire = Arc::new(Wire::new());
         let handshake = h2::client::Builder::new()
             .enable_push(false)
@@ -141,8 +146,11 @@ impl Connection {
             tokio::select! {
                 // Read first, in case it was this process that paused.
                 biased;
-                ended = connection => tracing::debug!(?ended, "a connection to a replica ended"),
-                () = watched.ping_until_silent(pings) => tracing::debug!("closed a connection to a silent replica"),
+                ended = connection => match ended.as_ref().err().and_then(h2::Error::get_io) {
+                    Some(error) if error.kind() == io::ErrorKind::TimedOut => on_silence(),
+                    _ => tracing::debug!(?ended, "a connection to a replica ended"),
+                },
+                () = watched.ping_until_silent(pings) => on_silence(),
             }
         });
         Ok(Self { sender, shared })

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -11,6 +11,9 @@ use tailwater_tls::{ClientTls, Protocol, Stream, Target};
 
 /// How long a replica may take for each of TCP, TLS and its first byte.
 const STEP_MAX: Duration = Duration::from_secs(2);
+/// After a connection fell silent, other replicas come first for this many updates, which are a second apart. A probe is
+/// too small to notice a link that loses only large packets.
+const SUSPECT_UPDATES: u32 = 60;
 
 /// The probe of one replica. It is due at first, after a restart and after a broken connection, until it succeeds.
 pub(super) struct Probe {
@@ -20,6 +23,8 @@ pub(super) struct Probe {
     is_due: AtomicBool,
     is_running: AtomicBool,
     is_reachable: AtomicBool,
+    /// Counts down from [`SUSPECT_UPDATES`].
+    suspect_updates: AtomicU32,
     problem: ArcSwapOption<String>,
 }
 
@@ -32,6 +37,7 @@ impl Probe {
             is_due: AtomicBool::new(true),
             is_running: AtomicBool::new(false),
             is_reachable: AtomicBool::new(false),
+            suspect_updates: AtomicU32::new(0),
             problem: ArcSwapOption::empty(),
         }
     }
@@ -50,6 +56,22 @@ impl Probe {
     pub(super) fn mark_reachable(&self) {
         self.problem.store(None);
         self.is_reachable.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that an open connection has timed out.
+    pub(super) fn mark_suspect(&self) {
+        if self.suspect_updates.swap(SUSPECT_UPDATES, Ordering::Relaxed) == 0 {
+            tracing::warn!(url = self.url, "a connection to a replica fell silent; others come first for a minute");
+        }
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.suspect_updates.load(Ordering::Relaxed) > 0
+    }
+
+    /// Counts one update of the list of replicas.
+    pub(super) fn on_update(&self) {
+        self.suspect_updates.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).ok();
     }
 
     /// Asks for a probe. The replica stays in use meanwhile.

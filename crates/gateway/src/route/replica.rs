@@ -2,25 +2,36 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use prost::Message as _;
+use tailwater_api::grpc;
+use tailwater_api::health::HealthCheckResponse;
+use tailwater_api::health::health_check_response::ServingStatus;
 use tailwater_model::{ForwardingSecret, KeyRange, Scope};
 use tailwater_tls::{ClientTls, Target};
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
 
 use super::channel::{Channel, Memory};
 use super::position::Place;
 use super::probe::Probe;
-use crate::Gateway;
 use crate::auth::PROXIED;
 use crate::auth::forwarded::{NameKey, believe_name, needs_signature};
 use crate::caller::Answering;
+use crate::rpc::{HEALTH_CHECK, UNREADY};
 use crate::status::{Code, Fault};
+use crate::{Gateway, headers};
 
 /// Number of connections per replica. Calls are spread across them.
 const CONNECTIONS: usize = 4;
+/// Limits for the answer to a health check.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+const HEALTH_BYTES_MAX: usize = 1 << 10;
 
 /// Information that a gateway has about a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,6 +104,10 @@ pub(super) struct Replica {
     turn: AtomicUsize,
     is_member: AtomicBool,
     is_ready: AtomicBool,
+    /// Whether the replica has refused a call as unready, and passed no health check since. Discovery can't tell that
+    /// of a fanout without a peer URL.
+    has_refused: AtomicBool,
+    unready: Arc<Notify>,
     /// The number of streams that the replica last reported.
     streams: AtomicU64,
     /// Number of active calls from this gateway.
@@ -141,6 +156,8 @@ impl Replica {
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
             turn: AtomicUsize::new(0),
+            has_refused: AtomicBool::new(false),
+            unready: Arc::default(),
             is_member: AtomicBool::new(info.is_member),
             is_ready: AtomicBool::new(false),
             streams: AtomicU64::new(0),
@@ -169,6 +186,8 @@ impl Replica {
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
             turn: AtomicUsize::new(0),
+            has_refused: AtomicBool::new(false),
+            unready: Arc::default(),
             is_member: AtomicBool::new(false),
             is_ready: AtomicBool::new(false),
             streams: AtomicU64::new(0),
@@ -211,6 +230,20 @@ impl Replica {
         self.is_member.store(info.is_member, Ordering::Relaxed);
         self.is_ready.store(info.is_ready, Ordering::Relaxed);
         self.streams.store(info.streams, Ordering::Relaxed);
+        self.probe.iter().for_each(|probe| probe.on_update());
+        if !info.is_ready {
+            self.unready.notify_waiters();
+        }
+    }
+
+    /// Resolves when an update says that the replica is not ready. One that is cut off can't know that itself.
+    pub(super) fn found_unready(&self) -> OwnedNotified {
+        Arc::clone(&self.unready).notified_owned()
+    }
+
+    /// Whether a connection to the replica has recently timed out.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.probe().is_some_and(|probe| probe.is_suspect())
     }
 
     /// The key that identifies a replica across updates.
@@ -231,8 +264,30 @@ impl Replica {
             Link::Here(gateway) => gateway.unready().is_none(),
             Link::Served(_) => true,
             Link::Remote(_) => {
-                self.is_ready.load(Ordering::Relaxed) && self.probe().is_some_and(|probe| probe.is_reachable())
+                self.is_ready.load(Ordering::Relaxed)
+                    && !self.has_refused()
+                    && self.probe().is_some_and(|probe| probe.is_reachable())
             }
+        }
+    }
+
+    pub(super) fn has_refused(&self) -> bool {
+        self.has_refused.load(Ordering::Relaxed)
+    }
+
+    /// Takes a replica that has refused calls into use again, if it says that it serves.
+    pub(super) async fn check_health(self: Arc<Self>) {
+        let request = Request::post(HEALTH_CHECK).version(http::Version::HTTP_2);
+        let request = request.header("content-type", "application/grpc").header("te", "trailers");
+        let request = request.body(Body::from(super::framed(&Bytes::new()))).expect("all parts are constant");
+        let asking = async {
+            let body = self.call(request).await.ok()?.response.into_body();
+            HealthCheckResponse::decode(grpc::collect_unary(body, HEALTH_BYTES_MAX).await.ok()?).ok()
+        };
+        if let Ok(Some(health)) = tokio::time::timeout(HEALTH_TIMEOUT, asking).await
+            && health.status() == ServingStatus::Serving
+        {
+            self.has_refused.store(false, Ordering::Relaxed);
         }
     }
 
@@ -272,6 +327,9 @@ impl Replica {
         tokio::task::yield_now().await;
         if matches!(answered, Err(Unanswered::Unreached | Unanswered::Unsent)) {
             self.probe.iter().for_each(|probe| probe.mark_unreachable());
+        }
+        if answered.as_ref().is_ok_and(|response| headers::has(response.headers(), &UNREADY)) {
+            self.has_refused.store(true, Ordering::Relaxed);
         }
         answered.map(|response| Call { response, guard })
     }

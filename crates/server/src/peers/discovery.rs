@@ -11,11 +11,13 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
+use crate::node::freshness::is_led;
 use crate::peers::upstream::Upstream;
 use crate::turned_away::stands_aside;
 
-/// How long a node may be silent at each step of a question.
-const TIMEOUT: Duration = Duration::from_millis(900);
+/// A replica gets no calls once it has seemed stale in this many rounds in a row. After an election, all nodes learn of
+/// the leader sooner.
+const STALE_ROUNDS: u32 = 3;
 /// Maximum number of nodes queried in one round.
 const NODES_MAX: usize = 256;
 
@@ -34,18 +36,21 @@ pub(crate) async fn keep(
     on_answer: impl Fn(Description),
     on_change: impl Fn(bool),
 ) {
+    // By default, a silent node then doesn't delay the next round.
+    let timeout = upstream.link.connect_timeout * 9 / 10;
     let (upstream, client) = (upstream.urls.clone(), DescribeClient::new(&upstream.link));
-    let mut discovery = Discovery { upstream, client, cluster_id, members: BTreeSet::new(), warned: None };
+    let mut discovery = Discovery { upstream, client, timeout, cluster_id, members: BTreeSet::new(), warned: None };
     let mut rounds = tokio::time::interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut was_ready = false;
+    let (mut was_ready, mut stale_rounds) = (false, BTreeMap::new());
     loop {
         rounds.tick().await;
-        // If no node responds, keep the old list. The replicas may still be serving, and a failed call is a better
-        // signal.
         if let Some(mut seen) = discovery.round().await {
             seen.newest.take().into_iter().for_each(|(_, described)| on_answer(described));
-            forwarder.probe_and_update(seen.replicas(), clients).await;
+            forwarder.probe_and_update(seen.replicas(&mut stale_rounds), clients).await;
+        } else {
+            // The known replicas may still be serving on their client URLs.
+            forwarder.probe_again(clients);
         }
         let is_ready = forwarder.is_ready();
         if is_ready != was_ready {
@@ -61,6 +66,8 @@ struct Discovery {
     /// The URLs from `--upstream`, queried in every round.
     upstream: Vec<String>,
     client: DescribeClient,
+    /// How long a node may be silent at each step of a question.
+    timeout: Duration,
     /// Peer URLs of the members, so that the cluster can still be found when all upstreams are gone.
     members: BTreeSet<String>,
     /// The expected cluster ID. Nodes of other clusters reject the queries.
@@ -77,6 +84,10 @@ struct Seen {
     /// Downstream nodes, as described by their sources, keyed by ID.
     followers: BTreeMap<u64, NodeDescription>,
     members: BTreeSet<String>,
+    /// The nodes that are ready, or follow one that is, and whether that node knows a leader.
+    fed: BTreeMap<u64, bool>,
+    /// Whether any node shows that the cell has a leader.
+    is_led: bool,
     /// The best description of the cluster, and its rank.
     newest: Option<(Rank, Description)>,
 }
@@ -94,9 +105,9 @@ impl Discovery {
             let mut answers = JoinSet::new();
             for url in next.drain(..) {
                 if asked.len() < NODES_MAX && asked.insert(url.clone()) {
-                    let (cluster_id, client) = (self.cluster_id, self.client.clone());
+                    let (cluster_id, client, timeout) = (self.cluster_id, self.client.clone(), self.timeout);
                     answers.spawn(async move {
-                        let answer = client.describe(&url, cluster_id, TIMEOUT).await;
+                        let answer = client.describe(&url, cluster_id, timeout).await;
                         (url, answer)
                     });
                 }
@@ -136,6 +147,12 @@ impl Seen {
         if self.newest.as_ref().is_none_or(|(known, _)| rank > *known) {
             self.newest = Some((rank, described.clone()));
         }
+        self.is_led |= is_led(&described);
+        if described.node.ready {
+            for node in described.readers.iter().chain([&described.node]) {
+                *self.fed.entry(node.id.0).or_default() |= described.leader.is_some();
+            }
+        }
         let Description { node, readers, members, .. } = described;
         let mut urls = Vec::new();
         for member in members {
@@ -154,12 +171,23 @@ impl Seen {
     /// Returns the nodes that serve clients from a local store. A node without a peer URL can't be queried, so its
     /// description comes from the node that it follows. Such a node counts as ready, because a node follows the tail
     /// only after loading its state.
-    fn replicas(self) -> Vec<(ReplicaInfo, ForwardingSecret)> {
+    ///
+    /// A node seems stale if its source is not ready, or if it lacks the leader that others have. `stale_rounds` counts
+    /// that for each ID.
+    fn replicas(self, stale_rounds: &mut BTreeMap<u64, u32>) -> Vec<(ReplicaInfo, ForwardingSecret)> {
         let mut followers = self.followers;
         followers.retain(|id, follower| !self.described.contains_key(id) && follower.peer_urls.is_empty());
         let told = followers.into_values().map(|node| NodeDescription { ready: true, ..node });
         let mut nodes: Vec<_> = self.described.into_values().chain(told).collect();
         nodes.sort_by_key(|node| node.id);
+        let before = std::mem::take(stale_rounds);
+        for node in &mut nodes {
+            if self.fed.get(&node.id.0).is_none_or(|has_leader| self.is_led && !has_leader) {
+                let rounds = before.get(&node.id.0).map_or(1, |rounds| rounds + 1);
+                stale_rounds.insert(node.id.0, rounds);
+                node.ready &= rounds < STALE_ROUNDS;
+            }
+        }
         nodes.into_iter().filter_map(replica).collect()
     }
 }
@@ -207,7 +235,8 @@ mod tests {
             let node = node(own, &["consensus", "fanout", "gateway"], &[], true);
             seen.add(Description { node, turned_away: vec![away.clone()], ..Default::default() });
         }
-        let found: Vec<_> = seen.replicas().into_iter().map(|(found, _)| (found.id, found.is_ready)).collect();
+        let found: Vec<_> =
+            seen.replicas(&mut BTreeMap::new()).into_iter().map(|(found, _)| (found.id, found.is_ready)).collect();
         assert_eq!(found, [(1, false), (2, true)]);
     }
 
@@ -241,8 +270,11 @@ mod tests {
         assert_eq!(urls, ["http://p:9", "http://p:2", "http://p:5"]);
         seen.add(Description { node: node(2, &fanout, &["http://p:2"], false), ..Default::default() });
         seen.add(Description { node: node(9, &["consensus"], &["http://p:9"], true), ..Default::default() });
-        let found: Vec<_> =
-            seen.replicas().into_iter().map(|(found, _)| (found.id, found.is_member, found.is_ready)).collect();
+        let found: Vec<_> = seen
+            .replicas(&mut BTreeMap::new())
+            .into_iter()
+            .map(|(found, _)| (found.id, found.is_member, found.is_ready))
+            .collect();
         // Node 5 has a peer URL but did not respond, so it is down or unreachable.
         assert_eq!(found, [(1, true, true), (2, false, false), (3, false, true)]);
     }

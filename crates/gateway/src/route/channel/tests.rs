@@ -63,7 +63,8 @@ impl Link {
                 sender.send(respond).await.unwrap();
             }
         });
-        let connection = Connection::open(gateway, Arc::new(SocketShare::standalone(BOUND).into())).await.unwrap();
+        let connection =
+            Connection::open(gateway, Arc::new(SocketShare::standalone(BOUND).into()), || {}).await.unwrap();
         Self { connection, calls, carried, replica }
     }
 

@@ -14,6 +14,7 @@ use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_api::grpc::{self, FrameDecoder};
 use tailwater_api::health::HealthCheckRequest;
 use tailwater_model::{KeyRange, Slot};
+use tokio::sync::futures::OwnedNotified;
 
 use super::{End, end_of};
 use crate::body::framed;
@@ -21,13 +22,11 @@ use crate::route::cells::Client;
 use crate::route::replica::{ActiveCall, Replica, Unanswered};
 use crate::route::requests::{RequestSender, channel};
 use crate::route::{ATTEMPTS_MAX, Forwarder, WATCH, is_elsewhere, no_replica};
+use crate::rpc::HEALTH_CHECK;
 use crate::status::Code;
 
 /// Maximum size of a response from a replica. It is large because a revision is never split.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
-/// The method used to wait until a replica reaches a position. It needs no credentials, which matters because a stream
-/// may outlive its token.
-const CHECK: &str = "/grpc.health.v1.Health/Check";
 
 pub(super) struct Link {
     forwarder: Forwarder,
@@ -37,6 +36,7 @@ pub(super) struct Link {
     decoder: FrameDecoder,
     /// The highest position that the replica is known to have reached.
     pub(super) reached: u64,
+    unready: Pin<Box<OwnedNotified>>,
     _call: ActiveCall,
 }
 
@@ -67,6 +67,7 @@ impl Link {
             let shown = forwarder.shared.answered.remember(call.response.headers_mut());
             return Ok(Self {
                 forwarder: forwarder.clone(),
+                unready: Box::pin(replica.found_unready()),
                 replica,
                 requests,
                 body: call.response.into_body(),
@@ -94,11 +95,14 @@ impl Link {
     /// watcher without a start revision must not start before that position.
     pub(super) fn reach(&self, headers: HeaderMap) -> impl Future<Output = Result<u64, End>> + use<> {
         let (forwarder, replica) = (self.forwarder.clone(), Arc::clone(&self.replica));
+        // A health check needs no credentials, which matters because a stream may outlive its token.
         let body = Body::from(framed(&HealthCheckRequest::default()));
         async move {
             let wanted = forwarder.shared.answered.place();
-            let mut call =
-                replica.call(forwarder.request(CHECK, &headers, body)).await.map_err(|why| end_of(&why.fault()))?;
+            let mut call = replica
+                .call(forwarder.request(HEALTH_CHECK, &headers, body))
+                .await
+                .map_err(|why| end_of(&why.fault()))?;
             if let Some(end) = status_of(call.response.headers()).filter(|(code, _)| *code != 0) {
                 return Err(end);
             }
@@ -125,7 +129,7 @@ impl Link {
             }
             let lost = || (Code::Unavailable as i32, "tailwater: the replica was lost".to_owned());
             match Pin::new(&mut self.body).poll_frame(cx) {
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => return self.unready.as_mut().poll(cx).map(|()| Err(lost())),
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => self.decoder.push(data),
                     Err(frame) => {
