@@ -124,6 +124,7 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         (setbacks, "disks put back"),
         (emptied, "emptied"),
         (healed, "healed"),
+        (report.stuck, "stuck"),
         (events, "events watched"),
     ];
     Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts })

@@ -41,6 +41,14 @@ pub(crate) fn hands_over(message: &[u8]) -> bool {
     parsed.merge_from_bytes(message).is_ok() && parsed.msg_type() == MessageType::MsgTimeoutNow
 }
 
+/// Whether this message brings entries.
+pub(crate) fn has_entries(message: &[u8]) -> bool {
+    let mut parsed = Message::default();
+    parsed.merge_from_bytes(message).is_ok()
+        && parsed.msg_type() == MessageType::MsgAppend
+        && !parsed.entries.is_empty()
+}
+
 /// Planted bug: clears a heartbeat's commit index, so that the receiver can't notice that it has lost acknowledged
 /// entries.
 pub(crate) fn without_commit(message: Bytes) -> Bytes {

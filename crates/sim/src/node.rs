@@ -23,7 +23,7 @@ pub(crate) struct Spot {
 }
 
 /// Where a fanout runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
     /// In a member's process.
     Member(usize),
@@ -59,6 +59,12 @@ pub(crate) struct RunningNode {
     pub(crate) feed_due: bool,
     /// Arrival time of the last batch sent. Later batches must not arrive before it.
     pub(crate) arrival: u64,
+    /// Until this time, a slow link is bringing frames.
+    pub(crate) busy_until: u64,
+    /// Whether the link has lost a message, so that nothing more arrives on this connection.
+    pub(crate) is_blocked: bool,
+    /// When the connection was opened, or last brought anything.
+    pub(crate) heard: u64,
     pub(crate) reads: Vec<NodeRead>,
     /// The highest revision that a read on this process has returned.
     pub(crate) shown: Revision,
@@ -107,6 +113,9 @@ impl Node {
             due: [false; Thread::COUNT],
             feed_due: false,
             arrival: 0,
+            busy_until: 0,
+            is_blocked: false,
+            heard: 0,
             reads: Vec::new(),
             shown: Revision(0),
         });

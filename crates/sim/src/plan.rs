@@ -68,11 +68,15 @@ pub enum Bug {
     StateStaysNew,
     /// The leader believes a claim without asking at the member's address.
     NoProof,
+    /// A member counts as up to date whenever it knows a leader.
+    LeaderMeansFresh,
+    /// A fanout counts as up to date whenever its source says anything.
+    HeartbeatMeansFresh,
 }
 
 impl Bug {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 24] = [
         Self::AnswerBeforeQuorum,
         Self::VoteAfterCutLog,
         Self::StaleRead,
@@ -95,6 +99,8 @@ impl Bug {
         Self::FoundWhenSilent,
         Self::StateStaysNew,
         Self::NoProof,
+        Self::LeaderMeansFresh,
+        Self::HeartbeatMeansFresh,
     ];
 
     fn is_of_healing(self) -> bool {
@@ -183,6 +189,8 @@ pub(crate) struct Plan {
     pub(crate) heals: bool,
     /// Whether disks are lost amid all other faults.
     pub(crate) loses_disks: bool,
+    /// Whether some links lose large messages, work in one direction, or are very slow.
+    pub(crate) bad_links: bool,
     /// The disk scenario to run at the end.
     pub(crate) undone: Option<Undone>,
 }
@@ -251,6 +259,7 @@ impl Plan {
             scopes,
             busy: random.chance(500),
             termless: if random.chance(300) { 20 } else { 0 },
+            bad_links: matches!(bug, None | Some(Bug::LeaderMeansFresh | Bug::HeartbeatMeansFresh)),
         }
     }
 

@@ -29,6 +29,8 @@ pub enum Guarantee {
     AtMostOnce,
     /// A lease never expires early, and all its keys are deleted with it.
     Lease,
+    /// No node stays ready while it is stuck, and none understates its age.
+    Fresh,
     /// The cluster makes progress once the faults end.
     Live,
     /// Healing removes no member that has its disk, lets none vote that lacks the data, and founds no second cluster.

@@ -1,12 +1,14 @@
 //! The world: virtual time, the event queue and event dispatch.
 
 mod admin;
+mod bad_links;
 mod calls;
 mod clients;
 mod compare;
 mod copy;
 mod faults;
 mod first_start;
+mod freshness;
 mod heal;
 mod nodes;
 mod reads;
@@ -24,12 +26,12 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_model::MemberId;
+use tailwater_model::{MemberId, Position};
 
 use crate::link::Parcel;
 use crate::member::{At, Clock, Member, Thread, listed};
 use crate::network::{Network, Outbox, Sent, hands_over, without_commit};
-use crate::node::Node;
+use crate::node::{Node, Place};
 use crate::operation::{Ask, Reply};
 use crate::oracle::Oracle;
 use crate::plan::{Bug, Plan, WorldConfig};
@@ -38,10 +40,12 @@ use crate::trace::{Sink, Trace};
 use crate::violation::{Checked, Guarantee, Violation, broken};
 
 use admin::Admin;
+use bad_links::BadLinks;
 use clients::Client;
 pub(crate) use copy::Copy;
 use faults::Lift;
 pub(crate) use first_start::Asking;
+use freshness::Vitals;
 use heal::{Heal, Healing};
 use setback::Setback;
 use sick::Sick;
@@ -89,6 +93,8 @@ enum Event {
     Whim(usize),
     Fault,
     Lift(Lift),
+    /// Ends the scenario of bad links.
+    EndFaults,
     /// Advances the scenario that rolls back a member's disk.
     Setback,
     Start(usize),
@@ -203,6 +209,8 @@ pub struct Report {
     pub changes: u64,
     /// Number of times that the cell shrank to one voter.
     pub shrunk: u64,
+    /// Number of times that a process found itself stuck.
+    pub stuck: u64,
     /// Elapsed virtual time, in milliseconds.
     pub virtual_ms: u64,
     /// The guarantee that did not hold, if any.
@@ -251,6 +259,11 @@ pub(crate) struct World {
     emptied: u64,
     healing: Healing,
     sick: Sick,
+    bad_links: BadLinks,
+    vitals: BTreeMap<Place, Vitals>,
+    /// When each commit index was first seen.
+    commits: Vec<(u64, Position)>,
+    stuck: u64,
     undo: Undo,
     /// Whether the world had settled at the previous check.
     rested: bool,
@@ -314,6 +327,10 @@ impl World {
             emptied: 0,
             healing: Healing::default(),
             sick: Sick::default(),
+            bad_links: BadLinks::default(),
+            vitals: BTreeMap::new(),
+            commits: Vec::new(),
+            stuck: 0,
             undo: Undo::default(),
             rested: false,
             done: false,
@@ -374,6 +391,7 @@ impl World {
             copies: self.copies,
             changes: self.admin.changes(),
             shrunk: self.admin.shrunk(),
+            stuck: self.stuck,
             virtual_ms: self.now / 1000,
             violation,
         }
@@ -415,6 +433,10 @@ impl World {
                 self.lift(&lift);
                 Ok(())
             }
+            Event::EndFaults => {
+                self.end_faults();
+                Ok(())
+            }
             Event::Setback => self.go_on_with_setback(),
             Event::Start(member) => self.start(member),
             Event::Ask { member, since } => self.ask(member, since),
@@ -434,10 +456,7 @@ impl World {
                 self.start_node(node);
                 Ok(())
             }
-            Event::KeepNode { node, run } => {
-                self.keep_node(node, run);
-                Ok(())
-            }
+            Event::KeepNode { node, run } => self.keep_node(node, run),
             Event::NodeTurn { node, run, thread } => self.turn_node(node, run, thread),
             Event::FeedNode { node, run } => {
                 self.feed_node(node, run);
@@ -485,8 +504,12 @@ impl World {
             let message = if is_untold { without_commit(message) } else { message };
             self.trace.bytes(&message);
             let at = At { member: to, run: self.members[to].run };
+            let Some(slowness) = self.carry_raft_message(from, to, message.len()) else { continue };
             for delay in self.network.route(from, to, &mut self.random) {
-                self.schedule(delay, Event::Deliver { from: (from, sender), to: at, message: message.clone() });
+                self.schedule(
+                    delay + slowness,
+                    Event::Deliver { from: (from, sender), to: at, message: message.clone() },
+                );
             }
             if self.network.is_cut(from, to) && self.random.chance(100) {
                 let to = self.members[to].id;

@@ -13,6 +13,7 @@ use tailwater_model::MemberId;
 
 use super::{Event, World};
 use crate::member::{At, Served, Thread};
+use crate::network::has_entries;
 use crate::operation::{Ask, Reply};
 use crate::plan::Bug;
 use crate::violation::Checked;
@@ -128,6 +129,9 @@ impl World {
             return Ok(());
         }
         running.consensus.receive(message);
+        if has_entries(message) {
+            self.has_received(to.member);
+        }
         self.trace.say(self.now, || describe(message));
         self.trace.step(self.now, "receive", &[to.member as u64, message.len() as u64]);
         self.wake_soon(to, Thread::Replica);

@@ -73,7 +73,7 @@ impl World {
 
     fn can_give(&self, from: usize, to: usize, position: Position) -> bool {
         let reachable =
-            from != to && !self.stands_aside(from) && !self.network.is_cut(from, to) && !self.network.is_cut(to, from);
+            from != to && !self.stands_aside(from) && self.carries_copy(from, to) && !self.network.is_cut(to, from);
         let running = self.members[from].running.as_ref();
         reachable
             && running.is_some_and(|running| running.source.is_some() && running.consensus.status().applied >= position)
@@ -88,10 +88,11 @@ impl World {
             return Ok(());
         };
         let from = copy.from;
-        if !self.is_running(from) || self.network.is_cut(from.member, at.member) {
+        if !self.is_running(from) || !self.carries_copy(from.member, at.member) {
             // The staged data is kept, so the copy can resume from another source.
             return Ok(());
         }
+        self.has_received(at.member);
         let wait = self.members[from.member].paused_until.max(self.members[at.member].paused_until);
         let delay = wait.saturating_sub(self.now) + self.between(200, 20_000);
         let early = self.config.bug == Some(Bug::StateBeforeNumbers);

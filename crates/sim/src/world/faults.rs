@@ -25,6 +25,10 @@ impl World {
             return;
         }
         self.faults += 1;
+        if self.plan.bad_links && self.random.chance(120) {
+            let lasts = self.between(500_000, 10_000_000);
+            return self.spoil_link(lasts);
+        }
         if !self.nodes.is_empty() && self.random.chance(300) {
             return self.node_fault();
         }

@@ -3,6 +3,7 @@
 use tailwater_fanout::{Fanout, MemberSource, RangeQuery, ReadError};
 use tailwater_model::{KeyRange, MemberId, Revision, Source};
 
+use super::bad_links::Flaw;
 use super::{Event, World};
 use crate::link::Parcel;
 use crate::member::{At, Thread};
@@ -45,7 +46,7 @@ impl World {
 
     /// Returns a process's current run and its fanout, if the fanout can serve.
     pub(super) fn fanout_at(&self, place: Place) -> Option<(Spot, &Fanout)> {
-        if self.paused_until(place) > self.now {
+        if self.paused_until(place) > self.now || self.is_stuck(place) {
             return None;
         }
         let (run, fanout) = match place {
@@ -74,21 +75,23 @@ impl World {
     }
 
     /// Periodic maintenance: connects or switches sources, polls for new frames, and sometimes starts a read.
-    pub(super) fn keep_node(&mut self, node: usize, run: u64) {
+    pub(super) fn keep_node(&mut self, node: usize, run: u64) -> Checked {
         if !self.is_there(Spot { place: Place::Node(node), run }) {
-            return;
+            return Ok(());
         }
         let delay = self.between(20_000, 150_000);
         self.schedule(delay, Event::KeepNode { node, run });
         if self.nodes[node].paused_until > self.now {
-            return;
+            return Ok(());
         }
+        let wants_another = self.judge_node(node)?;
         let is_cut = self.nodes[node].cut_until > self.now;
-        let Some(running) = &self.nodes[node].running else { return };
+        let Some(running) = &self.nodes[node].running else { return Ok(()) };
         let upstream = running.upstream.filter(|spot| self.is_there(*spot) && !is_cut);
         // A removed member gets no more updates, and its followers notice that after a few seconds.
         let source = upstream.map(|spot| spot.place);
         let leaves = running.link.is_awaited()
+            || wants_another
             || self.settle_by.is_none() && self.random.chance(10)
             || matches!(source, Some(Place::Member(member)) if self.stands_aside(member))
             || matches!(source, Some(Place::Member(member)) if self.has_left(member)) && self.random.chance(30);
@@ -96,6 +99,7 @@ impl World {
             self.connect(node, None);
             if !is_cut && let Some(found) = self.choose_upstream(node) {
                 self.connect(node, Some(found));
+                self.send_heartbeat(node);
             }
         }
         self.feed_soon(node);
@@ -104,6 +108,7 @@ impl World {
         if self.settle_by.is_none() && !self.undo.has_begun() && self.random.chance(300) {
             self.begin_node_read(node);
         }
+        Ok(())
     }
 
     /// Picks a source that covers this node's ranges and is not downstream of it.
@@ -153,6 +158,7 @@ impl World {
         let Some(running) = &mut self.nodes[node].running else { return };
         if running.upstream.is_some() || upstream.is_some() {
             running.upstream = upstream;
+            (running.arrival, running.busy_until, running.is_blocked, running.heard) = (0, 0, false, self.now);
             running.link.connect(source);
             let to = match upstream.map(|spot| spot.place) {
                 None => 0,
@@ -199,18 +205,29 @@ impl World {
         }
         let Some(running) = &mut self.nodes[node].running else { return };
         running.feed_due = false;
-        let Some(upstream) = running.upstream else { return };
+        let Some(upstream) = running.upstream.filter(|_| !running.is_blocked && running.busy_until <= self.now) else {
+            return;
+        };
         if self.nodes[node].cut_until > self.now || self.paused_until(upstream.place) > self.now {
             // The next maintenance step retries.
             return;
         }
+        let flaw = self.flaw(upstream.place, Place::Node(node));
         for _ in 0..PARCELS_MAX {
             let lose = self.config.bug == Some(Bug::FrameLost) && self.random.chance(20);
             let delay = self.network.delay(&mut self.random);
             let now = self.now;
             let Some(running) = &mut self.nodes[node].running else { return };
             let Some((epoch, parcel)) = running.link.feed(lose) else { return };
-            running.arrival = running.arrival.max(now + delay);
+            let events = parcel.iter().flatten().flat_map(|frame| &frame.events);
+            let Some(takes) = Flaw::carry(flaw, events.map(|event| event.bytes().len()).sum()) else {
+                running.is_blocked = true;
+                return;
+            };
+            running.arrival = running.arrival.max(now + delay) + takes;
+            if takes > 0 {
+                running.busy_until = running.arrival;
+            }
             let delay = running.arrival - now;
             self.schedule(delay, Event::NodeFed { node, run, epoch, parcel });
         }
@@ -258,6 +275,9 @@ impl World {
                 }
                 let again = running.link.has_arrived() || !running.fanout.is_ready() && running.upstream.is_some();
                 let reached = running.fanout.snapshot().cursor.position.0;
+                if !running.fanout.is_ready() {
+                    self.is_transferring(node);
+                }
                 self.trace.step(self.now, "node tail", &[node as u64, reached]);
                 self.wake_node(node, Thread::Deliver);
                 self.feed_soon(node);
@@ -322,6 +342,10 @@ impl World {
         for node in 0..self.nodes.len() {
             let this = &mut self.nodes[node];
             (this.paused_until, this.cut_until) = (this.paused_until.min(self.now), 0);
+            if this.running.as_ref().is_some_and(|running| running.busy_until > self.now) {
+                // The frames on their way would keep the pace of the slow link.
+                self.connect(node, None);
+            }
             self.start_node(node);
         }
     }

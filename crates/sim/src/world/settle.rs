@@ -7,6 +7,7 @@ use tailwater_model::{History, HistoryPoint, KeyRange, Revision};
 
 use super::nodes::query;
 use super::{Event, World};
+use crate::node::Place;
 use crate::violation::{Checked, Guarantee, Violation, broken, check};
 
 /// Microseconds allowed for elections to finish, leases to expire and watchers to catch up.
@@ -17,12 +18,13 @@ const LOOK: u64 = 250_000;
 impl World {
     /// Stops new operations and ends all faults.
     pub(super) fn end_faults(&mut self) {
-        if self.settle_by.is_some() {
+        if self.settle_by.is_some() || self.bad_links.is_in_scenario(self.now) {
             return;
         }
         self.settle_by = Some(self.now + SETTLE);
         self.trace.step(self.now, "heal", &[]);
         self.network.heal();
+        self.bad_links.mend();
         for member in 0..self.members.len() {
             let this = &mut self.members[member];
             (this.paused_until, this.slow_until, this.hung_until) = (this.paused_until.min(self.now), 0, 0);
@@ -59,7 +61,7 @@ impl World {
         }
         self.compare()?;
         self.rested = false;
-        self.done = !self.sicken() && !self.begin_outage()? && !self.undo()?;
+        self.done = !self.sicken() && !self.begin_bad_links() && !self.begin_outage()? && !self.undo()?;
         Ok(())
     }
 
@@ -106,7 +108,7 @@ impl World {
             if state.revision < truth.revision() {
                 return Err(format!("member {index} is at revision {} of {}", state.revision, truth.revision()));
             }
-            if running.fanout_is_behind() {
+            if running.fanout_is_behind() || self.is_stuck(Place::Member(index)) {
                 return Err(format!("the fanout of member {index} is behind"));
             }
             positions.push(state.applied);
@@ -117,7 +119,10 @@ impl World {
         for (index, node) in self.nodes.iter().enumerate() {
             let running = node.running.as_ref().ok_or_else(|| format!("node {index} is not there"))?;
             let cursor = running.fanout.snapshot().cursor;
-            if !running.fanout.is_ready() || Some(&cursor.position) != positions.first() {
+            if !running.fanout.is_ready()
+                || self.is_stuck(Place::Node(index))
+                || Some(&cursor.position) != positions.first()
+            {
                 return Err(format!("node {index} is at {cursor:?}, below {:?}", running.upstream));
             }
             // After a rollback, a node without a source can be at the members' position by chance, with the old data.

@@ -68,6 +68,7 @@ impl World {
         })?;
         self.step_replica(at, true)?;
         self.schedule(tick, Event::Tick(at));
+        self.judge_member(at.member)?;
         self.look_for_copy(at)
     }
 

@@ -37,10 +37,10 @@ fn all_guarantees_hold() {
 /// Returns a seed that finds `bug`.
 fn stored_seed(bug: Bug) -> u64 {
     match bug {
-        Bug::AnswerBeforeQuorum => 8,
-        Bug::VoteAfterCutLog => 11,
+        Bug::AnswerBeforeQuorum => 37,
+        Bug::VoteAfterCutLog => 6,
         Bug::StaleRead => 2,
-        Bug::ProgressTooEarly => 4,
+        Bug::ProgressTooEarly => 3,
         Bug::ProgressTooLow => 1,
         Bug::ProposedTwice => 1,
         Bug::ResumesBehind => 1,
@@ -49,16 +49,18 @@ fn stored_seed(bug: Bug) -> u64 {
         Bug::TermUsedTwice => 1,
         Bug::CursorWithoutTerm => 1,
         Bug::LossUntold => 6,
-        Bug::EmptiedVotes => 6,
+        Bug::EmptiedVotes => 8,
         Bug::NotCompared => 1,
         Bug::Outvoted => 1,
         Bug::CommitForgotten => 1,
-        Bug::SlowLeader => 3,
-        Bug::AddVoterFirst => 6,
-        Bug::PromoteEarly => 6,
+        Bug::SlowLeader => 4,
+        Bug::AddVoterFirst => 2,
+        Bug::PromoteEarly => 2,
         Bug::FoundWhenSilent => 1,
         Bug::StateStaysNew => 1,
-        Bug::NoProof => 6,
+        Bug::NoProof => 5,
+        Bug::LeaderMeansFresh => 5,
+        Bug::HeartbeatMeansFresh => 1,
     }
 }
 
