@@ -10,6 +10,7 @@ mod crash;
 mod ctl;
 mod differential;
 mod flow;
+mod freshness;
 mod fuzz;
 mod informer;
 mod mirror;

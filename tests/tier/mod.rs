@@ -12,12 +12,12 @@
 //! time limit means little if the machine is busy with other work.
 
 mod behind;
-mod client;
+pub(crate) mod client;
 mod consensus;
 mod exact;
 mod experiments;
 mod kills;
-mod load;
+pub(crate) mod load;
 mod region;
 mod run;
 mod scope;

@@ -27,6 +27,8 @@ use super::owner;
 const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of chunks queued on a delayed link.
 const CHUNKS_MAX: usize = 64;
+/// The size from which a chunk is large. Small writes may be read together, so this is more than a packet.
+const LARGE_BYTES: usize = 8 << 10;
 
 /// What happens to the bytes that one member sends to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -40,6 +42,12 @@ pub enum Link {
     Held,
     /// Existing and new connections are closed, so both sides notice.
     Cut,
+    /// The sender can't open connections. Its bytes pass on those that the receiver opens.
+    Firewalled,
+    /// Like [`Link::Held`] from a connection's first large write on, as with a wrong MTU.
+    LosesLarge,
+    /// Each connection carries this many bytes per second.
+    Slow(u32),
 }
 
 /// The state of all links, and the process in each slot. Cheap to clone.
@@ -175,7 +183,7 @@ async fn forward(
     // Drop connections that don't come from a running node of this cluster.
     let Some(from) = links.slot_of(source, accepted_at).await.or_else(|| links.lock().strangers) else { return Ok(()) };
     let (there, back) = (links.subscribe(from, to), links.subscribe(to, from));
-    if *there.borrow() == Link::Cut || *back.borrow() == Link::Cut {
+    if matches!(*there.borrow(), Link::Cut | Link::Firewalled) || *back.borrow() == Link::Cut {
         return Ok(());
     }
     join(stream, upstream, there, back).await
@@ -236,7 +244,7 @@ async fn write(
             Some((_, chunk)) => {
                 let mut cut = link.clone();
                 tokio::select! {
-                    written = writes.write_all(&chunk) => written?,
+                    written = write_chunk(&mut writes, &chunk, link.clone()) => written?,
                     // A cut must close the connection even if the receiver has stopped reading.
                     _ = cut.wait_for(|link| *link == Link::Cut) => return Err(closed()),
                 }
@@ -246,12 +254,29 @@ async fn write(
     }
 }
 
+async fn write_chunk(
+    writes: &mut OwnedWriteHalf,
+    chunk: &[u8],
+    mut link: watch::Receiver<Link>,
+) -> std::io::Result<()> {
+    let passes = |link: &Link| *link != Link::LosesLarge || chunk.len() < LARGE_BYTES;
+    let state = *link.wait_for(passes).await.map_err(|_| closed())?;
+    let Link::Slow(bytes_per_second) = state else {
+        return writes.write_all(chunk).await;
+    };
+    for piece in chunk.chunks(LARGE_BYTES) {
+        tokio::time::sleep(Duration::from_secs(piece.len() as u64) / bytes_per_second).await;
+        writes.write_all(piece).await?;
+    }
+    Ok(())
+}
+
 /// Waits until the bytes read at `read_at` may be sent.
 async fn pass(link: &mut watch::Receiver<Link>, read_at: Option<Instant>) -> std::io::Result<()> {
     loop {
         let state = *link.borrow_and_update();
         match state {
-            Link::Open => return Ok(()),
+            Link::Open | Link::Firewalled | Link::LosesLarge | Link::Slow(_) => return Ok(()),
             Link::Cut => return Err(closed()),
             Link::Held => link.changed().await.map_err(|_| closed())?,
             Link::Delayed(delay) => {
