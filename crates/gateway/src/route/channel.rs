@@ -143,10 +143,11 @@ impl Connection {
             Arc::new(Shared { wire, memory, round_trip: None.into(), calls: Arc::default(), called: Notify::new() });
         let watched = Arc::clone(&shared);
         tokio::spawn(async move {
+            // The connection outlives `on_silence`, so that the retries of its calls go to another replica.
             tokio::select! {
                 // Read first, in case it was this process that paused.
                 biased;
-                ended = connection => match ended.as_ref().err().and_then(h2::Error::get_io) {
+                ended = &mut connection => match ended.as_ref().err().and_then(h2::Error::get_io) {
                     Some(error) if error.kind() == io::ErrorKind::TimedOut => on_silence(),
                     _ => tracing::debug!(?ended, "a connection to a replica ended"),
                 },
