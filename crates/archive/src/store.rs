@@ -2,12 +2,14 @@
 
 mod http;
 
+use std::collections::BTreeSet;
+use std::future::ready;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -21,6 +23,20 @@ const REASON_CHARS_MAX: usize = 600;
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the archive's store: {0}")]
 pub struct StoreError(pub String);
+
+impl StoreError {
+    /// Whether the store refuses the credentials, or they lack a right. Waiting doesn't help then.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        ["401 Unauthorized", "403 Forbidden", "Permission denied"].iter().any(|sign| self.0.contains(sign))
+    }
+
+    /// Whether the store answers, but asks for fewer requests.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        ["429 Too Many Requests", "503 Service Unavailable"].iter().any(|sign| self.0.contains(sign))
+    }
+}
 
 impl From<Error> for StoreError {
     fn from(error: Error) -> Self {
@@ -47,6 +63,21 @@ pub trait Objects: Send + Sync {
     /// Returns the names below `folder` that sort after the name `after`, in any order. Some may be left out, and a
     /// faulty store may add others.
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, StoreError>;
+
+    /// Like [`Objects::list`], but may stop at the name `last`. A store that finds single objects faster lists nothing.
+    async fn list_until(&self, folder: &str, after: &str, _last: &str) -> Result<Vec<String>, StoreError> {
+        self.list(folder, after).await
+    }
+
+    /// Returns the first part of each name. A directory also names its empty folders.
+    async fn list_top(&self) -> Result<BTreeSet<String>, StoreError> {
+        Ok(self.list("", "").await?.iter().map(|name| first_part(name)).collect())
+    }
+
+    /// Returns why retention can't free space in this store, if the store's settings show that.
+    async fn warning(&self) -> Option<String> {
+        None
+    }
 
     /// Deletes those of the objects that exist.
     async fn delete(&self, names: &[String]) -> Result<(), StoreError>;
@@ -78,7 +109,7 @@ pub fn open_store(config: &StoreConfig) -> Result<Arc<dyn Objects>, String> {
         made.and_then(|()| std::fs::read_dir(directory)).map_err(|error| wrong(&error))?;
         let store = LocalFileSystem::new_with_prefix(directory).map_err(|error| wrong(&error))?;
         let store = Box::new(store.with_fsync(true));
-        return Ok(Arc::new(Bucket { store, prefix: Path::default() }));
+        return Ok(Arc::new(Bucket { store, prefix: Path::default(), is_directory: true }));
     }
     let place = config.url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, "")));
     let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
@@ -87,7 +118,7 @@ pub fn open_store(config: &StoreConfig) -> Result<Arc<dyn Objects>, String> {
         .ok_or("--archive must have the form s3://BUCKET/PREFIX or file:///DIRECTORY")?;
     let prefix = Path::parse(prefix).map_err(|error| wrong(&error))?;
     let store = s3(config)?.with_bucket_name(bucket).build().map_err(|error| wrong(&error))?;
-    Ok(Arc::new(Bucket { store: Box::new(store), prefix }))
+    Ok(Arc::new(Bucket { store: Box::new(store), prefix, is_directory: false }))
 }
 
 fn s3(config: &StoreConfig) -> Result<AmazonS3Builder, String> {
@@ -128,12 +159,31 @@ fn s3(config: &StoreConfig) -> Result<AmazonS3Builder, String> {
 struct Bucket {
     store: Box<dyn ObjectStore>,
     prefix: Path,
+    is_directory: bool,
 }
 
 impl Bucket {
     fn path(&self, name: &str) -> Path {
         self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
+
+    fn name(&self, path: &Path) -> Option<String> {
+        Some(Path::from_iter(path.prefix_match(&self.prefix)?).to_string())
+    }
+
+    fn names(&self, folder: &str, after: &str) -> impl Stream<Item = Result<String, Error>> {
+        let (folder, after) = (self.path(folder), self.path(after));
+        // SeaweedFS ignores the prefix of a listing that starts outside it.
+        let listed = match after > folder {
+            true => self.store.list_with_offset(Some(&folder), &after),
+            false => self.store.list(Some(&folder)),
+        };
+        listed.try_filter_map(|one| ready(Ok(self.name(&one.location))))
+    }
+}
+
+fn first_part(name: &str) -> String {
+    name.split('/').next().unwrap_or_default().to_owned()
 }
 
 fn found<T>(result: Result<T, Error>) -> Result<Option<T>, StoreError> {
@@ -168,14 +218,21 @@ impl Objects for Bucket {
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, StoreError> {
-        let (folder, after) = (self.path(folder), self.path(after));
-        // SeaweedFS ignores the prefix of a listing that starts outside it.
-        let listed = match after > folder {
-            true => self.store.list_with_offset(Some(&folder), &after),
-            false => self.store.list(Some(&folder)),
-        };
-        let name = |path: &Path| Some(Path::from_iter(path.prefix_match(&self.prefix)?).to_string());
-        Ok(listed.try_filter_map(|one| std::future::ready(Ok(name(&one.location)))).try_collect().await?)
+        Ok(self.names(folder, after).try_collect().await?)
+    }
+
+    async fn list_until(&self, folder: &str, after: &str, last: &str) -> Result<Vec<String>, StoreError> {
+        // A directory has no order, so each listing would read all of it.
+        if self.is_directory {
+            return Ok(Vec::new());
+        }
+        Ok(self.names(folder, after).try_take_while(|name| ready(Ok(name.as_str() <= last))).try_collect().await?)
+    }
+
+    async fn list_top(&self) -> Result<BTreeSet<String>, StoreError> {
+        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await?;
+        let paths = listed.common_prefixes.into_iter().chain(listed.objects.into_iter().map(|one| one.location));
+        Ok(paths.filter_map(|path| self.name(&path)).map(|name| first_part(&name)).collect())
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {

@@ -374,6 +374,7 @@ fn shared(
         level_wishes: Mutex::default(),
         health: Mutex::default(),
         mark: Mutex::default(),
+        writer_reports: Mutex::default(),
         keeps_notes: AtomicBool::new(false),
         ticks: AtomicU64::new(0),
         syncs: AtomicU64::new(0),

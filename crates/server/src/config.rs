@@ -32,6 +32,7 @@ pub(crate) use self::urls::{
 use crate::clients::connection::{ConnectionLimits, Keepalive};
 use crate::data_dir::{DataDir, Founding, Identity};
 use crate::flags::Flags;
+use crate::problems::Problems;
 use crate::startup::founding;
 use crate::telemetry::LogConfig;
 use crate::telemetry::traces::TraceConfig;
@@ -79,6 +80,8 @@ pub(crate) struct Config {
     pub(crate) follow: Follow,
     pub(crate) healing: Healing,
     pub(crate) archiving: Option<Archiving>,
+    /// Where every part of the node reports what needs an operator.
+    pub(crate) problems: Problems,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
@@ -205,6 +208,7 @@ impl Config {
             follow: Follow::from_flags(roles, &flags.follow)?,
             healing: Healing::from_flags(roles, flags)?,
             archiving: Archiving::from_flags(roles, flags)?,
+            problems: Problems::default(),
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,

@@ -13,6 +13,7 @@ pub mod fuzzing;
 mod metrics;
 mod node;
 mod peers;
+mod problems;
 mod startup;
 mod status;
 mod survey;

@@ -92,6 +92,17 @@ pub(crate) struct Node {
     pub(crate) mirror: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) closed_links: Vec<ClosedLink>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) problems: Vec<Problem>,
+}
+
+/// Something that needs an operator, although the node may still serve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Problem {
+    pub(crate) kind: String,
+    pub(crate) summary: String,
+    /// The cause and the remedy. Empty if the caller may not see keys.
+    pub(crate) detail: String,
 }
 
 /// The IDs of two members. One can't connect to the other, although the opposite direction works.
@@ -176,6 +187,7 @@ impl Status {
         for node in self.readers.iter_mut().chain([&mut self.node]) {
             node.ranges.clear();
             node.load.prefixes.clear();
+            node.problems.iter_mut().for_each(|problem| problem.detail.clear());
             for stream in &mut node.load.slowest {
                 (stream.peer, stream.range_start, stream.range_end) = Default::default();
             }
@@ -252,6 +264,11 @@ impl From<NodeDescription> for Node {
                 .closed_links
                 .iter()
                 .map(|(from, to)| ClosedLink { from: hex(from.0), to: hex(to.0) })
+                .collect(),
+            problems: node
+                .problems
+                .into_iter()
+                .map(|it| Problem { kind: it.kind, summary: it.summary, detail: it.detail })
                 .collect(),
         }
     }

@@ -98,6 +98,18 @@ impl Surveyed {
 }
 
 impl Survey {
+    /// Returns a line for each problem, with the names of the nodes that have it.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let mut names = BTreeMap::<_, Vec<&str>>::new();
+        for Surveyed { node, .. } in self.nodes.iter().filter(|surveyed| surveyed.answered) {
+            for problem in &node.problems {
+                let detail = if problem.detail.is_empty() { "see the log" } else { &problem.detail };
+                names.entry((&problem.summary, detail)).or_default().push(&node.name);
+            }
+        }
+        names.iter().map(|((summary, detail), names)| format!("{}: {summary}: {detail}", names.join(", "))).collect()
+    }
+
     /// Returns the slowest watch streams across all nodes, largest backlog first.
     pub(crate) fn slowest(&self, count_max: usize) -> Vec<(&Surveyed, &SlowStream)> {
         let all = self.nodes.iter().flat_map(|surveyed| {

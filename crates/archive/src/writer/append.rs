@@ -50,6 +50,7 @@ impl Writer {
             by_member: self.config.is_member,
             events: batch.events,
             notes: batch.notes,
+            ..Segment::default()
         };
         let name = segment_name(head.life, number);
         let object = self.archive.keys.seal(&name, &segment.encode_to_vec());

@@ -112,7 +112,7 @@ impl Writer {
     async fn copy_rows(&self, base: &mut Base) -> Result<(), ArchiveError> {
         let (mut part, mut bytes, mut rows_from) = (Part::default(), 0, Some(Bytes::new()));
         while rows_from.is_some() {
-            let answer = self.ask(NotesRequest { after: None, rows_from }).await?;
+            let answer = self.ask(NotesRequest { rows_from, ..NotesRequest::default() }).await?;
             bytes += answer.encoded_len();
             part.rows.extend(answer.rows);
             rows_from = answer.rows_next;

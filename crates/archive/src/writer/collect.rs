@@ -72,7 +72,7 @@ impl Writer {
                 continue;
             }
             let round = (self.rounds.replace(self.rounds.get() + 1) + 1, self.feed.now_ms());
-            let batch = match self.ask(NotesRequest { after, rows_from: None }).await {
+            let batch = match self.ask(NotesRequest { after, ..NotesRequest::default() }).await {
                 Ok(answer) if answer.sequel() == Sequel::OtherPast => return other_past(),
                 Ok(answer) => self.batch(after, answer, round).await,
                 Err(error) => Err(error),

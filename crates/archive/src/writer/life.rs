@@ -37,7 +37,7 @@ impl Writer {
                     return self.step_back(last, is_restored_since).await;
                 }
                 let after = self.head.borrow().message.to;
-                match self.ask(NotesRequest { after, rows_from: None }).await?.sequel() {
+                match self.ask(NotesRequest { after, ..NotesRequest::default() }).await?.sequel() {
                     // The members' disks were rolled back.
                     Sequel::OtherPast => break,
                     Sequel::Follows | Sequel::Lost => return Ok(number),
@@ -141,7 +141,7 @@ impl Writer {
             let Segment { life, number, to: after, writer_id, by_member, .. } = self.head.borrow().message.clone();
             let Some(end) = after.filter(|_| writer_id != self.config.id) else { return Ok(()) };
             let asked_ms = self.feed.now_ms();
-            let answer = self.ask(NotesRequest { after, rows_from: None }).await?;
+            let answer = self.ask(NotesRequest { after, ..NotesRequest::default() }).await?;
             if answer.sequel() == Sequel::OtherPast {
                 return Err(other_past());
             }

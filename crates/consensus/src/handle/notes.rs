@@ -1,7 +1,7 @@
 //! What the leader tells the writer of an archive: the notes, and the rows of leases, users and roles.
 
 use prost::Message as _;
-use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, notes_response::Sequel};
+use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
 use tailwater_api::write::{Clock, command::Command};
 use tailwater_model::{Position, StorageError, Term};
 
@@ -12,6 +12,8 @@ use crate::stored::restored_digest;
 
 /// Approximate size of a response. It is read on the thread that also carries heartbeats.
 const PAGE_BYTES: usize = 128 << 10;
+/// A cell may have several archives, and writers that have stopped.
+const REPORTS_MAX: usize = 4;
 
 impl Consensus {
     /// See [`WritePlane::read_notes`](crate::WritePlane::read_notes).
@@ -31,6 +33,10 @@ impl Consensus {
         let Some(end) = *self.shared.mark.lock() else { return Err(ProposeError::LeaderChanged) };
         let (cluster_id, restored) = (self.shared.config.cluster_id, restored_digest(&self.events)?);
         let mut response = NotesResponse { end: Some(end), cluster_id, restored, ..NotesResponse::default() };
+        match request.report {
+            Some(report) => self.keep_report(report),
+            None => response.reports.clone_from(&self.shared.writer_reports.lock()),
+        }
         if let Some(after) = request.after {
             let sequel = self.notes_between(after, end, &mut response.notes)?;
             response.set_sequel(sequel);
@@ -39,6 +45,14 @@ impl Consensus {
             self.rows_from(&from, &mut response)?;
         }
         Ok(response)
+    }
+
+    fn keep_report(&self, report: WriterReport) {
+        let writer = |report: &WriterReport| report.head.as_ref().map(|head| head.writer_id);
+        let mut reports = self.shared.writer_reports.lock();
+        reports.retain(|other| writer(other) != writer(&report));
+        reports.insert(0, report);
+        reports.truncate(REPORTS_MAX);
     }
 
     fn notes_between(&self, after: Mark, end: Mark, notes: &mut Vec<Note>) -> Result<Sequel, StorageError> {

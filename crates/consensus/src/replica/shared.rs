@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use crossbeam::sync::Unparker;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
-use tailwater_api::archive::Mark;
+use tailwater_api::archive::{Mark, WriterReport};
 use tailwater_api::mirror::Phase;
 use tailwater_model::{Fact, MemberId};
 use tokio::sync::{oneshot, watch};
@@ -106,6 +106,8 @@ pub(crate) struct Shared {
     pub(crate) health: Mutex<Option<Health>>,
     /// The applied point in history, once the cell keeps notes.
     pub(crate) mark: Mutex<Option<Mark>>,
+    /// The last report of each recent writer of an archive, newest first.
+    pub(crate) writer_reports: Mutex<Vec<WriterReport>>,
     pub(crate) keeps_notes: AtomicBool,
     pub(crate) ticks: AtomicU64,
     pub(crate) syncs: AtomicU64,

@@ -223,6 +223,7 @@ impl FanoutNode {
             remote: remote.clone(),
             is_ready: Arc::new(move || is_ready.load(Ordering::Relaxed)),
             turned_away: self.turned_away.clone(),
+            problems: self.config.problems.clone(),
         };
         let seen = describer.clone();
         let version = format!("{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}", self.config.reported_version);

@@ -27,6 +27,7 @@ use crate::peers::healing;
 use crate::peers::no_source::NoSource;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::snapshots;
+use crate::problems::Problems;
 use crate::turned_away::askers::Askers;
 use crate::turned_away::{self, Known};
 
@@ -58,6 +59,7 @@ pub(crate) struct PeerSide {
     stuck_timeout: Duration,
     age: OnceLock<MemberAge>,
     closed_links: ClosedLinks,
+    problems: Problems,
 }
 
 impl PeerSide {
@@ -98,6 +100,7 @@ impl PeerSide {
             stuck_timeout: config.stuck_timeout,
             age: OnceLock::new(),
             closed_links: ClosedLinks::default(),
+            problems: config.problems.clone(),
         })
     }
 
@@ -206,6 +209,7 @@ impl PeerSide {
             turned_away: self.turned_away.clone(),
             age: self.age(consensus),
             closed_links: self.closed_links.clone(),
+            problems: self.problems.clone(),
         }
     }
 
@@ -275,6 +279,7 @@ struct Describer {
     turned_away: Known,
     age: MemberAge,
     closed_links: ClosedLinks,
+    problems: Problems,
 }
 
 impl Describer {
@@ -288,6 +293,7 @@ impl Describer {
             core_age: freshness.age.unwrap_or(NodeDescription::UNKNOWN_AGE),
             ready: source.is_some() && !is_stuck,
             closed_links: self.closed_links.get(),
+            problems: self.problems.get(),
             format_level: status.format_level,
             mirror: self.mirror.describe(),
             load: node_load(self.fanout.get()),

@@ -16,6 +16,7 @@ use crate::node::describe::node_load;
 use crate::node::host::Bound;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::{hashes, snapshots};
+use crate::problems::Problems;
 use crate::turned_away::Known;
 
 /// Describes a fanout.
@@ -30,6 +31,7 @@ pub(crate) struct Describer {
     pub(crate) is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The list of turned-away nodes. This fanout appears in it for a while after discarding its state.
     pub(crate) turned_away: Known,
+    pub(crate) problems: Problems,
 }
 
 impl Describer {
@@ -43,6 +45,7 @@ impl Describer {
             ready: (self.is_ready)(),
             load: node_load(Some(&self.fanout)),
             format_level: self.remote.format_level(),
+            problems: self.problems.get(),
             ..self.announced.clone()
         };
         Description {

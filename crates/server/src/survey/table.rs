@@ -62,6 +62,10 @@ pub(crate) fn render(survey: &Survey) -> String {
         out.push('\n');
     }
     put_closed_links(&mut out, survey);
+    for problem in survey.problems() {
+        put_line(&mut out, &problem);
+        out.push('\n');
+    }
     let mut rows = vec![
         [
             "NODE",

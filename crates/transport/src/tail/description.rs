@@ -47,6 +47,8 @@ pub struct NodeDescription {
     pub forwarding_secret: ForwardingSecret,
     /// Pairs of this member and another, of which the first can't connect to the second, although the opposite works.
     pub closed_links: Vec<(MemberId, MemberId)>,
+    /// What needs an operator on this node.
+    pub problems: Vec<wire::Problem>,
 }
 
 /// A node that is excluded from the cluster because its data is missing or differs from the others'.
@@ -153,6 +155,7 @@ impl NodeDescription {
                 .iter()
                 .map(|(from, to)| wire::ClosedLink { from: from.0, to: to.0 })
                 .collect(),
+            problems: self.problems.clone(),
         }
     }
 
@@ -175,6 +178,7 @@ impl NodeDescription {
             mirror: node.mirror,
             forwarding_secret: ForwardingSecret(node.forwarding_secret),
             closed_links: node.closed_links.iter().map(|link| (MemberId(link.from), MemberId(link.to))).collect(),
+            problems: node.problems,
         }
     }
 }
@@ -271,6 +275,7 @@ mod tests {
             path: vec![9, 1],
             core_age: Duration::from_millis(5),
             closed_links: vec![(MemberId(1), MemberId(2))],
+            problems: vec![wire::Problem { kind: "kind".into(), summary: "summary".into(), detail: "detail".into() }],
             version: "0.1.0".into(),
             cluster_id: 7,
             ready: true,

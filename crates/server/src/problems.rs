@@ -1,0 +1,25 @@
+//! What needs an operator on this node. `tailwater status` and `/ui` show it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tailwater_api::tail::Problem;
+
+/// The current problems, at most one of each kind. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Problems(Arc<Mutex<BTreeMap<&'static str, Problem>>>);
+
+impl Problems {
+    /// Reports a problem while there is a `detail`. Anyone may see the summary, so it must name no path or server.
+    pub(crate) fn set(&self, kind: &'static str, summary: &str, detail: Option<String>) {
+        match detail {
+            Some(detail) => self.0.lock().insert(kind, Problem { kind: kind.into(), summary: summary.into(), detail }),
+            None => self.0.lock().remove(kind),
+        };
+    }
+
+    pub(crate) fn get(&self) -> Vec<Problem> {
+        self.0.lock().values().cloned().collect()
+    }
+}
