@@ -1,24 +1,26 @@
-//! The objects of an archive by name and number: how they are found, read and created.
+//! The objects of an archive by name and number: how they are read and created.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
+use parking_lot::Mutex;
 use prost::Message;
 use tailwater_api::archive::{Base, Kept, Life, Part, Segment};
-use tokio::time::sleep;
 
 use crate::intervals::Intervals;
+use crate::retry::Retry;
 use crate::seal::digest_of;
-use crate::{ArchiveError, Damage, Keys, Objects, StoreError};
+use crate::{ArchiveError, Damage, Keys, Objects, Progress, StoreError};
 
-/// How often a failed request is tried, and the pause after the first failure. Each further pause is twice as long.
-const TRIES_MAX: u32 = 8;
-const PAUSE: Duration = Duration::from_millis(25);
 /// Number of objects that are read at once.
 pub(crate) const READS_MAX: usize = 8;
 pub(crate) const LIVES: &str = "lives";
+/// The folder in which restored clusters name their revisions.
+pub(crate) const REVISIONS: &str = "revisions";
+/// The object that tests conditional puts.
+pub(crate) const PROBE: &str = "probe";
 /// The oldest kept base of a life that has expired completely.
 pub(crate) const NONE_KEPT: u64 = u64::MAX;
 
@@ -28,6 +30,8 @@ pub struct Archive {
     pub(crate) objects: Arc<dyn Objects>,
     pub(crate) keys: Keys,
     pub(crate) intervals: Intervals,
+    pub(crate) retry: Retry,
+    pub(crate) progress: Arc<Mutex<Option<Progress>>>,
 }
 
 /// A message, and the object that it came from.
@@ -44,6 +48,14 @@ impl<M> Stored<M> {
     }
 }
 
+impl Stored<Segment> {
+    pub(crate) fn without_changes(self) -> Self {
+        // Copy the digest, which would keep all changes in memory.
+        let previous = Bytes::copy_from_slice(&self.message.previous);
+        Self { message: Segment { previous, events: Vec::new(), notes: Vec::new(), ..self.message }, ..self }
+    }
+}
+
 pub(crate) fn folder(life: u64, kind: &str) -> String {
     format!("life-{life}/{kind}")
 }
@@ -57,39 +69,36 @@ pub(crate) fn segment_name(life: u64, number: u64) -> String {
     numbered(&folder(life, "segments"), number)
 }
 
+pub(crate) fn base_name(life: u64, number: u64) -> String {
+    numbered(&folder(life, "bases"), number)
+}
+
+pub(crate) fn parts_folder(base: &Base) -> String {
+    format!("{}-{:016x}", numbered(&folder(base.life, "parts"), base.segment), base.attempt)
+}
+
 pub(crate) fn part_name(base: &Base, index: usize) -> String {
-    format!("{}-{:016x}/{index}", numbered(&folder(base.life, "parts"), base.segment), base.attempt)
+    format!("{}/{index}", parts_folder(base))
 }
 
 pub(crate) fn damaged(name: &str, damage: Damage) -> ArchiveError {
     ArchiveError::Object { name: name.to_owned(), damage }
 }
 
-/// Returns `None` for an object whose contents are gone, and logs its name. Other errors stay.
-pub(crate) fn unless_lost<T>(read: Result<T, ArchiveError>) -> Result<Option<T>, ArchiveError> {
+/// Returns `None` for an object whose contents are gone. Other errors stay.
+pub(crate) fn if_whole<T>(read: Result<T, ArchiveError>) -> Result<Option<T>, ArchiveError> {
     match read {
-        Err(ArchiveError::Object { name, damage }) if damage.is_loss() => {
-            tracing::warn!(name, %damage, "skipping a lost object of the archive");
-            Ok(None)
-        }
+        Err(error) if error.is_loss() => Ok(None),
         read => read.map(Some),
     }
 }
 
-/// Makes a request, and repeats it for a few seconds while it fails.
-pub(crate) async fn persist<T, Request: Future<Output = Result<T, StoreError>>>(
-    request: impl Fn() -> Request,
-) -> Result<T, StoreError> {
-    let mut failures = 0;
-    loop {
-        let result = request().await;
-        failures += 1;
-        metrics::counter!(crate::metrics::FAILURES).increment(u64::from(result.is_err()));
-        if result.is_ok() || failures == TRIES_MAX {
-            return result;
-        }
-        sleep(PAUSE * (1 << (failures - 1))).await;
+/// Like [`if_whole`], and logs the name of a lost object.
+pub(crate) fn unless_lost<T>(read: Result<T, ArchiveError>) -> Result<Option<T>, ArchiveError> {
+    if let Some(reason) = read.as_ref().err().filter(|error| error.is_loss()) {
+        tracing::warn!(%reason, "skipping a lost object of the archive");
     }
+    if_whole(read)
 }
 
 impl Archive {
@@ -99,7 +108,13 @@ impl Archive {
     /// Opens an archive without sending a request.
     #[must_use]
     pub fn new(objects: Arc<dyn Objects>, keys: Keys) -> Self {
-        Self { objects, keys, intervals: Intervals::new(Self::HEARTBEAT) }
+        Self {
+            objects,
+            keys,
+            intervals: Intervals::new(Self::HEARTBEAT),
+            retry: Retry::default(),
+            progress: Arc::default(),
+        }
     }
 
     /// Replaces [`Archive::HEARTBEAT`], for tests. All users of one archive need the same value, because a restore takes
@@ -115,60 +130,16 @@ impl Archive {
         self.keys.encrypts()
     }
 
-    /// Whether no cluster has written to the archive.
+    /// Returns the ID of the cluster that wrote a life, unless that life's record is lost.
     ///
     /// # Errors
-    /// Fails if the store does.
-    pub async fn is_empty(&self) -> Result<bool, StoreError> {
-        Ok(self.last_life().await? == 0)
+    /// Fails if the store does, or the record needs another key or release.
+    pub async fn cluster_id(&self, life: u64) -> Result<Option<u64>, ArchiveError> {
+        Ok(unless_lost(self.life(life).await)?.map(|life| life.cluster_id))
     }
 
-    /// Returns the number of the last life. A life counts even if its record is lost, because a restore needs only its
-    /// bases and segments.
-    pub(crate) async fn last_life(&self) -> Result<u64, StoreError> {
-        let mut last = self.last(LIVES, 0).await?;
-        while last < u64::MAX && self.last(&folder(last + 1, "bases"), 0).await? > 0 {
-            last += 1;
-        }
-        Ok(last)
-    }
-
-    pub(crate) async fn exists(&self, name: &str) -> Result<bool, StoreError> {
-        persist(|| self.objects.exists(name)).await
-    }
-
-    /// Returns the last number of the unbroken run after `known`, by doubling and halving the distance.
-    pub(crate) async fn probe(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
-        let (mut found, mut step) = (known, 1_u64);
-        while step < 1 << 40 && self.exists(&numbered(folder, found.saturating_add(step))).await? {
-            (found, step) = (found.saturating_add(step), step * 2);
-        }
-        while step > 1 {
-            step /= 2;
-            if self.exists(&numbered(folder, found.saturating_add(step))).await? {
-                found = found.saturating_add(step);
-            }
-        }
-        Ok(found)
-    }
-
-    /// Returns the highest number in a folder, or `known`. A listing and one more probe look past missing objects.
-    pub(crate) async fn last(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
-        let mut last = self.probe(folder, known).await?;
-        if self.exists(&numbered(folder, last.saturating_add(2))).await? {
-            last = self.probe(folder, last.saturating_add(2)).await?;
-        }
-        let after = numbered(folder, last);
-        let names = persist(|| self.objects.list(folder, &after)).await?;
-        let number = |name: &String| name.rsplit('/').next()?.parse().ok().filter(|it| numbered(folder, *it) == *name);
-        match names.iter().filter_map(number).max() {
-            Some(listed) if listed > last => self.probe(folder, listed).await,
-            _ => Ok(last),
-        }
-    }
-
-    async fn read<M: Message + Default>(&self, name: &str) -> Result<Stored<M>, ArchiveError> {
-        let object = persist(|| self.objects.get(name)).await?.ok_or_else(|| damaged(name, Damage::Missing))?;
+    pub(crate) async fn read<M: Message + Default>(&self, name: &str) -> Result<Stored<M>, ArchiveError> {
+        let object = self.persist(|| self.objects.get(name)).await?.ok_or_else(|| damaged(name, Damage::Missing))?;
         let message = self.keys.open(name, &object).map_err(|damage| damaged(name, damage))?;
         let message = M::decode(message).map_err(|_| damaged(name, Damage::Changed("its message can't be decoded")))?;
         Ok(Stored::new(message, &object))
@@ -194,10 +165,11 @@ impl Archive {
 
     pub(crate) async fn base(&self, life: u64, number: u64) -> Result<Base, ArchiveError> {
         let fits = |it: &Stored<Base>| (it.message.life, it.message.number) == (life, number) && it.message.segment > 1;
-        Ok(self.read_if(numbered(&folder(life, "bases"), number), fits).await?.message)
+        Ok(self.read_if(base_name(life, number), fits).await?.message)
     }
 
     pub(crate) async fn part(&self, base: &Base, index: usize) -> Result<Part, ArchiveError> {
+        self.set_progress("reading the parts of a base", index as u64, base.parts.len() as u64);
         let fits = |part: &Stored<Part>| part.digest == base.parts[index].digest;
         Ok(self.read_if(part_name(base, index), fits).await?.message)
     }
@@ -239,6 +211,30 @@ impl Archive {
         Ok(self.last(&folder(life, "segments"), known).await?)
     }
 
+    /// Returns the last segment of a life, unless it is lost.
+    pub(crate) async fn head(&self, life: u64) -> Result<Option<Segment>, ArchiveError> {
+        Ok(if_whole(self.segment(life, self.last_segment(life).await?).await)?.map(|head| head.message))
+    }
+
+    /// Returns the number that the next base of a life gets.
+    pub(crate) async fn next_base(&self, life: u64) -> Result<u64, ArchiveError> {
+        match self.first_kept(life).await? {
+            NONE_KEPT => Err(ArchiveError::Refused(format!("life {life} of the archive has expired"))),
+            first => Ok(first.max(self.last(&folder(life, "bases"), 0).await?.saturating_add(1))),
+        }
+    }
+
+    /// Creates or replaces a sealed object.
+    pub(crate) async fn put(&self, name: &str, message: &impl Message) -> Result<(), StoreError> {
+        let object = self.keys.seal(name, &message.encode_to_vec());
+        self.persist(|| self.objects.put(name, object.clone())).await
+    }
+
+    /// Creates an object whose name says everything. Returns `false` if it exists already.
+    pub(crate) async fn create_marker(&self, name: &str) -> Result<bool, StoreError> {
+        self.persist(|| self.objects.create(name, Bytes::from_static(b"tailwater\n"))).await
+    }
+
     /// Creates a sealed object. Returns `false` if another writer has taken the name. Safe to repeat with the same
     /// bytes, which settles an attempt whose answer was lost.
     pub(crate) async fn create(&self, name: &str, object: &Bytes) -> Result<bool, StoreError> {
@@ -249,7 +245,7 @@ impl Archive {
             let found = self.objects.get(name).await?;
             Ok(found.ok_or_else(|| StoreError(format!("{name} is being written by another request")))? == *object)
         };
-        let is_own = persist(attempt).await?;
+        let is_own = self.persist(attempt).await?;
         metrics::counter!(crate::metrics::WRITTEN_BYTES).increment(if is_own { object.len() as u64 } else { 0 });
         Ok(is_own)
     }
@@ -264,12 +260,5 @@ impl Archive {
     pub(crate) async fn end(&self) -> Result<(u64, u64), ArchiveError> {
         let life = self.last_life().await?;
         Ok((life, self.last_segment(life).await?))
-    }
-}
-
-impl Damage {
-    /// Whether the object's contents are gone. Otherwise another key or release can read them.
-    pub(crate) fn is_loss(&self) -> bool {
-        !matches!(self, Self::Locked | Self::Newer(_))
     }
 }

@@ -37,7 +37,11 @@ impl<'a> Chain<'a> {
     pub(crate) async fn after(archive: &'a Archive, base: &Base) -> Result<Self, ArchiveError> {
         let life = base.life;
         let last = archive.last(&folder(life, "segments"), base.segment - 1).await?;
-        let reads = stream::iter(base.segment..=last).map(move |number| archive.segment(life, number));
+        let before = base.segment - 1;
+        let reads = stream::iter(base.segment..=last).map(move |number| {
+            archive.set_progress("reading segments", number - before, last - before);
+            archive.segment(life, number)
+        });
         let (mark, beyond) = (base.from.unwrap_or_default(), segment_name(life, last.saturating_add(1)));
         Ok(Self { reads: Box::pin(reads.buffered(READS_MAX)), mark, as_of_ms: 0, previous: None, beyond })
     }

@@ -5,10 +5,29 @@ use std::pin::pin;
 
 use futures_util::StreamExt as _;
 use tailwater_api::archive::{Base, Mark};
+use tailwater_model::{Event, KeyRange, StorageError};
 
-use crate::archive::{NONE_KEPT, folder, numbered};
+use crate::archive::{NONE_KEPT, base_name, folder, numbered};
 use crate::chain::{Chain, Link, has_reached};
-use crate::{Archive, ArchiveError};
+use crate::{Archive, ArchiveError, Point, Sink, Target};
+
+/// The result of a check.
+#[derive(Debug)]
+pub struct Verdict {
+    /// Everything that keeps a point from being restored. The archive is whole if this is empty.
+    pub findings: Vec<ArchiveError>,
+    /// The point that a trial restore of the latest state has reached, or why it failed.
+    pub latest: Result<Point, String>,
+}
+
+/// The sink of a trial restore.
+struct Discard;
+
+impl Sink for Discard {
+    fn overlay(&mut self, _: Event) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
 
 /// The errors about objects that a check has found.
 #[derive(Default)]
@@ -28,22 +47,57 @@ impl Findings {
 }
 
 impl Archive {
-    /// Reads every kept object, and returns an error for each one that can't be used.
+    /// Returns the findings of [`Archive::verify`].
     ///
     /// # Errors
     /// Fails if the store does.
     pub async fn check(&self) -> Result<Vec<ArchiveError>, ArchiveError> {
-        let (lives, mut found, mut restored) = (1..=self.last_life().await?, Findings::default(), BTreeMap::new());
-        for life in lives.clone() {
-            let origin = found.pass(self.life(life).await)?.and_then(|life| life.origin);
-            restored.extend(origin.and_then(|origin| Some((origin.life, origin.mark?))));
-        }
-        for life in lives {
-            if self.first_kept(life).await? != NONE_KEPT {
+        Ok(self.verify().await?.findings)
+    }
+
+    /// Reads every kept object, and then restores the latest point without storing it.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn verify(&self) -> Result<Verdict, ArchiveError> {
+        let (mut findings, mut restored) = (Vec::new(), BTreeMap::new());
+        for life in self.lives(None).await?.rev() {
+            let (mut found, first_kept) = (Findings::default(), self.first_kept(life).await?);
+            if first_kept != NONE_KEPT {
+                let origin = found.pass(self.life(life).await)?.and_then(|life| life.origin);
+                restored.extend(origin.and_then(|origin| Some((origin.life, origin.mark?))));
                 self.check_life(life, restored.remove(&life), &mut found).await?;
+                self.forget_expired(life, first_kept, &mut found).await?;
             }
+            findings.splice(..0, found.0);
         }
-        Ok(found.0)
+        let (latest, warnings) = match self.replay((None, Target::Latest), &KeyRange::all(), || Ok(Discard)).await {
+            Ok(it) => (it.state().map(|_| it.mark.into()).map_err(|error| error.to_string()), it.warnings),
+            Err(error @ ArchiveError::Store(_)) => return Err(error),
+            Err(error) => (Err(error.to_string()), Vec::new()),
+        };
+        if findings.is_empty() {
+            findings.extend(warnings.into_iter().chain(latest.clone().err()).map(ArchiveError::Refused));
+        }
+        Ok(Verdict { findings, latest })
+    }
+
+    /// Drops the findings about objects that retention has deleted since `first_kept` was read.
+    async fn forget_expired(&self, life: u64, first_kept: u64, found: &mut Findings) -> Result<(), ArchiveError> {
+        match self.first_kept(life).await? {
+            NONE_KEPT => found.0.clear(),
+            first if first > first_kept => {
+                let Some(oldest) = found.pass(self.base(life, first).await)? else { return Ok(()) };
+                for folder in ["segments", "parts"].map(|kind| folder(life, kind)) {
+                    let expired = numbered(&folder, 0)..numbered(&folder, oldest.segment);
+                    found
+                        .0
+                        .retain(|error| !matches!(error, ArchiveError::Object { name, .. } if expired.contains(name)));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// `restored` is the point of this life from which a later one began.
@@ -61,6 +115,9 @@ impl Archive {
         }
         if found.0.len() == before {
             self.check_last_base(life, found).await?;
+        }
+        if found.0.len() == before && whole.is_empty() && restored.is_some() {
+            found.0.push(ArchiveError::Refused(format!("life {life} has no base, although it was once restored")));
         }
         Ok(())
     }
@@ -88,16 +145,14 @@ impl Archive {
 
     /// Checks that the segments after the last gap have a base. A life begins with a gap.
     async fn check_last_base(&self, life: u64, found: &mut Findings) -> Result<(), ArchiveError> {
-        let number = self.last_segment(life).await?;
-        if number <= 1 {
-            return Ok(());
-        }
+        let last = found.pass(self.last_segment(life).await)?;
+        let Some(number) = last.filter(|number| *number > 1) else { return Ok(()) };
         let Some(head) = found.pass(self.segment(life, number).await)? else { return Ok(()) };
         let ((newest, last), since) = (self.newest_base(life).await?, head.message.since);
         if since < number && newest.is_none_or(|base| base.segment <= since) {
             found.0.push(ArchiveError::Refused(format!(
                 "{} is missing or isn't finished, so segments {since} to {number} can't be restored",
-                numbered(&folder(life, "bases"), last.saturating_add(1))
+                base_name(life, last.saturating_add(1))
             )));
         }
         Ok(())

@@ -109,6 +109,19 @@ pub enum ArchiveError {
     Refused(String),
 }
 
+impl ArchiveError {
+    /// Whether an object is whole, but needs another key or release.
+    #[must_use]
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Object { damage: Damage::Locked | Damage::Newer(_), .. })
+    }
+
+    /// Whether the contents of an object are gone.
+    pub(crate) fn is_loss(&self) -> bool {
+        matches!(self, Self::Object { .. }) && !self.is_unreadable()
+    }
+}
+
 /// Formats Unix milliseconds as RFC 3339 in UTC.
 #[must_use]
 pub fn format_time(unix_ms: u64) -> String {

@@ -1,48 +1,16 @@
-//! Questions about an archive that need no restore: what it covers, and what has changed.
+//! Shows what has changed, without a restore.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
-use tailwater_api::archive::{Base, Segment};
+use tailwater_api::archive::Base;
 use tailwater_model::{Event, EventKind, KeyRange, Revision};
 
-use crate::archive::{Stored, unless_lost};
+use crate::archive::unless_lost;
 use crate::chain::{Chain, Link};
 use crate::{Archive, ArchiveError, Point};
-
-/// A summary gives up after this many lost segments in a row.
-const LOST_MAX: usize = 100;
-
-/// What one life of the archive covers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LifeSummary {
-    /// The life's number.
-    pub number: u64,
-    /// The ID of the cluster that wrote it; 0 if the life's record is lost.
-    pub cluster_id: u64,
-    /// The life and point that the cluster was restored from, if it began from this archive.
-    pub origin: Option<(u64, Point)>,
-    /// The kept history, oldest first. There is a gap between two stretches.
-    pub stretches: Vec<Stretch>,
-}
-
-/// A part of the history in which every point can be restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stretch {
-    /// The first revision, and the earliest time that can be asked for.
-    pub first: Point,
-    /// The last revision, and the latest time that can be asked for.
-    pub last: Point,
-    /// The number of bases.
-    pub bases: u64,
-    /// The number of segments.
-    pub segments: u64,
-    /// The stored size of both.
-    pub bytes: u64,
-}
 
 /// One change of a key.
 #[derive(Clone, Debug)]
@@ -65,69 +33,12 @@ pub enum Difference {
 }
 
 impl Archive {
-    /// Returns what each life covers, oldest first. Reads only a few segments, and skips lost objects.
-    ///
-    /// # Errors
-    /// Fails if the store does, or an object needs another key or release.
-    pub async fn summary(&self) -> Result<Vec<LifeSummary>, ArchiveError> {
-        let mut lives = Vec::new();
-        for number in 1..=self.last_life().await? {
-            let life = unless_lost(self.life(number).await)?.unwrap_or_default();
-            let origin = life.origin.map(|origin| (origin.life, origin.mark.unwrap_or_default().into()));
-            lives.push(LifeSummary {
-                number,
-                cluster_id: life.cluster_id,
-                origin,
-                stretches: self.stretches(number).await?,
-            });
-        }
-        Ok(lives)
-    }
-
-    async fn stretches(&self, life: u64) -> Result<Vec<Stretch>, ArchiveError> {
-        let mut bases: Vec<Base> = self.whole_bases(life).await?.try_collect().await?;
-        let (mut stretches, mut number) = (Vec::new(), self.last_segment(life).await?);
-        while let Some(oldest) = bases.last() {
-            let Some(last) = self.last_whole_segment(life, oldest.segment - 1..=number).await? else { break };
-            let end = &last.message;
-            // The segments that a later base needs are lost.
-            bases.retain(|base| base.segment - 1 <= end.number);
-            let own: Vec<Base> = bases.drain(..bases.partition_point(|base| base.segment > end.since)).collect();
-            if let Some(oldest) = own.last() {
-                let segment_bytes =
-                    end.bytes_before.saturating_add(last.bytes).saturating_sub(oldest.segment_bytes_before);
-                stretches.push(Stretch {
-                    first: Point { clock_ms: oldest.made_ms, ..oldest.to.unwrap_or_default().into() },
-                    last: Point { clock_ms: end.as_of_ms.max(own[0].made_ms), ..end.to.unwrap_or_default().into() },
-                    bases: own.len() as u64,
-                    segments: end.number.saturating_sub(oldest.segment - 1),
-                    bytes: own.iter().map(|base| base.bytes).fold(segment_bytes, u64::saturating_add),
-                });
-            }
-            number = end.since.min(end.number).saturating_sub(1);
-        }
-        stretches.reverse();
-        Ok(stretches)
-    }
-
     /// Returns the kept bases of a life that aren't lost, newest first.
-    async fn whole_bases(&self, life: u64) -> Result<impl Stream<Item = Result<Base, ArchiveError>>, ArchiveError> {
-        Ok(self.bases(life).await?.filter_map(async |base| unless_lost(base).transpose()))
-    }
-
-    async fn last_whole_segment(
+    pub(crate) async fn whole_bases(
         &self,
         life: u64,
-        numbers: RangeInclusive<u64>,
-    ) -> Result<Option<Stored<Segment>>, ArchiveError> {
-        for (lost, number) in numbers.rev().enumerate() {
-            let read = self.segment(life, number).await;
-            let segment = if lost < LOST_MAX { unless_lost(read)? } else { Some(read?) };
-            if segment.is_some() {
-                return Ok(segment);
-            }
-        }
-        Ok(None)
+    ) -> Result<impl Stream<Item = Result<Base, ArchiveError>>, ArchiveError> {
+        Ok(self.bases(life).await?.filter_map(async |base| unless_lost(base).transpose()))
     }
 
     /// Passes each version of `key` from revision `from` to `to` to `each`, starting with the one that was current at
@@ -142,7 +53,8 @@ impl Archive {
         (from, to): (Revision, Revision),
         mut each: impl FnMut(Change),
     ) -> Result<Vec<Point>, ArchiveError> {
-        let (base, range) = (self.base_before(life, from).await?, KeyRange::Key(key));
+        let life = self.base_before(life, to).await?.life;
+        let (base, range) = (self.base_before(Some(life), from).await?, KeyRange::Key(key));
         let begun = base.from.unwrap_or_default().revision;
         let stored = self.load(&base, &range, BTreeMap::new()).await?.sink.into_values().next();
         // A newer version comes again with its segment.
@@ -197,17 +109,21 @@ impl Archive {
         Ok(existed.into_iter().filter_map(difference).collect())
     }
 
-    /// Returns the newest base that begins at or before `revision`, or else the oldest. The default life is the last.
+    /// Returns the newest base that begins at or before `revision`, in `life` or else in any life. If there is none,
+    /// returns the oldest base of the last life that has one.
     async fn base_before(&self, life: Option<u64>, revision: Revision) -> Result<Base, ArchiveError> {
-        let life = life.unwrap_or(self.last_life().await?);
-        let (mut bases, mut oldest) = (pin!(self.whole_bases(life).await?), None);
-        while let Some(base) = bases.try_next().await? {
-            if base.from.unwrap_or_default().revision <= revision.0 {
-                return Ok(base);
+        let mut nearest = None;
+        for life in self.lives(life).await?.rev() {
+            let (mut bases, mut oldest) = (pin!(self.whole_bases(life).await?), None);
+            while let Some(base) = bases.try_next().await? {
+                if base.from.unwrap_or_default().revision <= revision.0 {
+                    return Ok(base);
+                }
+                oldest = Some(base);
             }
-            oldest = Some(base);
+            nearest = nearest.or(oldest);
         }
-        oldest.ok_or(ArchiveError::TooOld(None))
+        nearest.ok_or(ArchiveError::TooOld(None))
     }
 
     /// Passes the changes of `range` after `base` and up to `to` to `each`. Returns the gaps, and the point reached.

@@ -9,9 +9,9 @@ pub(crate) struct Intervals {
     pub(crate) heartbeat: Duration,
     /// An archive that doesn't grow for this long has no living cluster.
     pub(crate) quiet: Duration,
-    /// How often a writer deletes old objects.
+    /// How often a writer deletes old objects, and makes sure that the latest point has all of its objects.
     pub(crate) expiry: Duration,
-    /// How often a writer looks for a later life.
+    /// How often a writer looks for a later life, for its newest base and for a request.
     pub(crate) life_check: Duration,
 }
 

@@ -10,6 +10,10 @@
 //! life-K/bases/M            the list of a base's parts; never deleted, so that the numbers stay dense
 //! life-K/parts/N-ATTEMPT/I  a piece of the base that segment N continues
 //! life-K/kept               the oldest base that retention has left
+//! life-K/wanted/M           a request for base M
+//! life-K/successors/H       the cluster with history H may begin the next life
+//! life-K/fenced/H           the point at which that cluster raised CORRUPT because of this life
+//! revisions/R               a restored cluster has reached revision R, even if it never begins a life
 //! ```
 //!
 //! Invariants:
@@ -18,29 +22,42 @@
 //!   n + 1, whoever writes it, and writers need no lock.
 //! * Segment n + 1 begins at the mark where n ends and holds its digest, or it says that there is a gap.
 //! * A base is listed only after the segments have passed everything that it may hold.
+//! * A writer reports a point as archived only while it has recently found a base and all segments after it.
+//! * Lag and retention use monotonic clocks. The time of day only labels points.
 //! * A listing of the store can only add to what is known. Nothing is lost if a listing is late, is empty, or has
 //!   names from other folders.
 
 mod archive;
 mod chain;
 mod check;
+mod clock;
 mod error;
+mod find;
 #[doc(hidden)]
 pub mod fuzzing;
 mod inspect;
 mod intervals;
 pub mod metrics;
+mod progress;
+mod requests;
 mod restore;
+mod retention;
+mod retry;
 mod seal;
 mod store;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub use archive::Archive;
+pub use check::Verdict;
 pub use error::{ArchiveError, Damage, Point, format_time, parse_time};
-pub use inspect::{Change, Difference, LifeSummary, Stretch};
-pub use restore::{Directory, Founded, Replayed, Sink, Target};
+pub use inspect::{Change, Difference};
+pub use progress::Progress;
+pub use restore::{Directory, Founded, Replayed, Sink, Target, bump_above};
+pub use retention::{Expiry, Retention};
 pub use seal::Keys;
 pub use store::{Objects, StoreConfig, StoreError, open_store};
-pub use writer::{Feed, Retention, Writer, WriterConfig};
+pub use summary::{LifeSummary, Stretch};
+pub use writer::{Feed, Writer, WriterConfig};

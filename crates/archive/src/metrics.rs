@@ -14,9 +14,11 @@ pub const WRITTEN_BYTES: &str = "tailwater_archive_written_bytes_total";
 pub const FAILURES: &str = "tailwater_archive_failures_total";
 /// Counter: gaps that this node has had to leave in the history.
 pub const GAPS: &str = "tailwater_archive_gaps_total";
+/// Counter: times that this node has found an object of the latest point lost, and has begun a new base.
+pub const LOSSES: &str = "tailwater_archive_losses_total";
 
 /// Gives each metric its first sample.
 pub(crate) fn register() {
-    [WRITTEN_BYTES, FAILURES, GAPS].into_iter().for_each(|name| metrics::counter!(name).increment(0));
+    [WRITTEN_BYTES, FAILURES, GAPS, LOSSES].into_iter().for_each(|name| metrics::counter!(name).increment(0));
     [REVISION, IS_WRITING, QUEUE_BYTES].into_iter().for_each(|name| metrics::gauge!(name).set(0.0));
 }

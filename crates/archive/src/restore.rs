@@ -2,6 +2,7 @@
 
 mod directory;
 mod disaster;
+mod revisions;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -16,8 +17,10 @@ use tailwater_model::{Event, EventKind, KeyRange, Revision, StorageError};
 pub use self::directory::Directory;
 pub use self::disaster::Founded;
 pub(crate) use self::disaster::digest_of as life_digest;
+pub use self::revisions::bump_above;
 use crate::archive::{READS_MAX, part_name};
 use crate::chain::{Chain, Link, events, has_reached};
+use crate::summary::first_point;
 use crate::{Archive, ArchiveError, Point};
 
 /// The point to restore.
@@ -128,17 +131,14 @@ impl Archive {
         range: &KeyRange,
         mut new_sink: impl FnMut() -> Result<S, StorageError>,
     ) -> Result<Replayed<S>, ArchiveError> {
-        let lives = match life {
-            Some(life) => life..=life,
-            None => 1..=self.last_life().await?,
-        };
+        let lives = self.lives(life).await?;
         let (mut oldest, last) = (None, *lives.end());
         for life in lives.rev() {
             let (mut bases, mut later, mut passed) = (pin!(self.bases(life).await?), None, None);
             while let Some(base) = bases.next().await {
                 let replayed = match base {
                     Ok(base) if !target.is_after(&base) => {
-                        later = base.to.map(|exact| Point { clock_ms: base.made_ms, ..exact.into() });
+                        later = Some(first_point(&base));
                         continue;
                     }
                     Ok(base) => self.replay_from(&base, target, range, new_sink()?).await,
@@ -148,6 +148,9 @@ impl Archive {
                     Ok((mut replayed, short)) => {
                         if target == Target::Latest && life < last {
                             replayed.warnings.push(format!("life {last} has no base, so its writes can't be restored"));
+                        }
+                        if let Target::Time(time) = target {
+                            replayed.warnings.extend(self.doubt_about(life, time).await?);
                         }
                         return judge(replayed, short, target, later, passed);
                     }

@@ -1,14 +1,18 @@
 //! The writer of an archive.
 //!
-//! A writer first finds its cell's life in the archive (`life`), and stands by while another writer keeps up. Then it
-//! runs three loops at once: `collect` gathers changes in a bounded queue, `append` stores them as segments, and
-//! `bases` adds bases and deletes what has expired. All of it is one future, so it needs no locks.
+//! A writer first finds its cell's life in the archive (`life`), or begins one (`succession`). It stands by while another
+//! writer keeps up (`standby`). Then it runs several loops at once: `collect` gathers changes in a bounded queue,
+//! `append` stores them as segments, `bases` adds bases, and `review` looks for lost objects and deletes what has
+//! expired. `health` reports the lag and what fails. All of it is one future on one thread.
 
 mod append;
 mod bases;
 mod collect;
+mod health;
 mod life;
-mod retention;
+mod review;
+mod standby;
+mod succession;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -17,26 +21,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tailwater_api::archive::{Base, NotesRequest, NotesResponse, Segment};
+use tailwater_api::archive::{Base, Life, Mark, NotesRequest, NotesResponse, Segment, WriterReport};
 use tailwater_model::Source;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 use self::collect::Batch;
-pub use self::retention::Retention;
+use self::health::{Health, Task};
 use crate::archive::Stored;
-use crate::{Archive, ArchiveError};
+use crate::chain::has_reached;
+use crate::{Archive, ArchiveError, Retention};
 
-/// Changes are collected this often. A disaster loses about this much, plus the time of one put.
-const PERIOD: Duration = Duration::from_millis(400);
 /// The size of a segment or a part before compression, unless one record is larger.
 const OBJECT_BYTES: usize = 8 << 20;
-/// The pause after a failure.
-const RETRY: Duration = Duration::from_secs(1);
-/// The lag is reported this often.
+/// The lag is reported this often, and a loop that waits for another looks this often.
 const TICK: Duration = Duration::from_millis(100);
-/// The minimum interval between two warnings.
-const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// A node asks the leader at least every second interval, which tells the leader that the cell has an archive.
+const PRESENCE: Duration = Duration::from_secs(2);
 
 /// A writer's way to its cell, and to the time of day.
 #[async_trait(?Send)]
@@ -55,6 +56,9 @@ pub trait Feed {
 
     /// Returns the time in Unix milliseconds.
     fn now_ms(&self) -> u64;
+
+    /// Shows the operator why the archive doesn't work, or that it works again.
+    fn show_problem(&self, _problem: Option<String>) {}
 }
 
 /// A writer's settings.
@@ -77,22 +81,40 @@ pub struct Writer {
     archive: Archive,
     feed: Box<dyn Feed>,
     config: WriterConfig,
+    interval: Duration,
     /// The last segment, without its changes. It has no end if the chain must begin anew.
     head: RefCell<Stored<Segment>>,
-    /// The newest base.
+    /// The record of the life, to store it again if it gets lost.
+    life: RefCell<Life>,
+    /// The life's uptime in milliseconds at some instant.
+    uptime: Cell<(u64, Instant)>,
+    /// The newest base, if the last review has found it with its parts and all segments after it.
     base: RefCell<Option<Base>>,
+    /// Whether the last review has found no such base.
+    is_lost: Cell<bool>,
+    /// Held during a review, so that an older result can't replace a newer one.
+    reviewing: Mutex<()>,
+    /// The number of a base that was requested.
+    wanted: Cell<u64>,
+    /// While this node stands by: whether the latest point can be restored, if the writer reports that.
+    reported: Cell<Option<bool>>,
     queue: RefCell<VecDeque<Batch>>,
     queued: Notify,
     /// The number of requests to the leader, and the last of them whose whole answer is in the archive.
     rounds: Cell<u64>,
     stored_round: Cell<u64>,
-    /// The archive can restore every write that was acknowledged before this time.
-    covered_ms: Cell<Option<u64>>,
-    warned: Cell<Option<Instant>>,
-    has_stopped_writes: Cell<bool>,
+    has_asked: Cell<bool>,
+    has_checked_store: Cell<bool>,
+    has_named_revision: Cell<bool>,
+    /// The life because of which this node has raised CORRUPT, and the cell's point after that.
+    fenced: Cell<Option<(u64, Mark)>>,
+    health: Health,
 }
 
 impl Writer {
+    /// Changes are stored this often by default. A disaster loses about this much, plus the time of one put.
+    pub const INTERVAL: Duration = Duration::from_millis(400);
+
     /// Creates a writer without sending a request.
     #[must_use]
     pub fn new(archive: Archive, feed: Box<dyn Feed>, config: WriterConfig) -> Self {
@@ -100,16 +122,31 @@ impl Writer {
             archive,
             feed,
             config,
+            interval: Self::INTERVAL,
             head: RefCell::default(),
+            life: RefCell::default(),
+            uptime: Cell::new((0, Instant::now())),
             base: RefCell::default(),
+            is_lost: Cell::new(false),
+            reviewing: Mutex::default(),
+            wanted: Cell::new(0),
+            reported: Cell::new(None),
             queue: RefCell::default(),
             queued: Notify::new(),
             rounds: Cell::new(0),
             stored_round: Cell::new(0),
-            covered_ms: Cell::new(None),
-            warned: Cell::new(None),
-            has_stopped_writes: Cell::new(false),
+            has_asked: Cell::new(false),
+            has_checked_store: Cell::new(false),
+            has_named_revision: Cell::new(false),
+            fenced: Cell::new(None),
+            health: Health::new(),
         }
+    }
+
+    /// Replaces [`Writer::INTERVAL`]. The interval must not be longer than the archive's heartbeat.
+    #[must_use]
+    pub fn with_interval(self, interval: Duration) -> Self {
+        Self { interval, ..self }
     }
 
     /// Runs until dropped, and outlasts every failure. Cancel safe.
@@ -117,34 +154,42 @@ impl Writer {
         crate::metrics::register();
         let working = async {
             loop {
-                let ended = self.write_life().await;
+                let ended = Box::pin(self.write_life()).await;
                 metrics::gauge!(crate::metrics::IS_WRITING).set(0.0);
                 self.queue.borrow_mut().clear();
-                if let Err(error) = ended {
-                    self.pause_after(&error).await;
-                }
+                self.health.end_writing();
+                self.health.note(Task::Life, ended).await;
             }
         };
         tokio::select! {
             biased;
             never = self.report() => never,
             never = working => never,
+            never = self.show_presence() => never,
         }
     }
 
     /// Writes until another writer or another life takes over, or the cell's past has changed.
     async fn write_life(&self) -> Result<(), ArchiveError> {
-        let life = self.find_life().await?;
+        let life = Box::pin(self.find_life()).await?;
+        self.health.succeed(Task::Life);
         let writing = async {
-            self.stand_by().await?;
+            Box::pin(self.stand_by()).await?;
+            self.reported.set(None);
+            self.base.take();
+            self.is_lost.set(false);
             tracing::info!(life, segment = self.head.borrow().message.number + 1, "writing the archive");
             metrics::gauge!(crate::metrics::IS_WRITING).set(1.0);
             tokio::select! {
                 biased;
-                error = self.collect() => Err(error),
-                () = self.append() => Ok(()),
-                never = self.keep_bases() => match never {},
+                error = self.collect() => return Err(error),
+                () = self.append() => {}
+                () = Box::pin(self.keep_reviewing()) => {}
+                () = Box::pin(self.keep_bases()) => {}
+                never = Box::pin(self.keep_expiring()) => match never {},
             }
+            tracing::info!("another node writes the archive; this one stands by");
+            self.check_successor().await
         };
         tokio::select! {
             biased;
@@ -153,31 +198,34 @@ impl Writer {
         }
     }
 
-    async fn report(&self) -> Infallible {
-        let begun_ms = self.feed.now_ms();
+    /// Asks the leader while all other loops wait for the store.
+    async fn show_presence(&self) -> Infallible {
         loop {
-            let lag =
-                Duration::from_millis(self.feed.now_ms().saturating_sub(self.covered_ms.get().unwrap_or(begun_ms)));
-            // The value must stay an upper bound until the next tick.
-            metrics::gauge!(crate::metrics::LAG_SECONDS).set((lag + TICK).as_secs_f64());
-            metrics::gauge!(crate::metrics::QUEUE_BYTES).set(self.queue_bytes() as f64);
-            sleep(TICK).await;
+            sleep(PRESENCE).await;
+            if !self.has_asked.replace(false) {
+                // The other loops report a leader that doesn't answer.
+                self.ask(NotesRequest::default()).await.ok();
+            }
         }
     }
 
-    /// Whether a base follows the last gap. Until then, new segments can't be restored.
-    fn has_base(&self) -> bool {
+    /// Whether the head can be restored: a base follows the last gap, and nothing after it is known to be lost.
+    fn is_restorable(&self) -> bool {
         let head = &self.head.borrow().message;
-        head.to.is_some() && self.base.borrow().as_ref().is_some_and(|base| base.segment > head.since)
+        let fits = |base: &Base| {
+            base.segment > head.since && head.to.zip(base.to).is_some_and(|(end, exact)| has_reached(end, exact))
+        };
+        self.reported.get().unwrap_or_else(|| self.base.borrow().as_ref().is_some_and(fits))
     }
 
-    /// Records that the chain has every write that was acknowledged before `as_of_ms`.
-    fn cover(&self, as_of_ms: u64) {
-        if self.has_base() {
-            self.covered_ms.set(self.covered_ms.get().max(Some(as_of_ms)));
-            let revision = self.head.borrow().message.to.unwrap_or_default().revision;
-            metrics::gauge!(crate::metrics::REVISION).set(revision as f64);
-        }
+    fn has_written_head(&self) -> bool {
+        self.head.borrow().message.writer_id == self.config.id
+    }
+
+    /// Returns how long the life has been written. The result is never 0, which means "unknown".
+    fn uptime_ms(&self) -> u64 {
+        let (then_ms, then) = self.uptime.get();
+        then_ms.saturating_add(then.elapsed().as_millis().try_into().unwrap_or(u64::MAX)).max(1)
     }
 
     fn queue_bytes(&self) -> usize {
@@ -187,7 +235,11 @@ impl Writer {
     /// Asks the leader. The answer has an end.
     async fn ask(&self, request: NotesRequest) -> Result<NotesResponse, ArchiveError> {
         let refused = |reason| ArchiveError::Refused(format!("the leader gives no notes: {reason}"));
-        let answer = self.feed.notes(request).await.map_err(refused)?;
+        let has_verdict = self.has_written_head() && (self.is_restorable() || self.is_lost.get());
+        let head = has_verdict.then(|| self.head.borrow().message.clone());
+        let report = head.map(|head| WriterReport { head: Some(head), is_restorable: self.is_restorable() });
+        self.has_asked.set(true);
+        let answer = self.feed.notes(NotesRequest { report, ..request }).await.map_err(refused)?;
         if answer.end.is_some() { Ok(answer) } else { Err(refused(answer.refusal)) }
     }
 
@@ -200,24 +252,5 @@ impl Writer {
         let (source, (sender, mut result)) = (self.feed.source().ok_or_else(gone)?, oneshot::channel());
         self.feed.run(Box::new(move || drop(sender.send(call(&*source))))).await;
         result.try_recv().map_err(|_| gone())
-    }
-
-    /// Logs a failure, unless another was logged recently, and waits before the next attempt.
-    async fn pause_after(&self, error: &dyn std::fmt::Display) {
-        if self.warned.get().is_none_or(|warned| warned.elapsed() >= WARN_INTERVAL) {
-            self.warned.set(Some(Instant::now()));
-            tracing::warn!(reason = %error, "the archive waits");
-        }
-        sleep(RETRY).await;
-    }
-
-    /// Creates an object, however long the store fails. Returns `false` if another writer has taken the name.
-    async fn create(&self, name: &str, object: &bytes::Bytes) -> bool {
-        loop {
-            match self.archive.create(name, object).await {
-                Ok(is_own) => return is_own,
-                Err(error) => self.pause_after(&error).await,
-            }
-        }
     }
 }

@@ -3,6 +3,9 @@
 //! Life 1 has revisions 2 to 4, a gap, and revisions 7 and 8. Life 2 was restored from it, and has one more write.
 #![allow(clippy::unwrap_used)]
 
+#[path = "stored/accidents.rs"]
+mod accidents;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;

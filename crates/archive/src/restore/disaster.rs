@@ -11,13 +11,12 @@ use tailwater_api::archive::{Life, Origin};
 use tailwater_model::{KeyRange, Revision};
 
 use super::directory::raised;
+use super::revisions::{BUMP, bump_above};
 use super::{Directory, Replayed, Target};
 use crate::archive::unless_lost;
 use crate::seal::sha256;
 use crate::{Archive, ArchiveError, Point};
 
-/// Clients may have seen revisions that the archive lacks. The new life begins this far above its last one.
-const BUMP: u64 = 1_000_000_000;
 const ALIVE: &str = "the archive still grows, so its cluster is alive: stop that cluster, or name its members in \
                      --initial-cluster. To make a copy of it, use `tailwater archive restore`";
 
@@ -59,11 +58,12 @@ impl Archive {
             self.check_quiet(end, &founders).await?;
         }
         if self.life_of(&founders).await?.is_none() {
-            let replayed = replay((None, Target::Latest)).await?;
+            let (replayed, highest) = (replay((None, Target::Latest)).await?, self.highest_revision().await?);
             self.check_quiet(end, &founders).await?;
             let number = end.0 + 1;
             // A life that has archived nothing may still have served clients.
-            let revision = raised(replayed.mark.revision, BUMP * (number - replayed.life))?.0;
+            let bump = bump_above(Revision(replayed.mark.revision), highest, BUMP * (number - replayed.life));
+            let revision = raised(replayed.mark.revision, bump)?.0;
             let origin =
                 Origin { life: replayed.life, mark: Some(replayed.mark), revision, founders: founders.clone() };
             self.begin_life(&Life { number, cluster_id, history_id: 0, began_ms: now_ms(), origin: Some(origin) })

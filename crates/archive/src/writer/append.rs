@@ -1,40 +1,54 @@
 //! Stores the queued changes as segments.
 
+use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::archive::Segment;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Writer;
 use super::collect::Batch;
-use crate::archive::{Stored, segment_name};
+use super::health::Task;
+use crate::archive::{PROBE, Stored, if_whole, segment_name};
+use crate::{ArchiveError, clock};
 
 impl Writer {
     /// Empties the queue. Returns once another writer has created the next segment.
     pub(super) async fn append(&self) {
-        let mut written: Option<Instant> = None;
+        let (begun, mut written) = (Instant::now(), None::<Instant>);
         loop {
-            let next = self.queue.borrow_mut().pop_front();
+            let next = if self.may_wait(written) { None } else { self.queue.borrow_mut().pop_front() };
             let Some(batch) = next else {
-                self.queued.notified().await;
+                // Batches that wait for the interval must go out even if no further one comes.
+                timeout(Self::INTERVAL, self.queued.notified()).await.ok();
                 continue;
             };
             let round = batch.round;
-            if !batch.is_empty() || written.is_none_or(|written| written.elapsed() >= self.archive.intervals.heartbeat)
+            let is_due = written.is_none_or(|written| written.elapsed() >= self.archive.intervals.heartbeat);
+            if (!batch.is_empty() || is_due)
+                && !self.store(batch, written.replace(Instant::now()).unwrap_or(begun)).await
             {
-                written = Some(Instant::now());
-                if !self.store(batch).await {
-                    return tracing::info!("another node writes the archive; this one stands by");
-                }
+                return;
             }
-            if let Some((round, as_of_ms)) = round {
-                self.stored_round.set(round);
-                self.cover(as_of_ms);
+            if let Some(round) = round {
+                self.stored_round.set(round.number);
+                self.cover(Some(round.asked));
             }
         }
     }
 
-    /// Creates the next segment. Returns `false` if another writer was first.
-    async fn store(&self, batch: Batch) -> bool {
+    /// Whether the queued changes can wait for more, because the interval is longer than the default.
+    fn may_wait(&self, written: Option<Instant>) -> bool {
+        let queue = self.queue.borrow();
+        self.interval > Self::INTERVAL
+            && written.is_some_and(|written| written.elapsed() + Self::INTERVAL / 2 < self.interval)
+            && queue.len() == 1
+            && !queue[0].is_empty()
+            && queue[0].bytes < self.config.queue_bytes_max
+    }
+
+    /// Creates the next segment, however long the store fails. Returns `false` if another writer was first. The head
+    /// was the end of the archive at the time `seen`.
+    async fn store(&self, batch: Batch, seen: Instant) -> bool {
         let Stored { message: head, digest, bytes } = self.head.borrow().clone();
         let number = head.number + 1;
         let mut segment = Segment {
@@ -44,30 +58,79 @@ impl Writer {
             from: if batch.is_gap { Some(batch.to) } else { head.to },
             to: Some(batch.to),
             since: if batch.is_gap { number } else { head.since },
-            as_of_ms: batch.round.map_or(head.as_of_ms, |(_, as_of_ms)| as_of_ms),
+            as_of_ms: batch.round.map_or(head.as_of_ms, |round| round.asked_ms),
             bytes_before: head.bytes_before + bytes,
             writer_id: self.config.id,
             by_member: self.config.is_member,
             events: batch.events,
             notes: batch.notes,
-            ..Segment::default()
+            uptime_ms: self.uptime_ms(),
+            peers: if batch.peers.is_empty() { head.peers.clone() } else { batch.peers },
+            clock_jumps: Vec::new(),
         };
+        segment.clock_jumps = clock::jumps(&head, &segment);
         let name = segment_name(head.life, number);
         let object = self.archive.keys.seal(&name, &segment.encode_to_vec());
         (segment.events, segment.notes) = (Vec::new(), Vec::new());
-        if !self.create(&name, &object).await {
-            return false;
+        loop {
+            match self.health.note(Task::Append, self.create_segment(&segment, &object, seen).await).await {
+                Some(true) => break,
+                Some(false) => return false,
+                None => {}
+            }
         }
         if batch.is_gap && number > 1 {
             let (after, before) = (head.to.map(|end| end.revision), batch.to.revision);
-            tracing::warn!(
-                after,
-                before,
-                "the archive has a gap, because the cluster dropped changes before they were stored"
-            );
+            match after {
+                Some(after) => tracing::warn!(
+                    after,
+                    before,
+                    "the archive has a gap, because the cluster dropped changes before they were stored"
+                ),
+                None => tracing::error!(before, "the archive has a gap, because its last segment is lost"),
+            }
             metrics::counter!(crate::metrics::GAPS).increment(1);
         }
         self.head.replace(Stored::new(segment, &object));
         true
+    }
+
+    async fn create_segment(&self, segment: &Segment, object: &Bytes, seen: Instant) -> Result<bool, ArchiveError> {
+        self.check_store().await?;
+        // After a long pause, another writer's segment with this number may have expired already.
+        let is_stale = seen.elapsed() >= self.archive.intervals.quiet;
+        if is_stale && self.archive.last_segment(segment.life).await? > segment.number {
+            return Ok(false);
+        }
+        Ok(self.archive.create(&segment_name(segment.life, segment.number), object).await?)
+    }
+
+    /// Refuses a store that lets two writers create the same object.
+    pub(super) async fn check_store(&self) -> Result<(), ArchiveError> {
+        if self.has_checked_store.get() {
+            return Ok(());
+        }
+        if self.archive.create_marker(PROBE).await? && self.archive.create_marker(PROBE).await? {
+            let reason = "the store ignores If-None-Match, so it can't hold an archive; use another store, or gs:// for Google's";
+            return Err(ArchiveError::Refused(reason.into()));
+        }
+        if let Some(reason) = self.archive.objects.warning().await {
+            tracing::warn!(reason, "check the settings of the archive's store");
+        }
+        self.has_checked_store.set(true);
+        Ok(())
+    }
+
+    /// Asks for a new base if the next writer hasn't continued this node's last segment. That segment has then taken
+    /// the name of a deleted one, and the other writer would find nothing missing.
+    pub(super) async fn check_successor(&self) -> Result<(), ArchiveError> {
+        let Stored { message: Segment { life, number, .. }, digest, .. } = self.head.borrow().clone();
+        if self.has_written_head()
+            && if_whole(self.archive.segment(life, number + 1).await)?
+                .is_some_and(|next| next.message.previous != digest)
+        {
+            self.archive.want_base(life).await?;
+        }
+        Ok(())
     }
 }

@@ -1,58 +1,45 @@
 //! Adds bases, so that a restore needn't read all segments and old ones can be deleted.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::archive::{Base, NotesRequest, Part, PartSummary};
 use tailwater_model::KeyRange;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::collect::cursor;
+use super::health::Task;
 use super::{OBJECT_BYTES, TICK, Writer};
 use crate::ArchiveError;
-use crate::archive::{NONE_KEPT, Stored, folder, numbered, part_name, unless_lost};
+use crate::archive::{Stored, base_name, part_name};
+use crate::retention::BASE_AGE_MAX_MS;
 use crate::seal::digest_of;
 
-/// A new base is made after this many segments or milliseconds at the latest.
+/// A new base is made after this many segments at the latest.
 const SEGMENTS_MAX: u64 = 20_000;
-const AGE_MAX_MS: u64 = 24 * 3_600_000;
 /// Bytes of keys in one read of the source.
 const READ_BYTES: usize = 1 << 20;
 
 impl Writer {
-    /// Makes a base whenever one is due, and deletes what has expired.
-    pub(super) async fn keep_bases(&self) -> Infallible {
-        let mut expired = None::<(Instant, u64)>;
+    /// Makes a base whenever one is due. Returns once another writer has taken over.
+    pub(super) async fn keep_bases(&self) {
         loop {
             sleep(TICK).await;
-            // Only the writer of the last segment makes bases.
-            if self.head.borrow().message.writer_id != self.config.id {
+            if !self.has_written_head() || !self.is_base_due() {
+                self.health.succeed(Task::Base);
                 continue;
             }
-            let done = if self.is_base_due() {
-                self.write_base().await
-            } else if expired.is_none_or(|(at, _)| at.elapsed() >= self.archive.intervals.expiry) {
-                let cleared = expired.map_or(0, |(_, cleared)| cleared);
-                self.review(cleared).await.map(|cleared| expired = Some((Instant::now(), cleared)))
-            } else {
-                Ok(())
+            let attempt = async {
+                // The review finds the base that an earlier writer or the last attempt has made.
+                let goes_on = self.review().await?;
+                if goes_on && self.is_base_due() {
+                    self.write_base().await?;
+                }
+                Ok::<_, ArchiveError>(goes_on)
             };
-            if let Err(error) = done {
-                self.pause_after(&error).await;
+            if self.health.note(Task::Base, attempt.await).await == Some(false) {
+                return;
             }
         }
-    }
-
-    /// Like [`Writer::expire`], unless someone has deleted the newest base. Then it makes a new one due, because
-    /// segments alone restore nothing.
-    async fn review(&self, cleared: u64) -> Result<u64, ArchiveError> {
-        let Some(Base { life, number, .. }) = *self.base.borrow() else { return Ok(cleared) };
-        if unless_lost(self.archive.base(life, number).await)?.is_some() {
-            return self.expire(cleared).await;
-        }
-        *self.base.borrow_mut() = None;
-        Ok(0)
     }
 
     fn is_base_due(&self) -> bool {
@@ -61,28 +48,20 @@ impl Writer {
             let bytes = (head.message.bytes_before + head.bytes).saturating_sub(base.segment_bytes_before);
             bytes >= base.bytes.max(self.config.base_after_bytes)
                 || head.message.number >= base.segment + SEGMENTS_MAX
-                || self.feed.now_ms() >= base.made_ms + AGE_MAX_MS
+                || self.uptime_ms().saturating_sub(base.uptime_ms) >= BASE_AGE_MAX_MS
+                || base.number + 1 == self.wanted.get()
         };
-        !self.has_base() || self.base.borrow().as_ref().is_some_and(is_old)
+        !self.is_restorable() || self.base.borrow().as_ref().is_some_and(is_old)
     }
 
     async fn write_base(&self) -> Result<(), ArchiveError> {
         let life = self.head.borrow().message.life;
-        // An earlier writer may have made one meanwhile.
-        let (newest, last) = self.archive.newest_base(life).await?;
-        let base_bytes_before = newest.as_ref().map_or(0, |base| base.base_bytes_before + base.bytes);
-        let first_kept = self.archive.first_kept(life).await?;
-        if first_kept == NONE_KEPT {
-            return Err(ArchiveError::Refused(format!("life {life} of the archive has expired")));
-        }
-        self.base.replace(newest.filter(|base| base.number >= first_kept));
-        if !self.is_base_due() {
-            return Ok(());
-        }
+        let (number, (newest, _)) = (self.archive.next_base(life).await?, self.archive.newest_base(life).await?);
+        let base_bytes_before = newest.map_or(0, |base| base.base_bytes_before + base.bytes);
         let Stored { message: head, bytes, .. } = self.head.borrow().clone();
         let mut base = Base {
             life,
-            number: first_kept.max(last + 1),
+            number,
             segment: head.number + 1,
             from: head.to,
             attempt: self.config.id ^ self.feed.now_ms(),
@@ -98,12 +77,11 @@ impl Writer {
             sleep(TICK).await;
         }
         let end = self.head.borrow().message.clone();
-        (base.to, base.made_ms) = (end.to, self.feed.now_ms());
-        let name = numbered(&folder(life, "bases"), base.number);
+        (base.to, base.made_ms, base.uptime_ms) = (end.to, self.feed.now_ms(), self.uptime_ms());
+        let name = base_name(life, number);
         if end.since == head.since && self.create(&name, &self.archive.keys.seal(&name, &base.encode_to_vec())).await {
             let revision = end.to.map(|end| end.revision);
             tracing::info!(life, number = base.number, revision, bytes = base.bytes, "added a base to the archive");
-            self.base.replace(Some(base));
         }
         Ok(())
     }
@@ -161,5 +139,14 @@ impl Writer {
         base.bytes += object.len() as u64;
         base.parts.push(PartSummary { digest: digest_of(&object), ..summary });
         Ok(())
+    }
+
+    /// Creates an object, however long the store fails. Returns `false` if another writer has taken the name.
+    async fn create(&self, name: &str, object: &Bytes) -> bool {
+        loop {
+            if let Some(is_own) = self.health.note(Task::Base, self.archive.create(name, object).await).await {
+                return is_own;
+            }
+        }
     }
 }

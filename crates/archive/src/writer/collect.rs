@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, notes_response::Sequel};
-use tailwater_model::{Cursor, HistoryId, Position, Revision, TailError, Term};
+use tailwater_model::{Cursor, Fact, HistoryId, Position, Revision, TailError, Term};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{OBJECT_BYTES, PERIOD, Writer};
+use super::health::Task;
+use super::succession::peers;
+use super::{OBJECT_BYTES, Writer};
 use crate::ArchiveError;
 
 /// How long the source may take to reach the leader's mark, and the pause between two looks.
@@ -30,8 +32,18 @@ pub(super) struct Batch {
     pub(super) bytes: usize,
     /// Whether the changes before `to` are lost. Such a batch is empty.
     pub(super) is_gap: bool,
-    /// The number and time of the request to the leader, if the batch reaches the mark that the leader named.
-    pub(super) round: Option<(u64, u64)>,
+    /// The request to the leader, if the batch reaches the mark that the leader named.
+    pub(super) round: Option<Round>,
+    /// Hashes of the members' peer URLs; empty after a gap.
+    pub(super) peers: Vec<u64>,
+}
+
+/// One request to the leader, and its time on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    pub(super) number: u64,
+    pub(super) asked: Instant,
+    pub(super) asked_ms: u64,
 }
 
 impl Batch {
@@ -66,25 +78,24 @@ impl Writer {
     pub(super) async fn collect(&self) -> ArchiveError {
         let mut after = self.head.borrow().message.to;
         loop {
-            let next = Instant::now() + PERIOD;
+            // A longer interval only delays the puts. Changes that waited in the event log could be compacted.
+            let next = Instant::now() + self.interval.min(Self::INTERVAL);
             if self.queue_bytes() >= self.config.queue_bytes_max {
                 sleep_until(next).await;
                 continue;
             }
-            let round = (self.rounds.replace(self.rounds.get() + 1) + 1, self.feed.now_ms());
+            self.rounds.set(self.rounds.get() + 1);
+            let round = Round { number: self.rounds.get(), asked: Instant::now(), asked_ms: self.feed.now_ms() };
             let batch = match self.ask(NotesRequest { after, ..NotesRequest::default() }).await {
                 Ok(answer) if answer.sequel() == Sequel::OtherPast => return other_past(),
                 Ok(answer) => self.batch(after, answer, round).await,
                 Err(error) => Err(error),
             };
-            match batch {
-                Ok(batch) => {
-                    let is_complete = batch.round.is_some();
-                    after = Some(batch.to);
-                    self.enqueue(batch);
-                    sleep_until(if is_complete { next } else { Instant::now() }).await;
-                }
-                Err(error) => self.pause_after(&error).await,
+            if let Some(batch) = self.health.note(Task::Collect, batch).await {
+                let is_complete = batch.round.is_some();
+                after = Some(batch.to);
+                self.enqueue(batch);
+                sleep_until(if is_complete { next } else { Instant::now() }).await;
             }
         }
     }
@@ -100,12 +111,7 @@ impl Writer {
     }
 
     /// Returns the changes after a mark, as far as the leader's answer and the size limit allow.
-    async fn batch(
-        &self,
-        after: Option<Mark>,
-        answer: NotesResponse,
-        round: (u64, u64),
-    ) -> Result<Batch, ArchiveError> {
+    async fn batch(&self, after: Option<Mark>, answer: NotesResponse, round: Round) -> Result<Batch, ArchiveError> {
         let end = answer.end.unwrap_or_default();
         let gap = Batch { to: end, bytes: OVERHEAD_BYTES, is_gap: true, round: Some(round), ..Batch::default() };
         let Some(after) = after.filter(|_| answer.sequel() == Sequel::Follows) else { return Ok(gap) };
@@ -149,20 +155,21 @@ impl Writer {
             }
         }
         // The source may have begun again meanwhile.
-        self.await_source(end).await?;
+        batch.peers = peers(&self.await_source(end).await?);
         batch.to.revision = from.revision.min(wanted).0;
         Ok(Some(batch))
     }
 
-    /// Waits until the source has reached `end`, and checks that it has the leader's past.
-    pub(super) async fn await_source(&self, end: Cursor) -> Result<(), ArchiveError> {
+    /// Waits until the source has reached `end`, and checks that it has the leader's past. Returns its facts.
+    pub(super) async fn await_source(&self, end: Cursor) -> Result<Vec<Fact>, ArchiveError> {
         let deadline = Instant::now() + BEHIND_MAX;
         loop {
-            let reached = self.read(move |source| source.transfer_begin().map(|(reached, _)| reached)).await?;
-            if reached
-                .is_ok_and(|at| !at.contradicts(end) && at.position >= end.position && at.revision >= end.revision)
+            if let Ok((at, facts)) = self.read(move |source| source.transfer_begin()).await?
+                && !at.contradicts(end)
+                && at.position >= end.position
+                && at.revision >= end.revision
             {
-                return Ok(());
+                return Ok(facts);
             }
             wait_within(deadline).await?;
         }

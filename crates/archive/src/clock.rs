@@ -1,0 +1,48 @@
+//! Records where a clock went back, because a restore by time can't tell the two sides of that jump apart.
+
+use tailwater_api::archive::{ClockJump, Segment};
+
+use crate::{Archive, ArchiveError, format_time};
+
+/// The clocks of two machines may differ by this much without a warning.
+const SKEW_MAX_MS: u64 = 1000;
+/// Beyond this many jumps, the oldest are merged.
+const JUMPS_MAX: usize = 8;
+
+/// Returns the jumps of a life up to the end of `next`, which follows `head`.
+pub(crate) fn jumps(head: &Segment, next: &Segment) -> Vec<ClockJump> {
+    let (mut jumps, end) = (head.clock_jumps.clone(), next.to.unwrap_or_default());
+    let mut add = |from_ms: u64, to_ms: u64, revision| {
+        if to_ms > 0 && from_ms.saturating_sub(to_ms) > SKEW_MAX_MS {
+            jumps.push(ClockJump { from_ms, to_ms, revision });
+        }
+        to_ms
+    };
+    let stamps = next.notes.iter().map(|note| (note.clock_ms, note.revision)).chain([(end.clock_ms, end.revision)]);
+    stamps.fold(head.to.unwrap_or_default().clock_ms, |before, (stamp, revision)| add(before, stamp, revision));
+    add(head.as_of_ms, next.as_of_ms, end.revision);
+    while jumps.len() > JUMPS_MAX {
+        let oldest = jumps.remove(0);
+        (jumps[0].from_ms, jumps[0].to_ms) = (jumps[0].from_ms.max(oldest.from_ms), jumps[0].to_ms.min(oldest.to_ms));
+    }
+    jumps
+}
+
+impl Archive {
+    /// Returns a warning if the clocks of a life have passed `time` more than once.
+    pub(crate) async fn doubt_about(&self, life: u64, time: u64) -> Result<Option<String>, ArchiveError> {
+        let jumps = match self.head(life).await {
+            Err(ArchiveError::Object { .. }) => Vec::new(),
+            head => head?.unwrap_or_default().clock_jumps,
+        };
+        Ok(jumps.iter().find(|jump| (jump.to_ms..=jump.from_ms).contains(&time)).map(|jump| {
+            format!(
+                "a clock went back from {} to {} at revision {}, so this time may mean another revision; find the \
+                 right one with `tailwater archive history`, and use --revision",
+                format_time(jump.from_ms),
+                format_time(jump.to_ms),
+                jump.revision
+            )
+        }))
+    }
+}

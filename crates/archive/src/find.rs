@@ -1,0 +1,149 @@
+//! Finds out which objects exist, without reading them. A listing may leave names out, so it never proves a loss.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::pin::pin;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tailwater_api::archive::Base;
+
+use crate::archive::{LIVES, PROBE, READS_MAX, damaged, folder, numbered, part_name, parts_folder};
+use crate::{Archive, ArchiveError, Damage, StoreError};
+
+/// A folder whose number is this far above the last known life is taken to be someone else's.
+const LIVES_LOST_MAX: u64 = 1000;
+/// Number of segments in one listing. With the name after them, they fill one page of S3.
+const LISTED_MAX: usize = 999;
+
+impl Archive {
+    /// Whether no cluster has written to the archive.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn is_empty(&self) -> Result<bool, StoreError> {
+        Ok(self.last_life().await? == 0)
+    }
+
+    /// Returns the files and folders at the top of an empty archive. They suggest a wrong prefix or a partial copy.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn other_names(&self) -> Result<Vec<String>, StoreError> {
+        let is_usual = |name: &str| name.starts_with('.') || ["", PROBE, "lost+found"].contains(&name);
+        Ok(self.persist(|| self.objects.list_top()).await?.into_iter().filter(|name| !is_usual(name)).collect())
+    }
+
+    /// Returns the number of the last life. A life counts if any of its data is left, even without its record and
+    /// without the lives before it.
+    pub(crate) async fn last_life(&self) -> Result<u64, StoreError> {
+        let mut last = self.last(LIVES, 0).await?;
+        let top = self.persist(|| self.objects.list_top()).await?;
+        let listed: BTreeSet<u64> = top.iter().filter_map(|name| name.strip_prefix("life-")?.parse().ok()).collect();
+        for life in listed {
+            if life > last && life - last <= LIVES_LOST_MAX && self.has_data(life).await? {
+                last = life;
+            }
+        }
+        while last < u64::MAX && self.probe(&folder(last + 1, "bases"), 0).await? > 0 {
+            last += 1;
+        }
+        Ok(last)
+    }
+
+    /// Returns the numbers of all lives, or only that of `life`.
+    pub(crate) async fn lives(&self, life: Option<u64>) -> Result<RangeInclusive<u64>, StoreError> {
+        Ok(match life {
+            Some(life) => life..=life,
+            None => 1..=self.last_life().await?,
+        })
+    }
+
+    async fn has_data(&self, life: u64) -> Result<bool, StoreError> {
+        for kind in ["bases", "parts", "segments"] {
+            if !self.names_in(&folder(life, kind)).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Lists a folder, without the names from other folders that a faulty store adds.
+    pub(crate) async fn names_in(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let mut names = self.persist(|| self.objects.list(folder, folder)).await?;
+        names.retain(|name| name.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/')));
+        Ok(names)
+    }
+
+    pub(crate) async fn exists(&self, name: &str) -> Result<bool, StoreError> {
+        self.persist(|| self.objects.exists(name)).await
+    }
+
+    /// Returns the last number of the unbroken run after `known`, by doubling and halving the distance.
+    pub(crate) async fn probe(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
+        let (mut found, mut step) = (known, 1_u64);
+        while step < 1 << 40 && self.exists(&numbered(folder, found.saturating_add(step))).await? {
+            (found, step) = (found.saturating_add(step), step * 2);
+        }
+        while step > 1 {
+            step /= 2;
+            if self.exists(&numbered(folder, found.saturating_add(step))).await? {
+                found = found.saturating_add(step);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the highest number in a folder, or `known`. A listing and one more probe look past missing objects.
+    pub(crate) async fn last(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
+        let mut last = self.probe(folder, known).await?;
+        if self.exists(&numbered(folder, last.saturating_add(2))).await? {
+            last = self.probe(folder, last.saturating_add(2)).await?;
+        }
+        match self.last_listed(folder, last).await? {
+            listed if listed > last => self.probe(folder, listed).await,
+            _ => Ok(last),
+        }
+    }
+
+    /// Returns the highest number that a listing of a folder shows, or `known`.
+    pub(crate) async fn last_listed(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
+        let after = numbered(folder, known);
+        let names = self.persist(|| self.objects.list(folder, &after)).await?;
+        let number = |name: &String| name.rsplit('/').next()?.parse().ok().filter(|it| numbered(folder, *it) == *name);
+        Ok(names.iter().filter_map(number).fold(known, u64::max))
+    }
+
+    /// Fails with the name of the first part of a base that doesn't exist.
+    pub(crate) async fn find_parts(&self, base: &Base) -> Result<(), ArchiveError> {
+        let listed = BTreeSet::from_iter(self.names_in(&parts_folder(base)).await?);
+        for name in (0..base.parts.len()).map(|index| part_name(base, index)) {
+            if !listed.contains(&name) && !self.exists(&name).await? {
+                return Err(damaged(&name, Damage::Missing));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first of these segments that doesn't exist. Numbers begin at 1.
+    pub(crate) async fn first_missing(
+        &self,
+        life: u64,
+        numbers: RangeInclusive<u64>,
+    ) -> Result<Option<u64>, StoreError> {
+        let (folder, start, end) = (&folder(life, "segments"), *numbers.start(), *numbers.end());
+        let search = |first: u64| async move {
+            self.set_progress("listing segments", first - start, end - start + 1);
+            let last = end.min(first.saturating_add(LISTED_MAX as u64 - 1));
+            let (after, until) = (numbered(folder, first - 1), numbered(folder, last));
+            let listed = BTreeSet::from_iter(self.persist(|| self.objects.list_until(folder, &after, &until)).await?);
+            for (number, name) in (first..=last).map(|number| (number, numbered(folder, number))) {
+                if !listed.contains(&name) && !self.exists(&name).await? {
+                    return Ok(Some(number));
+                }
+            }
+            Ok::<_, StoreError>(None)
+        };
+        let pages = stream::iter(numbers.step_by(LISTED_MAX)).map(search).buffered(READS_MAX);
+        pin!(pages.try_filter_map(|missing| std::future::ready(Ok(missing)))).try_next().await
+    }
+}

@@ -1,0 +1,46 @@
+//! Keeps a restored cluster's revisions above all that clients have seen.
+
+use tailwater_model::Revision;
+
+use crate::archive::{REVISIONS, if_whole};
+use crate::{Archive, ArchiveError};
+
+/// Clients may have seen revisions that the archive lacks. This is far more than those.
+pub(super) const BUMP: u64 = 1_000_000_000;
+
+impl Archive {
+    /// Returns the highest revision of any cluster that has used the archive, as far as its objects can be read.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn highest_revision(&self) -> Result<Revision, ArchiveError> {
+        let mut highest = i64::try_from(self.last_listed(REVISIONS, 0).await?).unwrap_or(0);
+        for life in self.lives(None).await? {
+            match self.last_revision(life).await {
+                Err(reason) if reason.is_unreadable() => {
+                    tracing::warn!(life, %reason, "a life's revisions are unknown")
+                }
+                last => highest = highest.max(last?.unwrap_or(0)),
+            }
+        }
+        Ok(Revision(highest))
+    }
+
+    async fn last_revision(&self, life: u64) -> Result<Option<i64>, ArchiveError> {
+        let begun = if_whole(self.life(life).await)?.and_then(|life| Some(life.origin?.revision));
+        let based = self.newest_base(life).await?.0.and_then(|base| Some(base.to?.revision));
+        Ok(self.head(life).await?.and_then(|head| Some(head.to?.revision)).max(begun).max(based))
+    }
+}
+
+/// Returns `bump` if it takes `restored` well above `highest`, and else a larger amount that does.
+///
+/// It adds whole billions, so that all members get the same amount although the archive may grow between their restores.
+#[must_use]
+pub fn bump_above(restored: Revision, highest: Revision, bump: u64) -> u64 {
+    let behind = u64::try_from(highest.0.saturating_sub(restored.0)).unwrap_or(0);
+    match bump.checked_sub(behind) {
+        Some(margin) if margin > bump.min(BUMP) / 2 => bump,
+        _ => bump.saturating_add((behind + BUMP / 2 + 1).saturating_sub(bump).next_multiple_of(BUMP)),
+    }
+}

@@ -1,0 +1,236 @@
+//! Deletes what has expired, for the writer and for `tailwater archive prune`.
+//!
+//! History is deleted only up to a base that can be restored. Ages come from the writers' uptime, so no jump of a
+//! clock makes anything expire.
+
+use std::time::Duration;
+
+use tailwater_api::archive::{Base, Kept, Segment};
+
+use crate::archive::{NONE_KEPT, folder, if_whole, numbered, segment_name, unless_lost};
+use crate::chain::{Chain, Link, has_reached};
+use crate::retry::Retry;
+use crate::summary::first_point;
+use crate::{Archive, ArchiveError, Point};
+
+/// A writer makes a base at least this often.
+pub(crate) const BASE_AGE_MAX_MS: u64 = 24 * 3_600_000;
+/// Number of objects in one request to delete.
+const DELETES_MAX: usize = 1000;
+
+/// How much history an archive keeps. The newest base and the segments after it always stay.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Retention {
+    /// Every point of at most this age stays, unless the limit in bytes is lower. `None` keeps all.
+    pub age: Option<Duration>,
+    /// The oldest bases and their segments go while the life is larger than this. `None` sets no limit.
+    pub bytes: Option<u64>,
+}
+
+/// A plan to delete everything before a base, including earlier lives.
+#[derive(Clone, Debug)]
+pub struct Expiry {
+    /// The oldest base that stays.
+    oldest: Base,
+    /// The oldest base so far.
+    first: Base,
+    earlier_lives: u64,
+}
+
+impl Expiry {
+    /// Returns the life and the point at which the archive begins afterwards.
+    #[must_use]
+    pub fn beginning(&self) -> (u64, Point) {
+        (self.oldest.life, first_point(&self.oldest))
+    }
+
+    /// Returns the number of earlier lives that are still kept.
+    #[must_use]
+    pub fn earlier_lives(&self) -> u64 {
+        self.earlier_lives
+    }
+
+    /// Returns the number of bytes that the plan frees in the life that stays.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        bytes_before(&self.oldest).saturating_sub(bytes_before(&self.first))
+    }
+}
+
+impl Archive {
+    /// Plans what `retention` deletes, with ages counted back from the end of the archive. Changes nothing.
+    ///
+    /// # Errors
+    /// Fails if the store does, or an object needs another key or release.
+    pub async fn plan_expiry(&self, retention: Retention) -> Result<Option<Expiry>, ArchiveError> {
+        // A full store may have had no room for the first base of the last life.
+        for life in self.lives(None).await?.rev() {
+            if let (Some(newest), _) = self.newest_base(life).await? {
+                let head = self.head(life).await?.unwrap_or_else(|| segment_before(&newest));
+                return self.expiry(&head, retention, None).await;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Plans for the life that ends at `head`. Returns `None` if there is nothing to do after the plan `done`.
+    pub(crate) async fn expiry(
+        &self,
+        head: &Segment,
+        retention: Retention,
+        done: Option<&Expiry>,
+    ) -> Result<Option<Expiry>, ArchiveError> {
+        let (Some(newest), _) = self.newest_base(head.life).await? else { return Ok(None) };
+        let first_kept = self.first_kept(head.life).await?;
+        let total = head.bytes_before.saturating_add(newest.base_bytes_before).saturating_add(newest.bytes);
+        let is_too_much =
+            |from: &Base| retention.bytes.is_some_and(|max| total.saturating_sub(bytes_before(from)) > max);
+        // Whether the history before a base may go.
+        let may_begin = |bases: &[Base], at: usize| {
+            retention.age.is_some_and(|max| age(&bases[at..], head) >= max)
+                || bases[..at].last().is_some_and(is_too_much)
+        };
+        let mut bases = Vec::new();
+        for number in first_kept..=newest.number {
+            bases.extend(if_whole(self.base(head.life, number).await)?.filter(|base| base.segment <= newest.segment));
+            if bases.len() > 1 && has_uptime(&bases[bases.len() - 1], head) && !may_begin(&bases, bases.len() - 1) {
+                break;
+            }
+        }
+        for (at, base) in bases.iter().enumerate().rev() {
+            let is_first = base.number == first_kept;
+            if is_first && done.is_some_and(|done| done.oldest == *base) {
+                break;
+            }
+            // The deletion before the first kept base may have been interrupted.
+            if is_first && first_kept > 1
+                || may_begin(&bases, at) && unless_lost(self.prove(base, *base == newest).await)?.is_some()
+            {
+                let mut earlier_lives = 0;
+                for life in 1..head.life {
+                    earlier_lives += u64::from(self.first_kept(life).await? != NONE_KEPT);
+                }
+                return Ok(Some(Expiry { oldest: base.clone(), first: bases[0].clone(), earlier_lives }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails unless a base can be restored. Its parts are downloaded only if it would be the last copy.
+    async fn prove(&self, base: &Base, is_last: bool) -> Result<(), ArchiveError> {
+        self.find_parts(base).await?;
+        for index in (0..base.parts.len()).filter(|_| is_last) {
+            self.part(base, index).await?;
+        }
+        let mut chain = Chain::after(self, base).await?;
+        while !has_reached(chain.mark, base.to.unwrap_or_default()) {
+            let Link::Changes(..) = chain.next().await? else { return Err(chain.missing()) };
+        }
+        Ok(())
+    }
+
+    /// Deletes what a plan names. Safe to repeat, and works in a store that is full.
+    ///
+    /// # Errors
+    /// Fails if the store does. Some objects may be gone then.
+    pub async fn expire(&self, Expiry { oldest, first, .. }: &Expiry) -> Result<(), ArchiveError> {
+        let life = oldest.life;
+        let record = async |archive: &Self| {
+            for (life, base) in (1..life).map(|earlier| (earlier, NONE_KEPT)).chain([(life, oldest.number)]) {
+                if archive.first_kept(life).await? < base {
+                    archive.put(&folder(life, "kept"), &Kept { base }).await?;
+                }
+            }
+            Ok::<_, ArchiveError>(())
+        };
+        // This comes first, so that no reader takes the expiry for damage. But a full store has room only afterwards.
+        let is_recorded = record(&Self { retry: Retry::default(), ..self.clone() }).await.is_ok();
+        for folder in (1..life).flat_map(|earlier| [folder(earlier, "parts"), folder(earlier, "segments")]) {
+            self.delete(&self.names_in(&folder).await?).await?;
+        }
+        let (mut parts, end) =
+            (self.names_in(&folder(life, "parts")).await?, numbered(&folder(life, "parts"), oldest.segment));
+        parts.retain(|name| *name < end);
+        self.delete(&parts).await?;
+        // The segment before a base is the head until the next one is written.
+        self.delete_segments(life, first.segment - 1, oldest.segment - 1).await?;
+        if is_recorded { Ok(()) } else { record(self).await }
+    }
+
+    /// Deletes the segments below `end`, oldest first. So halving finds where an interrupted call has stopped. Those
+    /// below `begun` should be gone already.
+    async fn delete_segments(&self, life: u64, begun: u64, end: u64) -> Result<(), ArchiveError> {
+        let (mut gone, mut there) = (0, begun.min(end));
+        while there - gone > 1 {
+            let middle = gone.midpoint(there);
+            if self.exists(&segment_name(life, middle)).await? { there = middle } else { gone = middle }
+        }
+        // A request that failed halfway may have left some of its objects.
+        let start = there.saturating_sub(DELETES_MAX as u64).max(1);
+        for first in (start..end).step_by(DELETES_MAX) {
+            self.set_progress("deleting segments", first - start, end - start);
+            let names: Vec<_> = (first..end).take(DELETES_MAX).map(|number| segment_name(life, number)).collect();
+            self.persist(|| self.objects.delete(&names)).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), ArchiveError> {
+        for (index, some) in names.chunks(DELETES_MAX).enumerate() {
+            self.set_progress("deleting objects", (index * DELETES_MAX) as u64, names.len() as u64);
+            self.persist(|| self.objects.delete(some)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns what a base knows about the segment before it. This stands in for a head that is lost.
+pub(crate) fn segment_before(base: &Base) -> Segment {
+    let Base { life, uptime_ms, segment_bytes_before: bytes_before, .. } = *base;
+    Segment { life, number: base.segment - 1, bytes_before, uptime_ms, ..Segment::default() }
+}
+
+fn bytes_before(base: &Base) -> u64 {
+    base.segment_bytes_before.saturating_add(base.base_bytes_before)
+}
+
+fn has_uptime(base: &Base, head: &Segment) -> bool {
+    (1..=head.uptime_ms).contains(&base.uptime_ms)
+}
+
+/// Returns a lower bound for the age of the first of `bases`, which follow each other.
+///
+/// The bases of older releases have only the time of day. Between two of them that counts for a day at most. It
+/// doesn't count between such a base and a newer writer, whose clock may be wrong now.
+fn age(bases: &[Base], head: &Segment) -> Duration {
+    let (older, newer) = bases.split_at(bases.iter().take_while(|base| !has_uptime(base, head)).count());
+    let times = older.iter().map(|base| base.made_ms).chain((head.uptime_ms == 0).then_some(head.as_of_ms));
+    let steps = times.clone().zip(times.skip(1)).map(|(from, to)| to.saturating_sub(from).min(BASE_AGE_MAX_MS));
+    Duration::from_millis(
+        steps.fold(newer.first().map_or(0, |base| head.uptime_ms - base.uptime_ms), u64::saturating_add),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// Each pair is a time of day and an uptime, in hours. The last is the head.
+    fn hours(times: &[(u64, u64)]) -> u64 {
+        let base =
+            |(made, up): &(u64, u64)| Base { made_ms: made * HOUR_MS, uptime_ms: up * HOUR_MS, ..Base::default() };
+        let mut bases: Vec<Base> = times.iter().map(base).collect();
+        let Base { made_ms: as_of_ms, uptime_ms, .. } = bases.pop().expect("a head");
+        age(&bases, &Segment { as_of_ms, uptime_ms, ..Segment::default() }).as_secs() / 3600
+    }
+
+    #[test]
+    fn the_time_of_day_counts_only_between_objects_of_older_releases() {
+        assert_eq!(hours(&[(100, 1), (9000, 3), (0, 6)]), 5);
+        assert_eq!(hours(&[(100, 0), (102, 0), (105, 0)]), 5);
+        assert_eq!(hours(&[(100, 0), (9000, 0), (105, 0)]), 24);
+        assert_eq!(hours(&[(100, 0), (102, 0), (9000, 1), (9003, 4)]), 5);
+    }
+}

@@ -1,0 +1,65 @@
+//! Repeats failed requests to the store.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::{Archive, StoreError};
+
+/// Every request is tried this often, which takes about three seconds.
+const TRIES_MIN: u32 = 8;
+/// The pause after a failure doubles from the first of these to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// How long a patient reader repeats one request.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Default)]
+pub(crate) struct Retry {
+    is_patient: bool,
+    /// Whether any request has succeeded. Until then, a wrong address is the likeliest cause of a failure.
+    has_answered: Arc<AtomicBool>,
+    /// Whether the current outage was logged.
+    has_warned: Arc<AtomicBool>,
+}
+
+impl Archive {
+    /// Waits up to two minutes for a store that is busy or has stopped answering, so that a long restore isn't lost.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self { retry: Retry { is_patient: true, ..Retry::default() }, ..self }
+    }
+
+    /// Makes a request, and repeats it while it fails.
+    pub(crate) async fn persist<T, Request: Future<Output = Result<T, StoreError>>>(
+        &self,
+        request: impl Fn() -> Request,
+    ) -> Result<T, StoreError> {
+        let Retry { is_patient, has_answered, has_warned } = &self.retry;
+        let (begun, mut tries, mut pause) = (Instant::now(), 1, PAUSE_MIN);
+        loop {
+            let error = match request().await {
+                Err(error) => error,
+                answer => {
+                    has_answered.store(true, Ordering::Relaxed);
+                    has_warned.store(false, Ordering::Relaxed);
+                    return answer;
+                }
+            };
+            metrics::counter!(crate::metrics::FAILURES).increment(1);
+            if tries >= TRIES_MIN {
+                let may_pass = error.is_busy() || has_answered.load(Ordering::Relaxed) && !error.is_denied();
+                if !(*is_patient && may_pass && begun.elapsed() < PATIENCE) {
+                    return Err(error);
+                }
+                if !has_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(reason = %error, seconds_max = PATIENCE.as_secs(), "waiting for the store");
+                }
+            }
+            sleep(pause).await;
+            (tries, pause) = (tries + 1, PAUSE_MAX.min(pause * 2));
+        }
+    }
+}

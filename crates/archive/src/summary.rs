@@ -1,0 +1,122 @@
+//! What an archive can restore, judged by the objects that exist.
+
+use futures_util::TryStreamExt as _;
+use tailwater_api::archive::{Base, Segment};
+
+use crate::archive::{Stored, segment_name, unless_lost};
+use crate::chain::has_reached;
+use crate::{Archive, ArchiveError, Point};
+
+/// A summary gives up after this many damaged segments.
+const LOST_MAX: usize = 100;
+
+/// What one life of the archive covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LifeSummary {
+    /// The life's number.
+    pub number: u64,
+    /// The ID of the cluster that wrote it; 0 if the life's record is lost.
+    pub cluster_id: u64,
+    /// The life and point that the cluster was restored from, if it began from this archive.
+    pub origin: Option<(u64, Point)>,
+    /// The kept history, oldest first. There is a gap between two stretches.
+    pub stretches: Vec<Stretch>,
+}
+
+/// A part of the history in which every point can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stretch {
+    /// The first revision, and the earliest time that can be asked for.
+    pub first: Point,
+    /// The last revision, and the latest time that can be asked for.
+    pub last: Point,
+    /// The number of bases.
+    pub bases: u64,
+    /// The number of segments.
+    pub segments: u64,
+    /// The stored size of both.
+    pub bytes: u64,
+}
+
+impl Archive {
+    /// Returns what each life covers, oldest first. Lists all objects but reads only a few, so it finds missing
+    /// objects and not damaged ones.
+    ///
+    /// # Errors
+    /// Fails if the store does, or an object needs another key or release.
+    pub async fn summary(&self) -> Result<Vec<LifeSummary>, ArchiveError> {
+        let mut lives = Vec::new();
+        for number in 1..=self.last_life().await? {
+            let life = unless_lost(self.life(number).await)?.unwrap_or_default();
+            let origin = life.origin.filter(|origin| !origin.founders.is_empty());
+            let origin = origin.map(|origin| (origin.life, origin.mark.unwrap_or_default().into()));
+            lives.push(LifeSummary {
+                number,
+                cluster_id: life.cluster_id,
+                origin,
+                stretches: self.stretches(number).await?,
+            });
+        }
+        Ok(lives)
+    }
+
+    async fn stretches(&self, life: u64) -> Result<Vec<Stretch>, ArchiveError> {
+        let bases: Vec<Base> = self.whole_bases(life).await?.try_collect().await?;
+        let (mut stretches, last) = (Vec::<Stretch>::new(), self.last_segment(life).await?);
+        // The segments from the current base on exist up to `present`. The current stretch ends at `reached`.
+        let (mut present, mut reached) = (0, Stored::<Segment>::default());
+        for base in bases.iter().rev() {
+            if unless_lost(self.find_parts(base).await)?.is_none() {
+                continue;
+            }
+            if base.segment > present {
+                let missing = self.first_missing(life, base.segment..=last).await?;
+                if let Some(number) = missing {
+                    tracing::warn!(name = segment_name(life, number), "a segment of the archive is missing");
+                }
+                present = missing.map_or(last, |number| number - 1);
+            }
+            let is_inside = base.segment <= reached.message.number;
+            let end = if is_inside { reached.clone() } else { self.end_of_chain(base, present).await? };
+            let Segment { number, to, as_of_ms, bytes_before, .. } = end.message;
+            if !has_reached(to.unwrap_or_default(), base.to.unwrap_or_default()) {
+                continue;
+            }
+            if number != reached.message.number {
+                stretches.push(Stretch {
+                    first: first_point(base),
+                    last: Point { clock_ms: as_of_ms, ..to.unwrap_or_default().into() },
+                    bases: 0,
+                    segments: number.saturating_sub(base.segment - 1),
+                    bytes: bytes_before.saturating_add(end.bytes).saturating_sub(base.segment_bytes_before),
+                });
+            }
+            let stretch = stretches.last_mut().expect("no chain ends at segment 0");
+            (stretch.bases, stretch.bytes) = (stretch.bases + 1, stretch.bytes.saturating_add(base.bytes));
+            (stretch.last.clock_ms, reached) = (stretch.last.clock_ms.max(base.made_ms), end);
+        }
+        Ok(stretches)
+    }
+
+    /// Returns the last segment up to `number` that continues `base` without a gap. Its changes are left out.
+    async fn end_of_chain(&self, base: &Base, mut number: u64) -> Result<Stored<Segment>, ArchiveError> {
+        let mut lost = 0;
+        while number >= base.segment {
+            let read = self.segment(base.life, number).await;
+            match if lost < LOST_MAX { unless_lost(read)? } else { Some(read?) } {
+                Some(end) if end.message.since < base.segment => return Ok(end.without_changes()),
+                Some(end) => number = end.message.since.min(number) - 1,
+                None => (number, lost) = (number - 1, lost + 1),
+            }
+        }
+        Ok(Stored {
+            message: Segment { number: base.segment - 1, to: base.from, ..Segment::default() },
+            ..Stored::default()
+        })
+    }
+}
+
+/// Returns the first point that a base can restore.
+pub(crate) fn first_point(base: &Base) -> Point {
+    Point { clock_ms: base.made_ms, ..base.to.unwrap_or_default().into() }
+}

@@ -1,0 +1,128 @@
+//! What a writer tells the operator: the lag, and the failures that last.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{TICK, Writer};
+
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+/// The minimum interval between two warnings.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// A task that has failed for this long is a problem. An election takes less.
+const FAILING_MIN: Duration = Duration::from_secs(3);
+
+/// The parts of a writer that can fail, most important first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Task {
+    Life,
+    Append,
+    Collect,
+    Base,
+    Review,
+    Retention,
+}
+
+pub(super) struct Health {
+    /// The lag counts from here while nothing is known to be restorable.
+    begun: Cell<Instant>,
+    /// The archive can restore every write that was acknowledged before this time.
+    covered: Cell<Option<Instant>>,
+    /// Since when each task fails, and the last reason.
+    failures: RefCell<BTreeMap<Task, (Instant, String)>>,
+    warned: Cell<Option<Instant>>,
+}
+
+impl Health {
+    pub(super) fn new() -> Self {
+        Self {
+            begun: Cell::new(Instant::now()),
+            covered: Cell::new(None),
+            failures: RefCell::default(),
+            warned: Cell::new(None),
+        }
+    }
+
+    /// Records how a task has ended. After a failure, waits for the time of the next attempt.
+    pub(super) async fn note<T>(&self, task: Task, result: Result<T, impl Display>) -> Option<T> {
+        match &result {
+            Ok(_) => self.succeed(task),
+            Err(error) => {
+                self.fail(task, error.to_string());
+                sleep(RETRY).await;
+            }
+        }
+        result.ok()
+    }
+
+    /// Records a failure, and logs it unless another was logged recently.
+    pub(super) fn fail(&self, task: Task, reason: String) {
+        if self.warned.get().is_none_or(|warned| warned.elapsed() >= WARN_INTERVAL) {
+            self.warned.set(Some(Instant::now()));
+            tracing::warn!(reason, "the archive waits");
+        }
+        self.failures.borrow_mut().entry(task).or_insert_with(|| (Instant::now(), String::new())).1 = reason;
+    }
+
+    pub(super) fn succeed(&self, task: Task) {
+        self.failures.borrow_mut().remove(&task);
+    }
+
+    /// Forgets the failures of the tasks that run only while this node writes.
+    pub(super) fn end_writing(&self) {
+        self.failures.borrow_mut().retain(|task, _| *task == Task::Life);
+    }
+
+    /// Raises the lag of a node that has just started to the age of the archive's end.
+    pub(super) fn begin_behind(&self, age: Duration) {
+        if let Some(then) = Instant::now().checked_sub(age).filter(|_| self.covered.get().is_none()) {
+            self.begun.set(self.begun.get().min(then));
+        }
+    }
+
+    /// Takes back all claims about what can be restored.
+    pub(super) fn uncover(&self) {
+        self.covered.set(None);
+        metrics::gauge!(crate::metrics::REVISION).set(0.0);
+    }
+
+    fn lasting_failure(&self) -> Option<String> {
+        let failures = self.failures.borrow();
+        failures.values().find(|(since, _)| since.elapsed() >= FAILING_MIN).map(|(_, reason)| reason.clone())
+    }
+}
+
+impl Writer {
+    pub(super) async fn report(&self) -> Infallible {
+        let (started, quiet, mut shown) = (Instant::now(), self.archive.intervals.quiet, None);
+        loop {
+            let lag = self.health.covered.get().unwrap_or(self.health.begun.get()).elapsed();
+            // The value must stay an upper bound until the next tick.
+            metrics::gauge!(crate::metrics::LAG_SECONDS).set((lag + TICK).as_secs_f64());
+            metrics::gauge!(crate::metrics::QUEUE_BYTES).set(self.queue_bytes() as f64);
+            let late = (lag.min(started.elapsed()) >= quiet).then(|| match self.is_restorable() {
+                true => format!("it is more than {} s behind the cluster", quiet.as_secs()),
+                false => "the latest writes can't be restored until a base is stored and checked".to_owned(),
+            });
+            let problem = self.health.lasting_failure().or(late);
+            if shown.replace(problem.clone()).as_ref() != Some(&problem) {
+                self.feed.show_problem(problem);
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    /// Records that the segments up to the head have every write that was acknowledged before `as_of`.
+    pub(super) fn cover(&self, as_of: Option<Instant>) {
+        if self.is_restorable() {
+            self.health.covered.set(self.health.covered.get().max(as_of));
+            let revision = self.head.borrow().message.to.unwrap_or_default().revision;
+            metrics::gauge!(crate::metrics::REVISION).set(revision as f64);
+        }
+    }
+}

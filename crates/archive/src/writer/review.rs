@@ -1,0 +1,124 @@
+//! Looks after what is stored: finds lost objects, so that a new base replaces them, and deletes what has expired.
+
+use std::convert::Infallible;
+
+use tailwater_api::archive::{Base, Segment};
+use tokio::time::{Instant, sleep};
+
+use super::Writer;
+use super::health::Task;
+use crate::archive::{LIVES, base_name, damaged, folder, if_whole, numbered, segment_name};
+use crate::requests::wanted_name;
+use crate::{ArchiveError, Damage};
+
+impl Writer {
+    /// Reviews the archive from time to time. Returns once another writer has taken over.
+    pub(super) async fn keep_reviewing(&self) {
+        let (intervals, mut reviewed) = (self.archive.intervals, None::<Instant>);
+        loop {
+            let attempt = async {
+                if reviewed.is_some_and(|at| at.elapsed() < intervals.expiry) && !self.has_base_changed().await? {
+                    return Ok(true);
+                }
+                self.review().await.inspect(|_| reviewed = Some(Instant::now()))
+            };
+            match self.health.note(Task::Review, attempt.await).await {
+                Some(false) => return,
+                _ => sleep(intervals.life_check).await,
+            }
+        }
+    }
+
+    /// Looks at the record of the newest base, and for a request for the next.
+    async fn has_base_changed(&self) -> Result<bool, ArchiveError> {
+        let Some(base) = self.base.borrow().clone() else { return Ok(false) };
+        if self.archive.exists(&wanted_name(base.life, base.number + 1)).await? {
+            self.wanted.set(base.number + 1);
+        }
+        Ok(if_whole(self.archive.base(base.life, base.number).await)? != Some(base))
+    }
+
+    /// Compares the store with what this writer believes. Returns `false` if someone else has written beyond the head.
+    pub(super) async fn review(&self) -> Result<bool, ArchiveError> {
+        let _alone = self.reviewing.lock().await;
+        let Segment { life, number, .. } = self.head.borrow().message;
+        let (newest, last) = self.archive.newest_base(life).await?;
+        // The base begins at a segment that may not exist yet, and the segment after the head may be this node's own.
+        let beyond = self.archive.last_listed(&folder(life, "segments"), number).await?;
+        if newest.as_ref().map_or(0, |base| base.segment).max(beyond) > self.head.borrow().message.number + 1
+            || self.archive.last_life().await? > life
+        {
+            return Ok(false);
+        }
+        if let Some(reason) = self.adopt_base(newest, last).await? {
+            tracing::error!(%reason, "the archive has lost an object; a new base will repair it");
+            metrics::counter!(crate::metrics::LOSSES).increment(1);
+        }
+        self.keep_life_record().await
+    }
+
+    /// Relies on the newest base if the store has all that a restore of the head needs. `last` is the highest number of
+    /// any base. Returns the loss, unless it was returned before.
+    pub(super) async fn adopt_base(&self, newest: Option<Base>, last: u64) -> Result<Option<String>, ArchiveError> {
+        let life = self.head.borrow().message.life;
+        let (first_kept, known) = (self.archive.first_kept(life).await?, self.base.borrow().clone());
+        let found = match (newest.filter(|base| base.number == last && last >= first_kept), &known) {
+            (Some(base), _) => self.find_objects(&base, known.as_ref() != Some(&base)).await.map(|()| Some(base)),
+            (None, Some(known)) => Err(damaged(&base_name(life, known.number), Damage::Missing)),
+            (None, None) => Ok(None),
+        };
+        let loss = found.as_ref().err().map(ToString::to_string);
+        self.base.replace(if_whole(found)?.flatten());
+        if self.base.borrow().is_some() {
+            self.cover(None)
+        } else {
+            self.health.uncover()
+        }
+        let was_lost = self.is_lost.replace(self.base.borrow().is_none());
+        Ok(loss.filter(|_| !was_lost))
+    }
+
+    async fn find_objects(&self, base: &Base, is_new: bool) -> Result<(), ArchiveError> {
+        let Segment { life, number, since, .. } = self.head.borrow().message;
+        self.archive.find_parts(base).await?;
+        if let Some(missing) = self.archive.first_missing(life, base.segment..=number).await? {
+            return Err(damaged(&segment_name(life, missing), Damage::Missing));
+        }
+        let is_followed = since < base.segment && base.segment <= number;
+        if is_new && is_followed && self.archive.segment(life, base.segment).await?.message.from != base.from {
+            return Err(damaged(&segment_name(life, base.segment), Damage::Foreign));
+        }
+        Ok(())
+    }
+
+    /// Stores the life's record again if it is lost. Returns `false` if someone else has made another.
+    async fn keep_life_record(&self) -> Result<bool, ArchiveError> {
+        let own = self.life.borrow().clone();
+        match self.archive.life(own.number).await {
+            Err(ArchiveError::Object { damage: Damage::Missing, .. }) => Ok(self.archive.begin_life(&own).await?),
+            Err(error) if error.is_loss() => {
+                Ok(self.archive.put(&numbered(LIVES, own.number), &own).await.map(|()| true)?)
+            }
+            stored => Ok(stored? == own),
+        }
+    }
+
+    /// Deletes what has expired. This needs no put, so it also makes room in a full store.
+    pub(super) async fn keep_expiring(&self) -> Infallible {
+        let mut done = None;
+        loop {
+            let attempt = async {
+                let head = Segment { uptime_ms: self.uptime_ms(), ..self.head.borrow().message.clone() };
+                if let Some(expiry) = self.archive.expiry(&head, self.config.retention, done.as_ref()).await? {
+                    self.archive.expire(&expiry).await?;
+                    done = Some(expiry);
+                }
+                Ok::<_, ArchiveError>(())
+            };
+            let result = attempt.await.map_err(|error| format!("expired history can't be deleted: {error}"));
+            let (has_worked, intervals) =
+                (self.health.note(Task::Retention, result).await.is_some(), self.archive.intervals);
+            sleep(if has_worked { intervals.expiry } else { intervals.heartbeat }).await;
+        }
+    }
+}

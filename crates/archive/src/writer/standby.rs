@@ -1,0 +1,115 @@
+//! Follows the head while another writer keeps up.
+//!
+//! The leader passes on the writer's reports, so a look at the store takes one request: does the reported segment
+//! exist? Only without a fresh report does a standby search for the head and download it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tailwater_api::archive::{Mark, NotesRequest, Segment, WriterReport, notes_response::Sequel};
+use tokio::time::{Instant, sleep};
+
+use super::Writer;
+use super::collect::other_past;
+use crate::ArchiveError;
+use crate::archive::{Stored, folder, segment_name};
+use crate::chain::has_reached;
+
+/// A fanout takes over when changes have waited this long for a segment. A member waits three times as long.
+const TAKEOVER: Duration = Duration::from_secs(2);
+/// How often a standby looks at the archive.
+const LOOK: Duration = Duration::from_secs(1);
+/// Number of the leader's answers that are remembered until the archive reaches them.
+const PENDING_MAX: usize = 64;
+
+impl Writer {
+    /// Returns when this node should write the next segment.
+    pub(super) async fn stand_by(&self) -> Result<(), ArchiveError> {
+        let (intervals, delay) = (self.archive.intervals, self.interval.saturating_sub(Self::INTERVAL));
+        let (mut grown, mut awaited, mut reviewed) = (Instant::now(), None::<Instant>, None::<Instant>);
+        let mut pending = VecDeque::new();
+        while !self.comes_first() {
+            let Segment { life, number, to: after, .. } = self.head.borrow().message;
+            let asked = Instant::now();
+            let answer = self.ask(NotesRequest { after, ..NotesRequest::default() }).await?;
+            if answer.sequel() == Sequel::OtherPast {
+                return Err(other_past());
+            }
+            let is_late = |by: Duration| {
+                awaited.is_some_and(|since| since.elapsed() >= delay + by)
+                    || grown.elapsed() >= intervals.heartbeat + by
+            };
+            if !self.follow_report(answer.reports).await? {
+                if is_late(if self.config.is_member { TAKEOVER * 3 } else { TAKEOVER }) {
+                    // The writer may be alive beyond some deleted segments.
+                    if self.load_end(life).await?.0 <= number {
+                        return Ok(());
+                    }
+                } else if self.reported.get().is_none() || is_late(LOOK) {
+                    self.follow_store().await?;
+                }
+            }
+            if self.head.borrow().message.number > number {
+                (grown, awaited) = (Instant::now(), None);
+            }
+            let pause = if self.is_restorable() { intervals.expiry } else { intervals.life_check };
+            if self.reported.get().is_none() && reviewed.is_none_or(|at| at.elapsed() >= pause) {
+                let (newest, last) = self.archive.newest_base(life).await?;
+                self.adopt_base(newest, last).await?;
+                reviewed = Some(Instant::now());
+            }
+            self.measure_lag(&mut pending, (asked, answer.end.unwrap_or_default()));
+            awaited = awaited.or(Some(Instant::now())).filter(|_| !pending.is_empty());
+            if !self.comes_first() {
+                sleep(LOOK).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether this node should write without waiting for the writer of the head.
+    fn comes_first(&self) -> bool {
+        let head = &self.head.borrow().message;
+        head.to.is_none() || self.has_written_head() || head.by_member && !self.config.is_member
+    }
+
+    /// Takes the report of the head's writer. Returns whether it names a new head, which then has no digest.
+    async fn follow_report(&self, reports: Vec<WriterReport>) -> Result<bool, ArchiveError> {
+        let Segment { life, number, writer_id, since, .. } = self.head.borrow().message;
+        let mut reports = reports.into_iter().filter_map(|report| Some((report.head?, report.is_restorable)));
+        let fits = |head: &Segment| (head.life, head.writer_id) == (life, writer_id) && head.since >= since;
+        let Some((head, is_restorable)) = reports.find(|(head, _)| fits(head)) else {
+            self.reported.set(None);
+            return Ok(false);
+        };
+        // This node may have been given another archive, or a copy of the writer's.
+        let is_new = head.number > number;
+        let exists = !is_new || self.archive.exists(&segment_name(life, head.number)).await?;
+        self.reported.set(Some(is_restorable && exists));
+        self.base.take();
+        if !self.is_restorable() {
+            self.health.uncover();
+        }
+        if is_new && exists {
+            self.head.replace(Stored { message: head, ..Stored::default() });
+        }
+        Ok(is_new && exists)
+    }
+
+    async fn follow_store(&self) -> Result<(), ArchiveError> {
+        let head = self.head.borrow().message.clone();
+        match self.archive.probe(&folder(head.life, "segments"), head.number).await? {
+            number if number > head.number => self.load_head(number, &head).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds an answer of the leader to `pending`, and removes those that the archive has reached.
+    fn measure_lag(&self, pending: &mut VecDeque<(Instant, Mark)>, answer: (Instant, Mark)) {
+        pending.truncate(PENDING_MAX - 1);
+        pending.push_back(answer);
+        let end = self.head.borrow().message.to.unwrap_or_default();
+        let reached = pending.partition_point(|(_, mark)| has_reached(end, *mark));
+        self.cover(pending.drain(..reached).next_back().map(|(asked, _)| asked));
+    }
+}

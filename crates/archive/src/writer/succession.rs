@@ -1,0 +1,155 @@
+//! Decides whether a cell may begin the next life, when the last one isn't its own.
+
+use bytes::Buf as _;
+use tailwater_api::archive::{Life, Mark, NotesRequest, NotesResponse, Origin, Segment, notes_response::Sequel};
+use tailwater_model::{AlarmKind, Fact};
+use tokio::time::{sleep, timeout};
+
+use super::Writer;
+use super::collect::cursor;
+use super::health::Task;
+use super::life::history_of;
+use crate::ArchiveError;
+use crate::archive::{REVISIONS, folder, if_whole, numbered};
+use crate::requests::successor_name;
+use crate::seal::sha256;
+
+/// Returns hashes of the members' peer URLs.
+pub(super) fn peers(facts: &[Fact]) -> Vec<u64> {
+    let members = facts.iter().flat_map(|fact| if let Fact::Members(members) = fact { &members[..] } else { &[] });
+    members.flat_map(|member| &member.peer_urls).map(|url| sha256(url.as_bytes()).get_u64_le()).collect()
+}
+
+impl Writer {
+    /// Handles a cell that has no life in the archive.
+    pub(super) async fn ask_for_life(&self, last: u64, cell: &NotesResponse) -> Result<u64, ArchiveError> {
+        self.health.uncover();
+        if last == 0 {
+            return self.begin_life(self.new_life(1, cell)).await;
+        }
+        let revision = cell.end.unwrap_or_default().revision.unsigned_abs();
+        if !cell.restored.is_empty() && !self.has_named_revision.get() {
+            // The cell serves already, so the next restore must stay above it.
+            self.archive.create_marker(&numbered(REVISIONS, revision)).await?;
+            self.has_named_revision.set(true);
+        }
+        let owner = if_whole(self.archive.life(last).await)?.map(|life| life.cluster_id);
+        if owner == Some(cell.cluster_id) || self.has_same_members(last, owner.is_some(), cell).await? {
+            return self.take_over(self.new_life(last + 1, cell)).await;
+        }
+        let owner = owner.map_or_else(|| "another cluster".to_owned(), |id| format!("cluster {id:x}"));
+        self.await_hand_over(self.new_life(last + 1, cell), format!("the archive belongs to {owner}")).await
+    }
+
+    /// Whether the cell stands where the cluster of a life stood. A cluster's ID comes from its first members, so it
+    /// changes in a restore if members were added or removed.
+    async fn has_same_members(
+        &self,
+        life: u64,
+        has_other_id: bool,
+        cell: &NotesResponse,
+    ) -> Result<bool, ArchiveError> {
+        if has_other_id && cell.restored.is_empty() {
+            return Ok(false);
+        }
+        let earlier = self.archive.head(life).await?.unwrap_or_default().peers;
+        let own = peers(&self.await_source(cursor(cell.end.unwrap_or_default())).await?);
+        // Nothing may be left that says whose life it was.
+        Ok(earlier.is_empty() && !has_other_id || own.iter().any(|peer| earlier.contains(peer)))
+    }
+
+    /// Handles a cell whose life has ended. If a cluster was restored in its place, the two must not both take writes.
+    pub(super) async fn step_back(
+        &self,
+        last: u64,
+        is_restored: bool,
+        cell: &NotesResponse,
+    ) -> Result<u64, ArchiveError> {
+        // The origin makes the other cluster raise CORRUPT if it comes back.
+        let (life, revision) = (self.head.borrow().message.life, cell.end.unwrap_or_default().revision);
+        let next =
+            Life { origin: Some(Origin { life, revision, ..Origin::default() }), ..self.new_life(last + 1, cell) };
+        if !is_restored {
+            return self.await_hand_over(next, format!("another cluster has begun life {last} of the archive")).await;
+        }
+        if self.fence(last, cell).await? {
+            return self.refuse(format!(
+                "another cluster has begun life {last} of the archive, so this one has raised CORRUPT. Stop one of the \
+                 two. To keep this one, then run `tailwater alarm disarm`"
+            )).await;
+        }
+        self.take_over(next).await
+    }
+
+    /// Raises CORRUPT, once for each life that replaces the cell's own. Returns `false` once the alarm is disarmed.
+    async fn fence(&self, life: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+        let name = format!("{}/{:x}", folder(life, "fenced"), history_of(cell));
+        let stored = if_whole(self.archive.read::<Mark>(&name).await)?.map(|mark| mark.message);
+        let after = self.fenced.get().filter(|(because, _)| *because == life).map(|(_, mark)| mark).or(stored);
+        let answer = self.ask(NotesRequest { after, ..NotesRequest::default() }).await?;
+        // Disks from before the alarm don't have it, and nobody has disarmed it there.
+        let Some(raised) = after.filter(|_| answer.sequel() != Sequel::OtherPast) else {
+            self.feed.stop_writes().await.map_err(ArchiveError::Refused)?;
+            tracing::error!(life, "another cluster was restored from this one's archive; raising CORRUPT");
+            let raised = self.ask(NotesRequest::default()).await?.end.unwrap_or_default();
+            self.fenced.set(Some((life, raised)));
+            return Ok(self.archive.put(&name, &raised).await.map(|()| true)?);
+        };
+        if stored.is_none() {
+            self.archive.put(&name, &raised).await?;
+        }
+        let facts = self.await_source(cursor(answer.end.unwrap_or_default())).await?;
+        Ok(facts
+            .iter()
+            .any(|fact| matches!(fact, Fact::Alarms(all) if all.iter().any(|it| it.kind == AlarmKind::Corrupt))))
+    }
+
+    /// Begins `next` only if the operator has asked for that.
+    async fn await_hand_over(&self, next: Life, reason: String) -> Result<u64, ArchiveError> {
+        if self.archive.exists(&successor_name(next.number - 1, next.history_id)).await? {
+            return self.take_over(next).await;
+        }
+        self.refuse(format!(
+            "{reason}; give this one another --archive. If it replaces that cluster, run `tailwater archive hand-over {:x}`",
+            next.history_id
+        )).await
+    }
+
+    /// Begins `next` if the life before it has stopped growing.
+    async fn take_over(&self, next: Life) -> Result<u64, ArchiveError> {
+        let (last, quiet) = (next.number - 1, self.archive.intervals.quiet);
+        let reason = format!(
+            "life {last} of the archive has another history, and this cluster takes over once that hasn't grown for \
+             {} s. If both clusters run, stop one or give it another --archive",
+            quiet.as_secs()
+        );
+        tracing::warn!(
+            seconds = quiet.as_secs(),
+            "the archive ends in another history; waiting to see if that goes on"
+        );
+        self.health.fail(Task::Life, reason.clone());
+        let end = (last, self.archive.last_segment(last).await?);
+        // Another node of this cell may be first.
+        if timeout(quiet, self.await_next_life(last)).await.is_ok() || self.archive.end().await? != end {
+            return Err(ArchiveError::Refused(reason));
+        }
+        self.begin_life(next).await
+    }
+
+    async fn begin_life(&self, life: Life) -> Result<u64, ArchiveError> {
+        self.check_store().await?;
+        if !self.archive.begin_life(&life).await? {
+            return Err(ArchiveError::Refused("another writer has just begun a life".into()));
+        }
+        let number = life.number;
+        self.life.replace(life);
+        self.load_head(0, &Segment { life: number, ..Segment::default() }).await.map(|()| number)
+    }
+
+    /// Fails after a pause, because only an operator can change the reason.
+    async fn refuse(&self, reason: String) -> Result<u64, ArchiveError> {
+        self.health.fail(Task::Life, reason.clone());
+        sleep(self.archive.intervals.life_check).await;
+        Err(ArchiveError::Refused(reason))
+    }
+}
