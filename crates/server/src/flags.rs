@@ -22,7 +22,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use self::archive::{
-    ArchiveCommand, ArchiveFlags, ArchivingFlags, DiffFlags, HistoryFlags, PointFlags, StoreFlags,
+    ArchiveCommand, ArchiveFlags, ArchivingFlags, DiffFlags, HistoryFlags, PointFlags, PruneFlags, StoreFlags,
 };
 pub(crate) use self::cells::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, SpanFlags};
 pub(crate) use self::connect::ConnectFlags;

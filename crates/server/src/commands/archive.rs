@@ -1,5 +1,7 @@
-//! `tailwater archive`: shows what an archive holds, and restores from it. It only reads the archive.
+//! `tailwater archive`: shows what an archive holds, restores from it, and maintains it.
 
+mod check;
+mod maintain;
 mod prefix;
 mod restore;
 mod show;
@@ -7,9 +9,9 @@ mod show;
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
-use anyhow::ensure;
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use tailwater_archive::Difference;
+use tailwater_archive::{Archive, ArchiveError, Difference};
 use tailwater_model::KeyRange;
 
 use crate::config::open_archive;
@@ -31,15 +33,38 @@ pub(crate) fn run(flags: &ArchiveFlags) -> ExitCode {
 async fn command(flags: &ArchiveFlags) -> anyhow::Result<()> {
     let url = &flags.store.archive;
     ensure!(!url.is_empty(), "name the archive with --archive or TAILWATER_ARCHIVE");
-    let archive = open_archive(&flags.store, false).map_err(anyhow::Error::msg)?;
-    ensure!(!archive.is_empty().await?, "no cluster has written to {url}");
-    match &flags.command {
-        ArchiveCommand::List { write_out } => show::list(&archive, write_out == "json").await,
-        ArchiveCommand::Check => show::check(&archive).await,
-        ArchiveCommand::History(flags) => show::history(&archive, flags).await,
-        ArchiveCommand::Diff(flags) => show::diff(&archive, flags).await,
-        ArchiveCommand::Restore(flags) => restore::run(&archive, flags).await,
+    let archive = open_archive(&flags.store, false).map_err(anyhow::Error::msg)?.patient();
+    if archive.is_empty().await.with_context(|| format!("no access to {url}"))? {
+        let other =
+            archive.other_names().await?.first().map(|name| format!("; it holds other things, such as {name:?}"));
+        bail!("no cluster has written to {url}{}", other.unwrap_or_default());
     }
+    let work = Box::pin(dispatch(&archive, &flags.command));
+    let done = archive.showing_progress(work, |progress| remark(&progress.to_string())).await;
+    done.map_err(|error| match error.downcast_ref() {
+        Some(ArchiveError::TooNew(_) | ArchiveError::TooOld(_)) => {
+            anyhow!("{error}; `tailwater archive list` shows what each life has, and --life chooses one")
+        }
+        _ => error,
+    })
+}
+
+async fn dispatch(archive: &Archive, command: &ArchiveCommand) -> anyhow::Result<()> {
+    match command {
+        ArchiveCommand::List { write_out } => show::list(archive, write_out == "json").await,
+        ArchiveCommand::Check => check::run(archive).await,
+        ArchiveCommand::History(flags) => show::history(archive, flags).await,
+        ArchiveCommand::Diff(flags) => show::diff(archive, flags).await,
+        ArchiveCommand::Restore(flags) => restore::run(archive, flags).await,
+        ArchiveCommand::Base => maintain::base(archive).await,
+        ArchiveCommand::Prune(flags) => maintain::prune(archive, flags).await,
+        ArchiveCommand::HandOver { history } => maintain::hand_over(archive, *history).await,
+    }
+}
+
+/// Prints a line for people, outside the output that scripts read.
+fn remark(line: &str) {
+    writeln!(std::io::stderr(), "{line}").ok();
 }
 
 /// Prints a line. A reader that has left, such as `head`, is no error.

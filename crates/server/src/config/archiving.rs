@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use tailwater_archive::{Archive, Keys, Retention, StoreConfig, WriterConfig, open_store};
+use tailwater_archive::{Archive, Keys, Retention, StoreConfig, Writer, WriterConfig, open_store};
 
 use super::roles::Roles;
 use super::text_file;
@@ -13,6 +13,7 @@ use crate::flags::{Flags, StoreFlags};
 const BASE_AFTER_BYTES: u64 = 256 << 20;
 /// A writer collects changes less than three times a second, so it can't keep to a shorter heartbeat.
 const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The archive of a node.
 #[derive(Clone)]
@@ -20,6 +21,7 @@ pub(crate) struct Archiving {
     pub(crate) url: String,
     pub(crate) archive: Archive,
     pub(crate) writer: WriterConfig,
+    pub(crate) interval: Duration,
     /// Whether empty members found their cluster from the archive.
     pub(crate) restores: bool,
 }
@@ -56,6 +58,11 @@ impl Archiving {
                 Archive::HEARTBEAT
             ));
         }
+        let interval = flags.archive_interval.unwrap_or(Writer::INTERVAL);
+        // With longer pauses, a restore would take a living cluster for lost.
+        if !(INTERVAL_MIN..=heartbeat).contains(&interval) {
+            return Err(format!("--archive-interval must be from {INTERVAL_MIN:?} to {heartbeat:?}"));
+        }
         let writer = WriterConfig {
             id: rand::random_range(1..=u64::MAX),
             is_member: roles.is_member(),
@@ -71,7 +78,7 @@ impl Archiving {
             },
         };
         let (url, archive) = (flags.store.archive.clone(), open_archive(&flags.store, true)?.with_heartbeat(heartbeat));
-        Ok(Some(Self { url, archive, writer, restores: flags.restore_from_archive }))
+        Ok(Some(Self { url, archive, writer, interval, restores: flags.restore_from_archive }))
     }
 }
 

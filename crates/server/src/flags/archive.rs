@@ -40,6 +40,9 @@ pub(crate) struct ArchivingFlags {
     /// Delete the oldest history while the archive is larger than this; 0 sets no limit
     #[arg(long, default_value = "0", value_parser = size::<u64>)]
     pub(crate) archive_retention_bytes: u64,
+    /// How often changes are uploaded, from 100ms to 10s. A disaster loses about this much; a longer interval needs fewer requests [default: 400ms]
+    #[arg(long, value_parser = duration::parse)]
+    pub(crate) archive_interval: Option<Duration>,
     /// Memory for changes that wait for the archive's store
     #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
     pub(crate) archive_queue_bytes: usize,
@@ -69,7 +72,7 @@ pub(crate) enum ArchiveCommand {
         #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json"])]
         write_out: String,
     },
-    /// Read every object, and name those that are damaged or missing.
+    /// Read every object, try a restore of the latest point, and name what is damaged or missing.
     Check,
     /// Show the versions of one key.
     History(HistoryFlags),
@@ -77,6 +80,38 @@ pub(crate) enum ArchiveCommand {
     Diff(DiffFlags),
     /// Restore a revision or a moment: to a data directory, to a snapshot file, or one prefix into a running cluster.
     Restore(Box<PointFlags>),
+    /// Make the running cluster store a new base now, and wait for it.
+    Base,
+    /// Delete old history now. This works in a full bucket, and without a running cluster.
+    Prune(PruneFlags),
+    /// Let another cluster continue the archive, once the one that wrote it has stopped.
+    HandOver {
+        /// The new cluster's history ID, as `tailwater status` names it
+        #[arg(value_parser = history_id)]
+        history: u64,
+    },
+}
+
+/// Flags of `tailwater archive prune`.
+#[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("limit").required(true).multiple(true).args(["keep", "keep_bytes", "keep_latest"]))]
+pub(crate) struct PruneFlags {
+    /// Keep this much history before the end of the archive, such as 24h
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) keep: Option<Duration>,
+    /// Delete the oldest history while the last life is larger than this
+    #[arg(long, value_name = "SIZE", value_parser = size::<u64>)]
+    pub(crate) keep_bytes: Option<u64>,
+    /// Keep only the newest base and everything after it
+    #[arg(long, conflicts_with_all = ["keep", "keep_bytes"])]
+    pub(crate) keep_latest: bool,
+    /// Only show what would be deleted
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+fn history_id(text: &str) -> Result<u64, &'static str> {
+    u64::from_str_radix(text, 16).ok().filter(|id| *id != 0).ok_or("give up to 16 hexadecimal digits")
 }
 
 /// Flags of `tailwater archive history`.
@@ -93,7 +128,7 @@ pub(crate) struct HistoryFlags {
     /// Also print the values
     #[arg(long)]
     pub(crate) values: bool,
-    /// The life to read, as `archive list` numbers them [default: the last]
+    /// The life to read, as `archive list` numbers them [default: the last that began early enough]
     #[arg(long)]
     pub(crate) life: Option<u64>,
 }
@@ -110,7 +145,7 @@ pub(crate) struct DiffFlags {
     /// Show only the keys that begin with this text
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// The life to read, as `archive list` numbers them [default: the last]
+    /// The life to read, as `archive list` numbers them [default: the last that began early enough]
     #[arg(long)]
     pub(crate) life: Option<u64>,
 }
@@ -131,7 +166,7 @@ pub(crate) struct PointFlags {
     /// The life to read, as `archive list` numbers them [default: the last that began early enough]
     #[arg(long)]
     pub(crate) life: Option<u64>,
-    /// Increase the revision by this amount, so that clients don't mistake old data for new; Kubernetes needs 1000000000
+    /// Increase the revision by at least this amount, and above all in the archive, so that clients don't mistake old data for new; Kubernetes needs 1000000000
     #[arg(long, default_value_t = 0)]
     pub(crate) bump_revision: u64,
     #[command(flatten, next_help_heading = "To a member's data directory, which is the default")]

@@ -81,6 +81,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_archive_gaps_total", "Gaps that this node has had to leave in the archive"),
     ("tailwater_archive_is_writing", "Whether this node writes the archive rather than stand by, 0 or 1"),
     ("tailwater_archive_lag_seconds", "The archive can restore every write that is at least this many seconds old"),
+    ("tailwater_archive_losses_total", "Times that this node has found an object of the archive lost"),
     ("tailwater_archive_queue_bytes", "Bytes of changes that wait in memory for the archive's store"),
     ("tailwater_archive_revision", "The newest revision that the archive can restore"),
     ("tailwater_archive_written_bytes_total", "Bytes that this node has written to the archive"),

@@ -14,6 +14,7 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use crate::config::Config;
+use crate::problems::Problems;
 
 /// Stops the writer when it is dropped.
 pub(super) struct Running {
@@ -34,9 +35,10 @@ pub(super) fn start(
         tracing::warn!("the archive isn't encrypted, so whoever can read it has all values; see --archive-key-file");
     }
     let runtime = Builder::new_current_thread().thread_name("archive").enable_all().build()?;
+    let node = Node { write_plane, source, problems: config.problems.clone() };
     let (stop, stopped) = oneshot::channel();
     std::thread::Builder::new().name("archive".into()).spawn(move || {
-        let writer = Writer::new(archiving.archive, Box::new(Node { write_plane, source }), archiving.writer);
+        let writer = Writer::new(archiving.archive, Box::new(node), archiving.writer).with_interval(archiving.interval);
         runtime.block_on(async {
             tokio::select! {
                 never = Box::pin(writer.run()) => match never {},
@@ -55,6 +57,7 @@ pub(crate) fn now_ms() -> u64 {
 struct Node {
     write_plane: Arc<dyn WritePlane>,
     source: Arc<dyn Source>,
+    problems: Problems,
 }
 
 #[async_trait(?Send)]
@@ -80,5 +83,9 @@ impl Feed for Node {
 
     fn now_ms(&self) -> u64 {
         now_ms()
+    }
+
+    fn show_problem(&self, problem: Option<String>) {
+        self.problems.set("archive", "the archive has a problem", problem);
     }
 }

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use tailwater_archive::format_time;
+use tailwater_archive::{Archive, format_time};
 
 use crate::config::Config;
 use crate::data_dir::{DataDir, move_contents};
@@ -25,7 +25,7 @@ const STATE: &str = "state";
 pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -> anyhow::Result<()> {
     discard(&config.data_dir)?;
     let (Some(archiving), Some(founding)) = (&config.archiving, &config.founding) else { return Ok(()) };
-    let (archive, url) = (&archiving.archive, &archiving.url);
+    let (archive, url) = (archiving.archive.clone().patient(), &archiving.url);
     let is_empty =
         archive.is_empty().await.with_context(|| format!("cannot see whether {url} holds an earlier cluster"))?;
     match (is_empty, archiving.restores) {
@@ -33,7 +33,8 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
             "all members are empty, and so is the archive {url}; correct --archive, or found an empty cluster with \
              --initial-cluster-state=new"
         ),
-        (true, _) => return Ok(()),
+        (true, true) => return allow_first_start(&archive, url).await,
+        (true, false) => return Ok(()),
         (false, false) => bail!(
             "the archive {url} holds an earlier cluster, and this one would begin empty; start all members with \
              --restore-from-archive, or give them another --archive"
@@ -44,7 +45,9 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
     let (folder, disks): (_, Vec<u8>) = (config.data_dir.join(FOLDER), disks.flat_map(u64::to_be_bytes).collect());
     fs::create_dir(&folder).with_context(|| folder.display().to_string())?;
     let state = folder.join(STATE);
-    let founded = Box::pin(archive.found_again(&state, (founding.identity.cluster_id, &disks), now_ms)).await;
+    let founded = Box::pin(archive.found_again(&state, (founding.identity.cluster_id, &disks), now_ms));
+    let founded =
+        archive.showing_progress(founded, |progress| tracing::info!(%progress, "restoring the archive")).await;
     let founded = founded.with_context(|| format!("cannot restore {url}"))?;
     sync(&folder).and_then(|()| sync(&config.data_dir))?;
     founded.warnings.iter().for_each(|reason| tracing::warn!(reason, "the archive isn't whole"));
@@ -55,6 +58,18 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
         life = founded.life,
         "restored the cluster from its archive; later writes are lost"
     );
+    Ok(())
+}
+
+/// `--restore-from-archive` may be set from the first start on. But other objects suggest a wrong URL.
+async fn allow_first_start(archive: &Archive, url: &str) -> anyhow::Result<()> {
+    if let Some(name) = archive.other_names().await?.first() {
+        bail!(
+            "{url} holds no archive but other things, such as {name:?}; correct --archive, or found an empty cluster \
+             without --restore-from-archive"
+        );
+    }
+    tracing::warn!(archive = url, "the archive is empty, so nothing is restored; founding an empty cluster");
     Ok(())
 }
 

@@ -113,6 +113,7 @@ function showFacts(frame) {
   else if (leader && !isKnown(leader)) alarm = `The leader, ${leader.name || leader.id}, does not answer.`;
   const away = (frame.cells ?? []).find(({ state }) => state && state !== 'ready');
   if (away && !alarm) alarm = `The cell ${away.name} has ${away.state === 'no leader' ? 'no leader' : 'given no answer'}.`;
+  alarm = [alarm, ...(frame.problems ?? [])].filter(Boolean).join('\n');
   text($('alarm'), alarm);
   $('alarm').hidden = !alarm;
   document.title = `${alarm || frame.turned_away.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;

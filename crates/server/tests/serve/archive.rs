@@ -1,5 +1,7 @@
 //! Tests `--archive` and `tailwater archive` with a directory as the store.
 
+mod accidents;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -10,8 +12,10 @@ use tempfile::TempDir;
 
 use crate::support::{Server, outcome, serve_flags, tailwater};
 
-/// Makes a restore wait 9 s for a sign of life, and a writer look for its base every 18 s.
+/// Makes a restore wait 9 s for a sign of life.
 const SHORT_CLOCK: &str = "--unsafe-archive-heartbeat=3s";
+/// For tests in which no living cluster can be taken for lost.
+const SHORTEST_CLOCK: &str = "--unsafe-archive-heartbeat=1s";
 
 /// Runs a command, and returns what it has printed: its output if it succeeds, and else its errors.
 fn run(arguments: &[&str]) -> Result<String, String> {
@@ -244,12 +248,12 @@ fn no_second_cluster_begins_while_the_first_is_alive() {
 }
 
 #[test]
-fn a_cluster_that_comes_back_after_its_restore_takes_no_writes() {
-    let archived = Archived::start_with(&[SHORT_CLOCK]);
+fn a_cluster_that_comes_back_after_its_restore_takes_no_writes_unless_it_is_kept() {
+    let archived = Archived::start_with(&[SHORTEST_CLOCK]);
     archived.write(2, "put key kept");
     archived.server.signal("STOP");
     let (port, mut arguments) =
-        (free_port(), vec![archived.flag.clone(), "--restore-from-archive".into(), SHORT_CLOCK.into()]);
+        (free_port(), vec![archived.flag.clone(), "--restore-from-archive".into(), SHORTEST_CLOCK.into()]);
     arguments.splice(..0, serve_flags(port, &archived.path("second")));
     let mut second = Server::spawn(port, archived.path("second.log"), &arguments);
     second.wait_ready();
@@ -258,6 +262,18 @@ fn a_cluster_that_comes_back_after_its_restore_takes_no_writes() {
     first.signal("CONT");
     first.wait_for("another cluster was restored from this one's archive");
     assert!(ask(&first, "alarm list").contains("CORRUPT"));
+
+    // The operator keeps the first cluster, and restarts it before it has taken the archive back.
+    accidents::await_status(&first, "tailwater alarm disarm");
+    second.signal("STOP");
+    ask(&first, "alarm disarm");
+    first.signal("KILL");
+    first.wait();
+    let mut first = first.again(archived.home.path().join("again.log"));
+    first.wait_for("added a base to the archive");
+    ask(&first, "put key later");
+    second.signal("CONT");
+    second.wait_for("raising CORRUPT");
 }
 
 #[test]
@@ -273,6 +289,7 @@ fn wrong_flags_are_named() {
         (&["serve", &archive, &key], "--archive-key-file"),
         (&["serve", &archive, "--roles=gateway", "--upstream=http://127.0.0.1:1"], "needs a node with all keys"),
         (&["serve", &archive, "--unsafe-archive-heartbeat=0s"], "must be from 1s to 10s"),
+        (&["serve", &archive, "--archive-interval=1m"], "must be from 100ms to 10s"),
         (&["archive", "list"], "name the archive with --archive"),
         (&["archive", "list", &archive], "no cluster has written to"),
         (&["archive", "restore", "--time=noon", &archive], "such as 2026-01-02T03:04:05Z"),

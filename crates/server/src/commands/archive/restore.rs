@@ -4,12 +4,12 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
-use tailwater_archive::{Archive, Directory, Point, Replayed, Target};
+use tailwater_archive::{Archive, Directory, Point, Replayed, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_gateway::Snapshots;
 use tailwater_model::{KeyRange, Revision};
 
-use super::{prefix, say};
+use super::{prefix, remark, say};
 use crate::data_dir::{self, DataDir};
 use crate::flags::PointFlags;
 
@@ -30,7 +30,8 @@ pub(super) async fn run(archive: &Archive, flags: &PointFlags) -> anyhow::Result
         let state = scratch.path().join("state");
         let replayed = archive.replay(point, &KeyRange::all(), || Directory::new(&state)).await?;
         let restored = describe(&replayed);
-        let revision = replayed.finish(flags.bump_revision)?;
+        let bump = bump(archive, Revision(replayed.mark.revision), flags.bump_revision).await?;
+        let revision = replayed.finish(bump)?;
         let raised = if flags.bump_revision > 0 { format!(", raised to revision {revision},") } else { String::new() };
         anyhow::Ok((scratch, format!("Restored {restored}{raised}")))
     };
@@ -48,9 +49,26 @@ pub(super) async fn run(archive: &Archive, flags: &PointFlags) -> anyhow::Result
     say(&format!("{restored} to {}", path.display()))
 }
 
+/// Returns by how much to raise the restored revision, and tells the operator if the amount `asked` for is too low.
+async fn bump(archive: &Archive, restored: Revision, asked: u64) -> anyhow::Result<u64> {
+    let highest = archive.highest_revision().await?;
+    let bump = if asked == 0 { 0 } else { bump_above(restored, highest, asked) };
+    if bump > asked {
+        remark(&format!(
+            "Clients may have seen revision {highest}, so the revision is raised by {bump}. If other members of this \
+             restore run already, start this one with an empty directory instead."
+        ));
+    } else if bump == 0 && highest > restored {
+        remark(&format!(
+            "Warning: clients may have seen revision {highest}. If they will use this data, add --bump-revision=1000000000."
+        ));
+    }
+    Ok(bump)
+}
+
 /// Logs the warnings of a replay, and returns the point that it has reached.
 pub(super) fn describe<S>(replayed: &Replayed<S>) -> String {
-    replayed.warnings.iter().for_each(|reason| tracing::warn!(reason, "the archive isn't whole"));
+    replayed.warnings.iter().for_each(|reason| tracing::warn!(reason, "check the restored point"));
     format!("{} of life {}", Point::from(replayed.mark), replayed.life)
 }
 

@@ -1,4 +1,4 @@
-//! `tailwater archive list|check|history|diff`.
+//! `tailwater archive list|history|diff`.
 
 use anyhow::ensure;
 use serde_json::{Value, json};
@@ -44,13 +44,6 @@ fn life_json(life: &LifeSummary) -> Value {
 
 fn time(clock_ms: u64) -> Option<String> {
     (clock_ms > 0).then(|| format_time(clock_ms))
-}
-
-pub(super) async fn check(archive: &Archive) -> anyhow::Result<()> {
-    let damaged = archive.check().await?;
-    damaged.iter().try_for_each(|error| say(&error.to_string()))?;
-    ensure!(damaged.is_empty(), "the archive isn't whole; `archive restore --latest` says how far it can be restored");
-    say("The archive is whole.")
 }
 
 pub(super) async fn history(archive: &Archive, flags: &HistoryFlags) -> anyhow::Result<()> {

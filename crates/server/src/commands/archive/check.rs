@@ -1,0 +1,39 @@
+//! `tailwater archive check`.
+
+use anyhow::{Context as _, bail};
+use tailwater_archive::{Archive, ArchiveError, Damage, Verdict};
+
+use super::{remark, say};
+
+/// A lifecycle rule may have deleted a million objects.
+const FINDINGS_SHOWN_MAX: usize = 1000;
+
+pub(super) async fn run(archive: &Archive) -> anyhow::Result<()> {
+    let Verdict { findings, latest } = archive.verify().await.context("no access, so the archive wasn't checked")?;
+    findings.iter().take(FINDINGS_SHOWN_MAX).try_for_each(|error| say(&error.to_string()))?;
+    if findings.len() > FINDINGS_SHOWN_MAX {
+        say(&format!("and {} more", findings.len() - FINDINGS_SHOWN_MAX))?;
+    }
+    let is_locked = |error: &ArchiveError| matches!(error, ArchiveError::Object { damage: Damage::Locked, .. });
+    match latest {
+        Ok(point) if findings.is_empty() => {
+            say("The archive is whole.")?;
+            remark(&format!("It ends at {point}."));
+            Ok(())
+        }
+        _ if findings.iter().all(is_locked) => {
+            bail!("no key, so the archive wasn't checked; give all its keys with --archive-key-file")
+        }
+        _ if findings.iter().all(ArchiveError::is_unreadable) => {
+            bail!("the archive wasn't checked, because a newer release wrote it")
+        }
+        Ok(point) => bail!(
+            "the archive isn't whole, but `archive restore --latest` reaches {point}. See \"Repair an archive\" in \
+             docs/operating/backup.md"
+        ),
+        Err(reason) => bail!(
+            "the archive isn't whole, and `archive restore --latest` fails: {reason}. If its cluster runs, \
+             `tailwater archive base` repairs that"
+        ),
+    }
+}

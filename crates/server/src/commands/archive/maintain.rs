@@ -1,0 +1,45 @@
+//! `tailwater archive base|prune|hand-over`: the commands that write to the store.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tailwater_archive::{Archive, Retention};
+
+use super::{remark, say};
+use crate::commands::snapshot::human_bytes;
+use crate::flags::PruneFlags;
+
+const NOTHING: &str =
+    "Nothing to delete. Only history before a whole base can go; `tailwater archive base` makes a new one.";
+
+pub(super) async fn base(archive: &Archive) -> anyhow::Result<()> {
+    remark("Asking the cluster for a base. It goes on with that if you stop this command.");
+    say(&format!("Stored a base at {}.", archive.request_base().await?))
+}
+
+pub(super) async fn hand_over(archive: &Archive, history: u64) -> anyhow::Result<()> {
+    remark("Waiting up to a minute for that cluster to take over. It may still do so if you stop this command.");
+    say(&format!("That cluster has begun life {} of the archive.", archive.hand_over(history).await?))
+}
+
+pub(super) async fn prune(archive: &Archive, flags: &PruneFlags) -> anyhow::Result<()> {
+    // To the flags of `serve`, 0 means "keep everything".
+    ensure!(
+        flags.keep != Some(Duration::ZERO) && flags.keep_bytes != Some(0),
+        "the limit must be above 0; --keep-latest keeps as little as possible"
+    );
+    let age = flags.keep.or(flags.keep_latest.then_some(Duration::ZERO));
+    let Some(expiry) = archive.plan_expiry(Retention { age, bytes: flags.keep_bytes }).await? else {
+        return say(NOTHING);
+    };
+    if !flags.dry_run {
+        archive.expire(&expiry).await.context("some of the old history may be gone; run the command again")?;
+    }
+    let ((life, point), verb) = (expiry.beginning(), if flags.dry_run { "Would delete" } else { "Deleted" });
+    let lives = match expiry.earlier_lives() {
+        0 if expiry.bytes() == 0 => return say(NOTHING),
+        0 => "",
+        _ => ", and all earlier lives",
+    };
+    say(&format!("{verb} {} of life {life} before {point}{lives}.", human_bytes(expiry.bytes())))
+}
