@@ -5,8 +5,10 @@
 //!
 //! In the *storm*, members crash and are cut off, and the store fails, hangs, loses answers and leaves names out of its
 //! lists. A model that knows nothing of notes follows the client's commands. Afterwards the oracle restores random
-//! revisions and compares them with the model. At last it damages an object.
+//! revisions and compares them with the model. At last it damages an object. `accidents` has worlds that also lose
+//! objects and shift clocks.
 
+mod accidents;
 mod cell;
 mod model;
 mod oracle;
@@ -22,6 +24,7 @@ use futures_util::future::join;
 use tailwater_archive::{Archive, Keys, Retention, WriterConfig};
 use tokio::time::sleep;
 
+pub use self::accidents::run_archive_accidents;
 use self::cell::{MEMBERS, Processes};
 use self::model::State;
 use self::store::Store;
@@ -57,6 +60,7 @@ struct World {
     processes: Processes,
     store: Arc<Store>,
     archive: Archive,
+    keys: Keys,
     /// The settings of all writers, apart from their IDs and roles.
     writer: WriterConfig,
     /// Whether the client compacts, which may leave gaps.
@@ -72,7 +76,11 @@ struct World {
 /// # Errors
 /// Fails if the temporary directory or the runtime can't be created.
 pub fn run_archive(seed: u64, sink: Option<Sink>) -> std::io::Result<ArchiveReport> {
-    Stage::run(seed, sink, async |stage| {
+    Stage::run(seed, sink, async |stage| World::new(stage).run(play).await)
+}
+
+impl World {
+    fn new(stage: Stage) -> Self {
         let store = Arc::new(Store::new(stage.random.lock().any()));
         let keys = if stage.chance(500) { Keys::parse(&"5a".repeat(32)).expect("a key") } else { Keys::default() };
         let retention = match stage.index(6) {
@@ -82,9 +90,10 @@ pub fn run_archive(seed: u64, sink: Option<Sink>) -> std::io::Result<ArchiveRepo
         };
         let queue_bytes_max = [1, 4 << 10, 1 << 20][stage.index(3)];
         let base_after_bytes = [1 << 10, 8 << 10, 1 << 20][stage.index(3)];
-        let world = Rc::new(World {
+        Self {
             processes: Processes::new(&stage),
-            archive: Archive::new(store.clone(), keys),
+            archive: Archive::new(store.clone(), keys.clone()),
+            keys,
             store,
             writer: WriterConfig { id: 0, is_member: true, queue_bytes_max, base_after_bytes, retention },
             compacts: stage.chance(400),
@@ -92,11 +101,15 @@ pub fn run_archive(seed: u64, sink: Option<Sink>) -> std::io::Result<ArchiveRepo
             history: RefCell::new(vec![State::new()]),
             report: RefCell::default(),
             stage,
-        });
+        }
+    }
+
+    async fn run(self, play: impl AsyncFnOnce(&Rc<Self>) -> Checked) -> ArchiveReport {
+        let world = Rc::new(self);
         let checked = tokio::task::unconstrained(Box::pin(play(&world))).await;
         (0..MEMBERS).for_each(|member| world.crash(member));
         ArchiveReport { violation: checked.err(), ..world.report.take() }
-    })
+    }
 }
 
 async fn play(world: &Rc<World>) -> Checked {

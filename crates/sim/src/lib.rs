@@ -41,7 +41,7 @@ mod trace;
 mod violation;
 mod world;
 
-pub use archive::{ArchiveReport, run_archive};
+pub use archive::{ArchiveReport, run_archive, run_archive_accidents};
 pub use cells::{CellsBug, CellsReport, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};

@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use tailwater_sim::{ArchiveReport, run, run_archive, run_cells, run_mirror};
+use tailwater_sim::{ArchiveReport, run, run_archive, run_archive_accidents, run_cells, run_mirror};
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --archive] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --archive | --archive-accidents] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -16,6 +16,7 @@ enum Kind {
     Mirror,
     Cells,
     Archive,
+    ArchiveAccidents,
 }
 
 struct Arguments {
@@ -55,6 +56,7 @@ fn arguments() -> Option<Arguments> {
             "--mirror" => arguments.kind = Kind::Mirror,
             "--cells" => arguments.kind = Kind::Cells,
             "--archive" => arguments.kind = Kind::Archive,
+            "--archive-accidents" => arguments.kind = Kind::ArchiveAccidents,
             "--trace" => arguments.trace = true,
             _ => return None,
         }
@@ -63,7 +65,7 @@ fn arguments() -> Option<Arguments> {
         Kind::Plain => arguments.bug(Bug::ALL).is_some(),
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
         Kind::Cells => arguments.bug(CellsBug::ALL).is_some(),
-        Kind::Archive => false,
+        Kind::Archive | Kind::ArchiveAccidents => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
 }
@@ -79,8 +81,9 @@ struct Outcome {
 
 fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
     let sink = arguments.trace.then(|| Box::new(say) as Sink);
-    if arguments.kind == Kind::Archive {
-        let report = run_archive(seed, sink)?;
+    if matches!(arguments.kind, Kind::Archive | Kind::ArchiveAccidents) {
+        let report =
+            if arguments.kind == Kind::Archive { run_archive(seed, sink) } else { run_archive_accidents(seed, sink) }?;
         let ArchiveReport { revisions, restored, with_leases_and_users, bases, gaps, faults, .. } = report;
         let counts = vec![
             (revisions, "revisions"),
@@ -170,6 +173,7 @@ fn main() -> ExitCode {
                 Kind::Mirror => "MIRROR=1".to_owned(),
                 Kind::Cells => "CELLS=1".to_owned(),
                 Kind::Archive => "ARCHIVE=1".to_owned(),
+                Kind::ArchiveAccidents => "ARCHIVE=accidents".to_owned(),
             };
             say(&format!("\nseed {seed}: {violation}\n  make sim SEED={seed} {kind}"));
         } else if arguments.end - arguments.first == 1 {

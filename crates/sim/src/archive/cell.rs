@@ -1,6 +1,6 @@
 //! The members, and the writers and requests that run in their processes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -38,6 +38,10 @@ pub(super) struct Processes {
     away: RefCell<[(Instant, Instant); MEMBERS]>,
     /// Each task, with the member in whose process it runs.
     tasks: RefCell<Vec<(usize, Waiting<()>)>>,
+    /// How far each member's time of day is ahead, in milliseconds.
+    pub(super) clock_errors: [Cell<i64>; MEMBERS],
+    /// What each member's writer shows to the operator.
+    pub(super) problems: RefCell<[Option<String>; MEMBERS]>,
 }
 
 impl Processes {
@@ -52,7 +56,16 @@ impl Processes {
         };
         let (members, away) = ((0..MEMBERS).map(member).collect(), [(stage.begun, stage.begun); MEMBERS]);
         let (members, away) = (RefCell::new(members), RefCell::new(away));
-        Self { plan, members, outbox: Outbox::default(), clock: Clock::new(), away, tasks: RefCell::default() }
+        Self {
+            plan,
+            members,
+            outbox: Outbox::default(),
+            clock: Clock::new(),
+            away,
+            tasks: RefCell::default(),
+            clock_errors: Default::default(),
+            problems: RefCell::default(),
+        }
     }
 
     pub(super) fn keep_down(&self, world: &World, member: usize, time: Duration) {
@@ -69,7 +82,10 @@ impl Processes {
 pub(super) async fn run(world: &Rc<World>) -> Violation {
     let tasks = poll_fn(|context| {
         let mut tasks = world.processes.tasks.take();
-        tasks.retain_mut(|(_, task)| task.as_mut().poll(context).is_pending());
+        tasks.retain_mut(|(member, task)| {
+            world.store.set_caller(*member);
+            task.as_mut().poll(context).is_pending()
+        });
         // A task that was added meanwhile is polled after the next turn.
         tasks.append(&mut world.processes.tasks.borrow_mut());
         world.processes.tasks.replace(tasks);
@@ -102,6 +118,10 @@ impl World {
         BEGAN_MS + u64::try_from(self.begun.elapsed().as_millis()).expect("a short time")
     }
 
+    fn clock_ms(&self, member: usize) -> u64 {
+        self.now_ms().saturating_add_signed(self.processes.clock_errors[member].get())
+    }
+
     /// Runs `work` in the process of a member that believes it leads. Returns `None` if there is none, or it crashes.
     pub(super) async fn ask_leader<T: 'static>(&self, work: impl AsyncFnOnce(Consensus) -> T + 'static) -> Option<T> {
         let leads = |(index, member): (usize, &Member)| {
@@ -120,7 +140,6 @@ impl World {
     fn turn(self: &Rc<Self>, is_tick: bool) -> Result<(), String> {
         let Processes { plan, members, outbox, clock, away, .. } = &self.processes;
         let (mut members, away, now) = (members.borrow_mut(), *away.borrow(), Instant::now());
-        let seconds = self.now_ms() / 1000;
         clock.set((self.now_ms() - BEGAN_MS) * 1000);
         for Sent { from, to, message } in std::mem::take(&mut *outbox.lock()) {
             let to = usize::try_from(to.0).expect("a small ID") - 1;
@@ -129,6 +148,7 @@ impl World {
             }
         }
         for (index, member) in members.iter_mut().enumerate().filter(|(index, _)| away[*index].0 <= now) {
+            let seconds = self.clock_ms(index) / 1000;
             if member.running.is_none() {
                 let any = || self.random.lock().any();
                 let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
@@ -150,7 +170,8 @@ impl World {
         let is_member = self.chance(500);
         let source = if is_member { Arc::new(log.clone()) } else { fanout.source() };
         let config = WriterConfig { id: self.random.lock().any(), is_member, ..self.writer };
-        let writer = Writer::new(self.archive.clone(), Box::new(Node { world: Rc::downgrade(self), source }), config);
+        let writer =
+            Writer::new(self.archive.clone(), Box::new(Node { world: Rc::downgrade(self), member, source }), config);
         self.processes.tasks.borrow_mut().push((member, Box::pin(async { match Box::pin(writer.run()).await {} })));
     }
 }
@@ -171,6 +192,7 @@ fn step(running: &mut Running, seconds: u64, is_tick: bool) -> Result<(), String
 
 struct Node {
     world: Weak<World>,
+    member: usize,
     source: Arc<dyn Source>,
 }
 
@@ -202,6 +224,11 @@ impl Feed for Node {
     }
 
     fn now_ms(&self) -> u64 {
-        self.world().now_ms()
+        self.world().clock_ms(self.member)
+    }
+
+    fn show_problem(&self, problem: Option<String>) {
+        self.world().trace(|| format!("member {} shows {problem:?}", self.member));
+        self.world().processes.problems.borrow_mut()[self.member] = problem;
     }
 }

@@ -1,7 +1,7 @@
 //! Restores from the archive, and compares the result with the model.
 
 use bytes::Bytes;
-use tailwater_archive::{ArchiveError, Damage, Directory, Stretch, Target};
+use tailwater_archive::{Archive, ArchiveError, Damage, Directory, Stretch, Target};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{KeyRange, Revision};
 
@@ -12,7 +12,7 @@ use crate::violation::{Checked, Guarantee, Violation, broken, check};
 /// Number of random revisions that each world restores.
 const RESTORES: usize = 25;
 
-fn failed(error: &ArchiveError) -> Violation {
+pub(super) fn failed(error: &ArchiveError) -> Violation {
     Violation { guarantee: Guarantee::Archived, what: error.to_string() }
 }
 
@@ -32,7 +32,12 @@ pub(super) async fn judge(world: &World) -> Checked {
         (report.revisions, report.gaps) = (last.0.unsigned_abs(), stretches.len() as u64 - 1);
         report.bases = stretches.iter().map(|stretch| stretch.bases).sum();
     }
-    compare(world, &restore(world, Target::Latest).await?.map_err(|error| failed(&error))?, last, false)?;
+    compare(
+        world,
+        &restore(world, &world.archive, Target::Latest).await?.map_err(|error| failed(&error))?,
+        last,
+        false,
+    )?;
     while world.report.borrow().restored < RESTORES as u64 {
         let revision = Revision(1 + world.index(usize::try_from(last.0).expect("few revisions")) as i64);
         check_revision(world, stretches, revision).await?;
@@ -42,7 +47,7 @@ pub(super) async fn judge(world: &World) -> Checked {
 
 async fn check_revision(world: &World, stretches: &[Stretch], revision: Revision) -> Checked {
     let holder = stretches.iter().position(|it| (it.first.revision..=it.last.revision).contains(&revision));
-    match (restore(world, Target::Revision(revision)).await?, holder) {
+    match (restore(world, &world.archive, Target::Revision(revision)).await?, holder) {
         (Ok(state), Some(holder)) => {
             let is_before_gap = holder + 1 < stretches.len() && stretches[holder].last.revision == revision;
             compare(world, &state, revision, is_before_gap)?;
@@ -89,10 +94,10 @@ async fn check_damage(world: &World, last: Revision) -> Checked {
     })?;
     for _ in 0..4 {
         let revision = Revision(1 + world.index(usize::try_from(last.0).expect("few revisions")) as i64);
-        match restore(world, Target::Revision(revision)).await? {
+        match restore(world, &world.archive, Target::Revision(revision)).await? {
             Ok(state) => compare(world, &state, revision, true)?,
             Err(ArchiveError::Stopped { cause, reached, .. }) if cause.to_string() == told && found.len() == 1 => {
-                let before = restore(world, Target::Revision(reached.revision)).await?;
+                let before = restore(world, &world.archive, Target::Revision(reached.revision)).await?;
                 compare(world, &before.map_err(|error| failed(&error))?, reached.revision, true)?;
             }
             // The oldest base isn't exact without this segment.
@@ -105,9 +110,9 @@ async fn check_damage(world: &World, last: Revision) -> Checked {
 }
 
 /// Restores to a store, and reads that as a member would find it.
-async fn restore(world: &World, target: Target) -> Checked<Result<State, ArchiveError>> {
+pub(super) async fn restore(world: &World, archive: &Archive, target: Target) -> Checked<Result<State, ArchiveError>> {
     let path = world.root.join("restored");
-    let replayed = match world.archive.replay((None, target), &KeyRange::all(), || Directory::new(&path)).await {
+    let replayed = match archive.replay((None, target), &KeyRange::all(), || Directory::new(&path)).await {
         Ok(replayed) => replayed,
         Err(error) => return Ok(Err(error)),
     };
@@ -118,7 +123,7 @@ async fn restore(world: &World, target: Target) -> Checked<Result<State, Archive
 
 /// Checks that `found` is the model's last state at `revision`. Where the history breaks off, it may be an earlier
 /// state at that revision.
-fn compare(world: &World, found: &State, revision: Revision, may_break_off: bool) -> Checked {
+pub(super) fn compare(world: &World, found: &State, revision: Revision, may_break_off: bool) -> Checked {
     let history = world.history.borrow();
     let states: Vec<&State> = history.iter().filter(|state| state.revision == revision.0).collect();
     let is_same = if may_break_off { states.contains(&found) } else { states.last() == Some(&found) };

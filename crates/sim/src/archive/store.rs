@@ -1,6 +1,7 @@
 //! An object store in memory that does everything wrong that S3 may do.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tailwater_archive::{Objects, StoreError};
 use tokio::time::{Instant, sleep};
 
+use super::cell::MEMBERS;
 use crate::random::Random;
 
 pub(super) struct Store {
@@ -16,12 +18,50 @@ pub(super) struct Store {
     random: Mutex<Random>,
     /// The end of the last outage; `None` once the faults have ended.
     down_until: Mutex<Option<Instant>>,
+    lists_truly: AtomicBool,
+    hangs: AtomicBool,
+    /// The member whose task runs, and the number of requests from each member.
+    caller: AtomicUsize,
+    requests: Mutex<[u64; MEMBERS]>,
 }
 
 impl Store {
     pub(super) fn new(seed: u64) -> Self {
         let (random, down_until) = (Mutex::new(Random::new(seed)), Mutex::new(Some(Instant::now())));
-        Self { objects: Mutex::default(), random, down_until }
+        Self {
+            objects: Mutex::default(),
+            random,
+            down_until,
+            lists_truly: false.into(),
+            hangs: false.into(),
+            caller: 0.into(),
+            requests: Mutex::default(),
+        }
+    }
+
+    /// Returns a store without faults that holds the same objects.
+    pub(super) fn copy(&self) -> Self {
+        let objects = Mutex::new(self.objects().clone());
+        Self { objects, down_until: Mutex::new(None), lists_truly: true.into(), ..Self::new(0) }
+    }
+
+    /// Ends the lists that leave names out. Nobody could find the objects after a lost one without a list.
+    pub(super) fn list_truly(&self) {
+        self.lists_truly.store(true, Ordering::Relaxed);
+    }
+
+    /// Answers no further request.
+    pub(super) fn hang(&self) {
+        self.hangs.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_caller(&self, member: usize) {
+        self.caller.store(member, Ordering::Relaxed);
+    }
+
+    /// Returns the number of requests from each member since the last call.
+    pub(super) fn take_requests(&self) -> [u64; MEMBERS] {
+        std::mem::take(&mut self.requests.lock())
     }
 
     pub(super) fn fail_for(&self, time: Duration) {
@@ -50,6 +90,10 @@ impl Store {
     }
 
     async fn serve<T>(&self, act: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> Result<T, StoreError> {
+        self.requests.lock()[self.caller.load(Ordering::Relaxed)] += 1;
+        if self.hangs.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         self.travel("request").await?;
         let answer = act(&mut self.objects());
         self.travel("answer").await.map(|()| answer)
@@ -75,8 +119,8 @@ impl Objects for Store {
     }
 
     async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, StoreError> {
-        let (folder, is_empty) = (format!("{folder}/"), self.random.lock().chance(300));
-        let is_all = self.random.lock().chance(300);
+        let is_empty = !self.lists_truly.load(Ordering::Relaxed) && self.random.lock().chance(300);
+        let (is_all, folder) = (folder.is_empty() && !is_empty || self.random.lock().chance(300), format!("{folder}/"));
         let is_listed = |name: &&String| is_all || !is_empty && name.starts_with(&folder) && name.as_str() > after;
         self.serve(|objects| objects.keys().filter(is_listed).cloned().collect()).await
     }

@@ -1,6 +1,6 @@
 //! Runs worlds in which a cell is archived.
 
-use tailwater_sim::run_archive;
+use tailwater_sim::{run_archive, run_archive_accidents};
 use tailwater_testkit::seed;
 
 #[test]
@@ -19,4 +19,15 @@ fn restored_revisions_equal_the_model() {
         with_leases_and_users += report.with_leases_and_users;
     }
     assert!(restored == 200 && with_leases_and_users > 100, "{with_leases_and_users} of {restored}");
+}
+
+#[test]
+fn lost_objects_and_wrong_clocks_are_reported_and_repaired() {
+    let (mut restored, mut damaged) = (0, 0);
+    for seed in (1..=6).chain([seed()]) {
+        let report = run_archive_accidents(seed, None).unwrap();
+        assert_eq!(report.violation, None, "make sim SEED={seed} ARCHIVE=accidents");
+        (restored, damaged) = (restored + report.restored, damaged + report.gaps);
+    }
+    assert!(restored > 20 && damaged > 10, "{restored} restores, {damaged} damaged copies");
 }

@@ -1,0 +1,167 @@
+//! Worlds in which, during the storm, someone deletes random sets of objects and the members' clocks jump.
+//!
+//! Copies of the store from that time must restore what `check` and `list` say of them. Afterwards the archive must
+//! become restorable without a command, and the writers must notice a store that hangs.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join3};
+use tailwater_archive::{Archive, Retention, Target};
+use tailwater_model::Revision;
+use tokio::time::sleep;
+
+use super::cell::{self, MEMBERS};
+use super::oracle::{compare, failed, restore};
+use super::{ArchiveReport, World, model, storm};
+use crate::Sink;
+use crate::stage::Stage;
+use crate::violation::{Checked, Guarantee, check};
+
+/// A writer reviews the archive once a minute, and may first have to take over.
+const REPAIR_WITHIN: Duration = Duration::from_secs(90);
+/// A lag of 30 s is a problem. An idle writer needs a heartbeat to notice it.
+const NOTICE_WITHIN: Duration = Duration::from_secs(55);
+const COUNT_SECONDS: u64 = 10;
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+const CLOCK_ERRORS_MS: [i64; 5] = [0, 7_200_000, -7_200_000, 365 * 86_400_000, -365 * 86_400_000];
+
+/// Like [`super::run_archive`], with lost objects and wrong clocks. The report counts the trial restores of the store's
+/// copies as `restored`, and the copies that weren't whole as `gaps`.
+///
+/// # Errors
+/// Fails if the temporary directory or the runtime can't be created.
+pub fn run_archive_accidents(seed: u64, sink: Option<Sink>) -> std::io::Result<ArchiveReport> {
+    Stage::run(seed, sink, async |stage| {
+        let mut world = World::new(stage);
+        world.writer.retention.age.get_or_insert(WEEK);
+        world.store.list_truly();
+        world.run(play).await
+    })
+}
+
+async fn play(world: &Rc<World>) -> Checked {
+    let acts = async {
+        let ((), written, copies) = join3(storm(world), model::run_client(world), accidents(world)).await;
+        written?;
+        sleep(REPAIR_WITHIN).await;
+        let (repaired, last) = (copy(world), world.history.borrow().last().map_or(0, |state| state.revision));
+        check_repaired(world, &repaired, Revision(last)).await?;
+        check_standbys(world).await?;
+        check_problems(world).await.map(|()| copies)
+    };
+    let copies = tokio::select! {
+        biased;
+        violation = cell::run(world) => return Err(violation),
+        checked = acts => checked?,
+    };
+    for copy in &copies {
+        check_claims(world, copy).await?;
+    }
+    Ok(())
+}
+
+fn copy(world: &World) -> Archive {
+    Archive::new(Arc::new(world.store.copy()), world.keys.clone())
+}
+
+/// Returns a copy of the archive from after each accident.
+async fn accidents(world: &World) -> Vec<Archive> {
+    let mut copies = Vec::new();
+    while world.is_stormy.get() {
+        sleep(world.millis(100, 8000)).await;
+        world.report.borrow_mut().faults += 1;
+        if world.chance(500) {
+            let (member, error_ms) = (world.index(MEMBERS), CLOCK_ERRORS_MS[world.index(CLOCK_ERRORS_MS.len())]);
+            world.trace(|| format!("the clock of member {member} is {error_ms} ms ahead"));
+            world.processes.clock_errors[member].set(error_ms);
+        } else {
+            delete_some(world);
+        }
+        copies.push(copy(world));
+    }
+    copies
+}
+
+fn delete_some(world: &World) {
+    let kind = ["", "", "life-", "segments", "segments", "parts", "bases", "lives"][world.index(8)];
+    let mut names: Vec<String> = world.store.objects().keys().filter(|name| name.contains(kind)).cloned().collect();
+    match world.index(5) {
+        0 => names.retain(|_| world.chance(30)),
+        1 => names.retain(|_| world.chance(400)),
+        2 => names.truncate(world.index(names.len() + 1)),
+        3 => names = names.split_off(names.len().saturating_sub(1 + world.index(5))),
+        _ => {}
+    }
+    world.trace(|| format!("deleting {names:?}"));
+    world.store.objects().retain(|name, _| !names.contains(name));
+}
+
+/// Restores the latest point if the check finds nothing, and both ends of the last stretch that is listed.
+async fn check_claims(world: &World, archive: &Archive) -> Checked {
+    let verdict = archive.verify().await.map_err(|error| failed(&error))?;
+    let lives = archive.summary().await.map_err(|error| failed(&error))?;
+    world.trace(|| format!("{verdict:?}; {lives:?}"));
+    let listed = lives.last().and_then(|life| life.stretches.last()).map(|it| [it.first.revision, it.last.revision]);
+    let mut claims: Vec<_> =
+        listed.into_iter().flatten().map(|revision| (Target::Revision(revision), revision)).collect();
+    if verdict.findings.is_empty() {
+        check(listed.is_some(), Guarantee::Archived, || format!("an archive with {lives:?} is called whole"))?;
+        claims[1].0 = Target::Latest;
+    } else {
+        world.report.borrow_mut().gaps += 1;
+    }
+    for (target, revision) in claims {
+        compare(world, &restore(world, archive, target).await?.map_err(|error| failed(&error))?, revision, true)?;
+        world.report.borrow_mut().restored += 1;
+    }
+    Ok(())
+}
+
+/// The latest point must be right. Pruning must keep it, and remove all damage.
+async fn check_repaired(world: &World, archive: &Archive, last: Revision) -> Checked {
+    world.report.borrow_mut().revisions = last.0.unsigned_abs();
+    let Retention { age, bytes } = world.writer.retention;
+    let has_expired = world.store.objects().keys().any(|name| name.ends_with("kept"));
+    check(!has_expired || (age, bytes) != (Some(WEEK), None), Guarantee::Archived, || "the week has expired".into())?;
+    let is_right = async || {
+        compare(world, &restore(world, archive, Target::Latest).await?.map_err(|error| failed(&error))?, last, false)
+    };
+    is_right().await?;
+    let pruned = async {
+        if let Some(expiry) = archive.plan_expiry(Retention { age: Some(Duration::ZERO), bytes: None }).await? {
+            archive.expire(&expiry).await?;
+        }
+        archive.check().await?.pop().map_or(Ok(()), Err)
+    };
+    pruned.await.map_err(|error| failed(&error))?;
+    is_right().await
+}
+
+/// While the client writes, each standby may send one request a second, and look for a later life every five.
+async fn check_standbys(world: &World) -> Checked {
+    world.is_stormy.set(true);
+    world.store.take_requests();
+    let counting = async {
+        sleep(Duration::from_secs(COUNT_SECONDS)).await;
+        world.is_stormy.set(false);
+        world.store.take_requests()
+    };
+    let (written, mut requests) = join(model::run_client(world), counting).await;
+    requests.sort_unstable();
+    // A compaction may leave a gap, after which they look for themselves.
+    let is_cheap = world.compacts || requests[MEMBERS - 2] <= COUNT_SECONDS * 6 / 5 + 1;
+    written.and(check(is_cheap, Guarantee::Archived, || format!("{requests:?} requests in {COUNT_SECONDS} s")))
+}
+
+/// Whatever the clocks have done, the lag must be low now, and grow once the store hangs.
+async fn check_problems(world: &World) -> Checked {
+    let problems = || world.processes.problems.borrow().clone();
+    check(problems().iter().all(Option::is_none), Guarantee::Archived, || format!("{:?} remain", problems()))?;
+    world.store.hang();
+    sleep(NOTICE_WITHIN).await;
+    check(problems().iter().all(Option::is_some), Guarantee::Archived, || {
+        format!("a hanging store gives {:?}", problems())
+    })
+}
