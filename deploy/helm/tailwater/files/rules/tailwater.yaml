@@ -51,6 +51,10 @@ groups:
     expr: increase(tailwater_archive_gaps_total{job="tailwater-members"}[1h]) > 0 or increase(tailwater_archive_gaps_total{job="tailwater-fanouts"}[1h]) > 0
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: the archive has a gap; `tailwater archive list` shows where."}
+  - alert: TailwaterArchiveLoss
+    expr: increase(tailwater_archive_losses_total{job="tailwater-members"}[1h]) > 0 or increase(tailwater_archive_losses_total{job="tailwater-fanouts"}[1h]) > 0
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.instance }}: something has deleted objects of the archive; `tailwater archive check` names them."}
   - alert: TailwaterLeaderFlaps
     expr: increase(etcd_server_leader_changes_seen_total{job="tailwater-members"}[1h]) > 3
     labels: {severity: warning}
