@@ -99,7 +99,7 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
         return Ok((three.front.url().to_owned(), Some(Started::Cells(three))));
     }
     let server = Server::start(kind, &options).await?;
-    if test == "json" {
+    if kind == Kind::Etcd {
         maintenance::wait_for_storage_version(server.url()).await?;
     }
     Ok((server.url().to_owned(), Some(Started::Server(server))))
