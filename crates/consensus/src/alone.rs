@@ -98,7 +98,7 @@ fn decides(view: &RaftLogView, index: u64) -> Result<Option<u64>, RaftLogError> 
 
 /// Applies the log up to and including `to`, as the apply thread would. The result is not yet durable on return. With
 /// `skips`, unreadable and unknown commands are skipped with a warning.
-fn replay(
+pub(crate) fn replay(
     machine: &mut Machine,
     events: &EventLog,
     view: &RaftLogView,

@@ -178,6 +178,12 @@ impl Consensus {
     /// voters may then need the removed member to elect a leader.
     #[must_use]
     pub fn confirms_removals(&self) -> bool {
+        self.is_voter()
+    }
+
+    /// Whether this member is a voter in the membership that it has applied.
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
         self.shared.cell.lock().conf_state.voters.contains(&self.shared.config.member_id.0)
     }
 

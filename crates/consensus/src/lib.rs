@@ -32,6 +32,7 @@ mod limits;
 mod log_end;
 mod machine;
 pub mod metrics;
+mod offline;
 mod parts;
 mod past;
 mod peers;
@@ -57,6 +58,7 @@ pub use limits::{
 pub use machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
 #[doc(hidden)]
 pub use machine::{fuzzing, measuring};
+pub use offline::{Salvaged, Unproved, salvage};
 pub use parts::Parts;
 pub use past::{Difference, Past, Rank, Stranger};
 pub use peers::{NoPeers, PeerTransport};

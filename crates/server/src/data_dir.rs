@@ -23,6 +23,7 @@ use tailwater_model::{Member, MemberId};
 use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 
 mod access;
+pub(crate) mod kept;
 pub(crate) mod lock_file;
 mod log_owner;
 mod log_place;
@@ -269,7 +270,7 @@ fn occupied(path: &Path, found: &str) -> anyhow::Error {
 }
 
 /// Whether a member stores data under this name in its directory. Excludes the identity and lock files.
-fn is_written_here(name: &str) -> bool {
+pub(crate) fn is_written_here(name: &str) -> bool {
     let is_generation = |suffix: &str| suffix.starts_with("generation") || suffix.parse::<u64>().is_ok();
     matches!(name, "raft" | "state") || name.strip_prefix("state.").is_some_and(is_generation)
 }

@@ -31,7 +31,9 @@ use self::environment::Environment;
 pub(crate) use self::follow::FollowFlags;
 pub(crate) use self::mistake::nearest;
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
-pub(crate) use self::snapshot::{MemberFlags, RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags};
+pub(crate) use self::snapshot::{
+    ExportFlags, MemberFlags, RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags,
+};
 pub(crate) use self::tls::TlsFlags;
 pub(crate) use self::traces::TraceFlags;
 use crate::commands::bench::BenchFlags;

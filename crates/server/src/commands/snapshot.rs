@@ -1,4 +1,4 @@
-//! `tailwater snapshot save|status|restore`: backups in etcd's format, and migration from etcd.
+//! `tailwater snapshot save|status|restore|export`: backups in etcd's format, and migration from etcd.
 
 use std::process::ExitCode;
 
@@ -6,6 +6,7 @@ use crate::data_dir::keep_new_files_private;
 use crate::flags::SnapshotCommand;
 use crate::telemetry::{self, LogConfig};
 
+mod export;
 mod restore;
 mod save;
 mod status;
@@ -18,6 +19,7 @@ pub(crate) fn run(command: &SnapshotCommand) -> ExitCode {
         SnapshotCommand::Save(flags) => save::run(flags),
         SnapshotCommand::Status(flags) => status::run(flags),
         SnapshotCommand::Restore(flags) => restore::run(flags),
+        SnapshotCommand::Export(flags) => export::run(flags),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

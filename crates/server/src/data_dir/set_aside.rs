@@ -1,17 +1,21 @@
 //! Sets aside the data of a member that was replaced, so that its directory can start over as an empty one.
 //!
 //! The data moves into the subdirectory `removed.tmp`, which then becomes `removed-ID`. A start that finds the former
-//! finishes the move.
+//! finishes the move. Once the successor votes, the data is either deleted or [kept](super::kept) for good.
 
 use std::fs::{self, File};
 use std::io::Result;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use tailwater_consensus::Unproved;
 
 use super::lock_file::LOCK_FILE;
-use super::{IDENTITY_FILE, is_written_here, read};
+use super::{IDENTITY_FILE, is_written_here, kept, read};
 
 const UNFINISHED: &str = "removed.tmp";
 const PREFIX: &str = "removed-";
+/// The name during a deletion, so that an interrupted one isn't mistaken for damaged data.
+const DELETING: &str = "removed.deleting";
 
 /// Moves the member's data aside. The caller must hold the lock, and end afterwards.
 ///
@@ -37,24 +41,39 @@ pub(super) fn finish(path: &Path) -> Result<()> {
     }
     File::open(&aside)?.sync_all()?;
     let id = read(&aside.join(IDENTITY_FILE)).map_err(std::io::Error::other)?.identity.member_id;
-    let mut names = (0_u64..).map(|more| path.join(format!("{PREFIX}{:x}", id.wrapping_add(more))));
-    fs::rename(aside, names.find(|name| !name.exists()).expect("names don't run out"))?;
+    fs::rename(aside, free_name(path, PREFIX, id))?;
     File::open(path)?.sync_all()
 }
 
-/// Deletes the data that was set aside. Call this once the member is a voter again.
+/// Deletes each directory that was set aside if `prove` shows that the cluster has all its data, and keeps it otherwise.
 ///
 /// # Errors
 /// Fails if the directory can't be changed.
-pub(crate) fn delete(path: &Path) -> Result<()> {
+pub(crate) fn settle(path: &Path, prove: impl Fn(&Path) -> std::result::Result<(), Unproved>) -> Result<()> {
+    let deleting = path.join(DELETING);
+    if deleting.exists() {
+        fs::remove_dir_all(&deleting)?;
+    }
     for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let is_aside = name.to_str().and_then(|name| u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok());
-        if is_aside.is_some() && entry.path().join(IDENTITY_FILE).is_file() {
-            fs::remove_dir_all(entry.path())?;
-            tracing::info!(directory = %entry.path().display(), "deleted the data of the member that this one replaces");
+        let aside = entry?.path();
+        let id = aside.file_name().and_then(|name| u64::from_str_radix(name.to_str()?.strip_prefix(PREFIX)?, 16).ok());
+        let Some(id) = id.filter(|_| aside.join(IDENTITY_FILE).is_file()) else { continue };
+        let proof = prove(&aside);
+        let target = if proof.is_ok() { deleting.clone() } else { free_name(path, kept::MEMBER, id) };
+        fs::rename(&aside, &target)?;
+        File::open(path)?.sync_all()?;
+        if let Err(reason) = proof {
+            tracing::warn!(directory = %target.display(), %reason, "kept the data of the member that this one replaces");
+        } else {
+            fs::remove_dir_all(&deleting)?;
+            tracing::info!(directory = %aside.display(), "deleted the data of the member that this one replaces");
         }
     }
     Ok(())
+}
+
+/// Returns an unused name for a member's data. Several copies of one disk may come back.
+fn free_name(path: &Path, prefix: &str, id: u64) -> PathBuf {
+    let mut names = (0_u64..).map(|more| path.join(format!("{prefix}{:x}", id.wrapping_add(more))));
+    names.find(|name| !name.exists()).expect("names don't run out")
 }

@@ -20,6 +20,17 @@ pub(crate) enum SnapshotCommand {
     /// Create a member's data directory from a snapshot, an etcd data directory, or a running etcd.
     #[command(args_override_self = true)]
     Restore(Box<RestoreFlags>),
+    /// Write a snapshot of a data directory that no server uses, without changing it.
+    Export(ExportFlags),
+}
+
+/// Arguments of `tailwater snapshot export`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ExportFlags {
+    /// A stopped member's data directory, or a kept-member-ID directory
+    pub(crate) directory: PathBuf,
+    /// New file for the snapshot; a temporary copy of the directory is made beside it
+    pub(crate) file: PathBuf,
 }
 
 /// Flags of `tailwater snapshot save`.

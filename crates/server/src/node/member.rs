@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::clients::front::Front;
 use crate::config::Config;
-use crate::data_dir::{DataDir, Identity, Locked, set_aside};
+use crate::data_dir::{DataDir, Identity, Locked, kept, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
 use crate::node::{archiving, member_readiness, mirroring};
@@ -76,6 +76,7 @@ pub(crate) struct MemberNode {
     identity: Identity,
     /// Tasks that track which nodes are excluded because of their data, and whether this member must stop serving.
     _watching: [AbortOnDropHandle<()>; 2],
+    _reporting_kept: AbortOnDropHandle<()>,
     _watching_memory: Option<AbortOnDropHandle<()>>,
     archiving: Option<archiving::Running>,
     /// Whether this member rejects clients because its data has diverged from the cluster's ("stands aside").
@@ -138,6 +139,8 @@ impl MemberNode {
         let mirror = mirroring::write_plane(config, identity, &consensus);
         peer.serve(&consensus, &mirror, peer_listeners)?;
         let watching_others = AbortOnDropHandle::new(host.control.spawn(peer.watch_turned_away(&consensus)));
+        let reporting_kept = kept::report(config.data_dir.clone(), config.problems.clone());
+        let reporting_kept = AbortOnDropHandle::new(host.control.spawn(reporting_kept));
         let others = others(&data_dir);
         let telling = tell_waiting(&host, &consensus, &peer, &others);
         let source = match source.wait() {
@@ -187,6 +190,7 @@ impl MemberNode {
             _watching_memory: memory.map(|watch| AbortOnDropHandle::new(host.control.spawn(watch))),
             _watching: [watching_others, AbortOnDropHandle::new(watching)],
             stands_aside,
+            _reporting_kept: reporting_kept,
             config: config.clone(),
             identity,
             _data_dir: data_dir,
@@ -254,14 +258,16 @@ impl MemberNode {
         })
     }
 
-    /// Deletes a predecessor's data once this member votes, and keeps the membership as `--members-file` wants it.
+    /// Deletes or keeps a predecessor's data once this member votes, and then follows `--members-file`.
     async fn keep_members(&self) {
-        while self.consensus.status().is_learner {
-            tokio::time::sleep(TELL_INTERVAL).await;
+        // A member that has applied its own promotion has every entry that was committed before its predecessor left.
+        while !self.consensus.is_voter() {
+            tokio::time::sleep(self.config.election_timeout()).await;
         }
-        let path = self.config.data_dir.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || set_aside::delete(&path)).await {
-            tracing::warn!(%error, "the data that was set aside wasn't deleted; the next start tries again");
+        let (path, consensus) = (self.config.data_dir.clone(), self.consensus.clone());
+        let settle = move || set_aside::settle(&path, |aside| consensus.prove_contains(aside));
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(settle).await {
+            tracing::warn!(%error, "the data that was set aside stays as it is; the next start tries again");
         }
         let (directory, timeout) = (self.peer.directory(), self.config.election_timeout());
         healing::retire(&self.consensus, &self.config.healing, &directory, timeout).await;

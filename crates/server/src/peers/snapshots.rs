@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_eventlog::EventLog;
 use tailwater_gateway::{Code, Fault, SnapshotPieces, Snapshots};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, SnapshotMessages, SnapshotOpener, fetch_snapshot};
 use tokio::sync::mpsc;
@@ -23,6 +24,14 @@ pub(crate) fn own(snapshots: Snapshots) -> SnapshotOpener {
         let opened = snapshots.open().map(messages).map_err(|fault| status(&fault));
         Box::pin(std::future::ready(opened))
     })
+}
+
+/// Starts a snapshot of a store in this process.
+///
+/// # Errors
+/// Fails if its thread can't be started.
+pub(crate) fn of_store(log: EventLog) -> anyhow::Result<SnapshotMessages> {
+    Snapshots::new(log).open().map(messages).map_err(|fault| anyhow::anyhow!("{}", fault.status().1))
 }
 
 /// Serves snapshots by fetching them from another node in the directory.

@@ -35,7 +35,10 @@ pub(crate) fn go_on(config: &Config) -> anyhow::Result<Ending> {
         );
         return Ok(Ending::Again);
     }
-    tracing::warn!("this member was removed from the cluster and ends; its data directory is of no more use");
+    tracing::warn!(
+        "this member was removed from the cluster and ends; its data directory can't rejoin, but \
+         `tailwater snapshot export` reads it"
+    );
     Ok(Ending::Own)
 }
 

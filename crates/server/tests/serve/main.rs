@@ -16,6 +16,7 @@ mod flags;
 mod grpc;
 mod healing;
 mod http;
+mod kept;
 mod lifecycle;
 mod limits;
 mod lists;
