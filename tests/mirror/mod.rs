@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod following;
+mod kept;
 mod load;
 mod moving;
 mod obstacles;

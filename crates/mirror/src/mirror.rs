@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tailwater_api::mirror::{State, Step, step::Change};
 use tailwater_api::write::command::Command;
@@ -47,12 +48,16 @@ pub struct Mirror {
     pub(crate) shared: Arc<Shared>,
 }
 
+/// See [`Mirror::keep_with`].
+type Keep = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
 pub(crate) struct Shared {
     pub(crate) config: MirrorConfig,
     pub(crate) consensus: Consensus,
     pub(crate) views: watch::Receiver<MirrorView>,
     /// Reads this member's history. Set by [`Mirror::run`].
     history: OnceLock<LocalSource>,
+    pub(crate) keep: OnceLock<Keep>,
     /// The checked connection to the source, while this member leads and follows.
     pub(crate) session: watch::Sender<Option<Arc<Session>>>,
     pub(crate) lag: Mutex<Lag>,
@@ -71,6 +76,7 @@ impl Mirror {
             views: consensus.mirror(),
             consensus,
             history: OnceLock::new(),
+            keep: OnceLock::new(),
             session: watch::Sender::new(None),
             lag: Mutex::new(Lag::new()),
             fed: watch::Sender::new(None),
@@ -78,6 +84,12 @@ impl Mirror {
             jobs: Jobs::default(),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Sets how the leader saves its data before a new copy of the source replaces it. The copy waits until `keep`
+    /// succeeds, and `keep` may be called again for the same data. Call this once, before [`Mirror::run`].
+    pub fn keep_with(&self, keep: impl Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static) {
+        self.shared.keep.get_or_init(|| Box::new(keep));
     }
 
     /// Does the leader's work whenever this member leads, and keeps the metrics current. Runs until dropped. `history`

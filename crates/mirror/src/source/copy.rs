@@ -1,6 +1,7 @@
 //! Copies the source into the cell, through the raft log.
 
 use std::fs::File;
+use std::time::Duration;
 
 use prost::Message as _;
 use tailwater_api::mirror::{Empty, EndCopy, Lease, Piece, Records, Row, State, step::Change};
@@ -14,9 +15,13 @@ use crate::report::Side;
 use crate::trouble::blocking;
 use crate::{Etcd, OnlineCopy, Trouble, metrics};
 
+/// Time between two tries to save the cell's data. Each may read the whole store.
+const KEEP_PAUSE: Duration = Duration::from_secs(3);
+
 /// Replaces the cell's data with the source's, and adds the records that came meanwhile.
 pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
     let before = shared.state();
+    keep_own_data(shared).await;
     let etcd = Etcd::connect(&*shared.config.dialer, shared.source_urls(&before)).await?;
     etcd.refuse_auth().await?;
     shared.set_problem(Side::Source, None);
@@ -43,6 +48,18 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
         shared.step(&state, Change::Records(Records { events })).await?;
     }
     Ok(())
+}
+
+/// Waits until the cell's data is saved. Nothing proves that the source still has it: even an etcd that seems only to
+/// have compacted may have been restored before.
+async fn keep_own_data(shared: &Shared) {
+    // A store at revision 1 has never had a key.
+    let Some(keep) = shared.keep.get().filter(|_| shared.revision() > 1) else { return };
+    while let Err(reason) = keep().await {
+        let problem = format!("The etcd isn't copied again until the mirror's own data is saved: {reason}.");
+        shared.set_problem(Side::Source, Some(problem));
+        tokio::time::sleep(KEEP_PAUSE).await;
+    }
 }
 
 /// Reads everything but the rows.

@@ -1,5 +1,7 @@
 //! Hosts a member's mirror: the write plane that may pass requests on to an etcd, and the thread that follows it.
 
+mod keep;
+
 use std::sync::Arc;
 
 use anyhow::bail;
@@ -47,6 +49,8 @@ pub(super) fn start(
         (Phase::None | Phase::Finished, true) => {}
         _ => {
             let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("mirror").enable_all().build()?;
+            let (log, data_dir) = (consensus.event_log(), config.data_dir.clone());
+            mirror.keep_with(move || Box::pin(keep::save(log.clone(), data_dir.clone())));
             runtime.spawn(mirror.clone().run(source.clone()));
             return Ok(Some(runtime));
         }
