@@ -111,7 +111,7 @@ impl Cells {
     }
 
     /// Routes the calls of a gateway without a store, whose `forwarder` reaches the cell with this cluster ID. Pass the
-    /// table to [`Cells::follow`].
+    /// table to [`Cells::try_follow`].
     ///
     /// # Panics
     /// If called twice for a forwarder.
@@ -152,6 +152,22 @@ impl Cells {
             (None, None) => None,
             (_, table) => Some(table),
         });
+    }
+
+    /// Like [`Cells::follow`], unless this node's cell has lost its table and `table` lacks one of the known cells. That
+    /// cell may be alive, with newer keys than a restored copy of them. Returns `false` if it keeps the table for that.
+    #[must_use]
+    pub fn try_follow(&self, table: Option<Arc<CellTable>>) -> bool {
+        let continues = |known: &CellTable, table: &CellTable| {
+            known.message().secret == table.message().secret
+                || known.cells().iter().all(|cell| table.slot_of(cell.cluster_id).is_some())
+        };
+        let several = self.routes().filter(|routes| routes.own.is_some() && routes.table.cells().len() > 1);
+        let is_safe = several.is_none_or(|routes| table.as_ref().is_some_and(|table| continues(&routes.table, table)));
+        if is_safe {
+            self.follow(table);
+        }
+        is_safe
     }
 
     /// Returns the other cells. The caller must keep their forwarders' replicas up to date ([`Forwarder::update`]).

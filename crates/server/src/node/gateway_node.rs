@@ -1,6 +1,7 @@
 //! A gateway process. It has no store, and provides one stable address for a changing set of replicas.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tailwater_gateway::{Cells, Code, Forwarder};
@@ -16,6 +17,8 @@ use crate::peers::upstream::Upstream;
 use crate::{peers, telemetry};
 
 const UNREADY: &str = "tailwater: no replica is known that answers reads";
+const TABLE_LOST: &str = "the upstream cell has lost the table of cells, so this gateway keeps the old one";
+const TABLE_REMEDY: &str = "restore all cells together; restart this gateway only when the old cells are stopped";
 
 /// The components of a gateway process.
 pub(crate) struct GatewayNode {
@@ -90,8 +93,13 @@ impl GatewayNode {
         let cluster = Arc::new(Mutex::new(None));
         let cells = Cells::over(&self.forwarder, found.cluster_id);
         self.front.show(cells.clone());
+        let was_lost = AtomicBool::new(false);
         let hear = |described: Description| {
-            cells.follow(described.cells.clone());
+            let is_lost = !cells.try_follow(described.cells.clone());
+            self.config.problems.set("table-lost", TABLE_LOST, is_lost.then(|| TABLE_REMEDY.to_owned()));
+            if !was_lost.swap(is_lost, Ordering::Relaxed) && is_lost {
+                tracing::warn!(remedy = TABLE_REMEDY, "{TABLE_LOST}");
+            }
             if cluster.lock().replace(described).is_none() {
                 self.describe_with(cluster.clone());
             }
@@ -112,6 +120,7 @@ impl GatewayNode {
     /// nodes.
     fn describe_with(&self, cluster: Arc<Mutex<Option<Description>>>) {
         let (announced, forwarder) = (self.announced.clone(), self.forwarder.clone());
+        let problems = self.config.problems.clone();
         self.front.describe_with(move || {
             let cluster = cluster.lock().clone().unwrap_or_default();
             let node = NodeDescription {
@@ -119,6 +128,7 @@ impl GatewayNode {
                 path: vec![announced.id.0],
                 ready: forwarder.is_ready(),
                 load: node_load(None),
+                problems: problems.get(),
                 ..announced.clone()
             };
             // A node without a store has no readers.

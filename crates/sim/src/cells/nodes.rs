@@ -188,7 +188,8 @@ async fn run_gateway(world: Arc<World>, node: usize, cell: usize) {
             _ => None,
         };
         if let Some(shown) = shown {
-            cells.follow(shown.cells.clone());
+            // A member that lags may not have the table yet.
+            let _ = cells.try_follow(shown.cells.clone());
             unopened.take().into_iter().for_each(|door| open(&world, node, door, cells.clone()));
         }
         sleep(TABLE_INTERVAL).await;
