@@ -1,6 +1,7 @@
 //! `tailwater cells`: sets up and shows the table of cells. The command holds no state, and every step is safe to
 //! repeat, so it can be interrupted and run again.
 
+mod checks;
 mod overrides;
 
 use std::io::Write as _;
@@ -9,7 +10,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tailwater_api::cells::{Add, Cell, Init, Join, SteerRequest, SteerResponse, Table, steer_request::Change};
-use tailwater_model::CellTable;
 use tokio::time::{Instant, sleep};
 
 use super::endpoints::Endpoints;
@@ -22,6 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a new cell may take to hear that it was added.
 const ADDED_WITHIN: Duration = Duration::from_secs(30);
 const NO_TABLE: &str = "this cluster is a single cell; `tailwater cells init` lets it have more";
+const EARLIER_TABLE: &str = "the cell was added to a table that the home has lost; copy its keys with `tailwater \
+                             make-mirror`, or restore all cells together";
+const ONLY_JOINED: &str = "the new cell has joined, and serves the home's keys instead of its own until it is added; \
+                           remove this cause and run the command again";
 
 /// Runs the command.
 pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
@@ -56,7 +60,7 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
     }
 }
 
-/// The new cell first stops taking writes, so that it is still empty when the home gives it the ranges.
+/// After the checks, the new cell stops taking writes, so that it has no other keys when the home gives it the ranges.
 async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     let spans = flags.spans.spans();
     ensure!(!spans.is_empty(), "name the cell's keys with --prefix or --range");
@@ -65,17 +69,27 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     let SteerResponse { table, revision, cells, .. } = ask(&mut cluster, None).await?;
     let table = table.context(NO_TABLE)?;
     let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
-    if !table.cells.iter().any(|known| (&known.name, &known.spans) == (&new.name, &new.spans)) {
-        ensure!(table.cells.iter().all(|known| known.name != new.name), "there is a cell {} with other keys", new.name);
-        CellTable::new(Table { cells: [&table.cells[..], &[new.clone()]].concat(), ..Table::default() })
-            .map_err(anyhow::Error::msg)?;
+    let found = ask(&mut cell, None).await?;
+    let alone = found.own.filter(|_| found.table.is_none()).map(|own| own.cluster_id);
+    if checks::is_new(&table, &new, alone)? {
+        checks::ranges_are_empty(&mut cluster, &spans).await?;
+    }
+    if alone.is_some() {
+        checks::leased_keys_stay(&mut cluster, &mut cell, cells.first().map_or(0, |home| home.compacted)).await?;
+        checks::users_stay(&mut cluster, &mut cell).await?;
     }
     let revision = cells.iter().map(|told| told.revision).fold(revision, i64::max);
     let joined =
         ask(&mut cell, Some(Change::Join(Join { home: table.cells.first().cloned(), spans, revision }))).await?;
     let own = joined.own.unwrap_or_default();
+    let is_in =
+        |table: Option<Table>| table.is_some_and(|it| it.cells.iter().any(|it| it.cluster_id == own.cluster_id));
+    // Joining has no effect on a cell that was added before.
+    let was_added = is_in(joined.table);
+    ensure!(!was_added || is_in(ask(&mut cluster, None).await?.table), EARLIER_TABLE);
     (new.cluster_id, new.peer_urls) = (own.cluster_id, own.peer_urls);
-    let added = ask(&mut cluster, Some(Change::Add(Add { cell: Some(new), revision: joined.revision }))).await?;
+    let added = ask(&mut cluster, Some(Change::Add(Add { cell: Some(new), revision: joined.revision }))).await;
+    let added = if was_added { added? } else { added.context(ONLY_JOINED)? };
     let slot = added.table.iter().flat_map(|table| &table.cells).position(|cell| cell.cluster_id == own.cluster_id);
     Ok(render_cells(&await_ready(&mut cluster, &flags.name, slot.unwrap_or(table.cells.len())).await?))
 }

@@ -29,7 +29,7 @@ pub(crate) enum CellsCommand {
         #[command(flatten)]
         cluster: ClusterFlags,
     },
-    /// Give key ranges to another, newly founded cluster, which becomes a cell. Safe to repeat
+    /// Give key ranges to a new cluster, or to a restored part of this one, which becomes a cell. Safe to repeat
     Add(AddFlags),
     /// List the cells, their keys and their state
     Show {

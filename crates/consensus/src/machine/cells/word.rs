@@ -64,7 +64,9 @@ impl Machine {
         let is_known = HistoryId(request.heard_history) == self.state.history
             && (self.news.since..=self.state.applied).contains(&after);
         let ended = self.news.ended.iter().rev().take_while(|(position, _)| is_known && *position > after);
-        let grant = |(id, lease): (&LeaseId, &LeaseRecord)| Grant { id: id.0, position: lease.granted.0 };
+        // A cell that has heard nothing yet got its leases from a backup, so it can match them only by ID.
+        let granted = |lease: &LeaseRecord| if after == Position(0) { 0 } else { lease.granted.0 };
+        let grant = |(id, lease): (&LeaseId, &LeaseRecord)| Grant { id: id.0, position: granted(lease) };
         let now = [(self.cluster_id, self.peer_urls()), (request.cluster_id, request.peer_urls.clone())];
         let is_moved =
             |(id, urls): &(u64, _)| table.cells.iter().any(|it| it.cluster_id == *id && it.peer_urls != *urls);

@@ -332,7 +332,12 @@ impl Call<'_> {
                 self.send(Slot::HOME).await
             }
             None => {
-                let mut shown: SteerResponse = Answers::of(self.send_to_any(Slot::HOME).await?)?.only().await?;
+                // A cell that has only joined may never reach its home, and can still be given another one.
+                let answer = match self.routes.own {
+                    Some(_) => self.send_to_any(Slot::HOME).await?,
+                    None => self.send_to_own().await?,
+                };
+                let mut shown: SteerResponse = Answers::of(answer)?.only().await?;
                 let told = self.client()?.node().consult_in_reach(self.routes.table.all(), &Default::default()).await;
                 shown.table = Some(self.routes.table.without_secret());
                 shown.cells = told.into_iter().map(|(_, told)| told.unwrap_or_default()).collect();

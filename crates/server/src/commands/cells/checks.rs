@@ -1,0 +1,111 @@
+//! What `tailwater cells add` checks first, because joining can't be undone: that the home will accept the cell, and
+//! that the cell loses nothing when it takes over the home's leases and users. The checks only read, with calls that
+//! every release has.
+
+use std::collections::BTreeSet;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use tailwater_api::cells::{Cell, Span, Table};
+use tailwater_api::{errors, etcdserverpb as pb};
+use tailwater_model::{CellTable, KeyRange};
+
+use crate::commands::endpoints::Endpoints;
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
+/// Returns `false` if the table has this cell already, and fails if the cell doesn't fit into it. `cluster_id` is known
+/// while the cell stands alone.
+pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyhow::Result<bool> {
+    if let Some(known) = table.cells.iter().find(|known| known.name == new.name) {
+        ensure!(known.spans == new.spans, "there is a cell {} with other keys", new.name);
+        ensure!(cluster_id.is_none_or(|id| id == known.cluster_id), "there is a cell {} with other members", new.name);
+        return Ok(false);
+    }
+    if let Some(known) = table.cells.iter().find(|known| Some(known.cluster_id) == cluster_id) {
+        bail!("the new cell has the cluster ID of the cell {}; found it with other peer URLs", known.name);
+    }
+    let cells = table.cells.iter().chain([new]).cloned().collect();
+    CellTable::new(Table { cells, ..Table::default() }).map_err(anyhow::Error::msg)?;
+    Ok(true)
+}
+
+pub(super) async fn ranges_are_empty(home: &mut Endpoints, spans: &[Span]) -> anyhow::Result<()> {
+    for span in spans {
+        let (key, range_end) = KeyRange::from(span).to_etcd();
+        let request = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
+        if let Some(held) = home.ask::<pb::RangeResponse>(RANGE, &request).await?.kvs.first() {
+            bail!(
+                "the home has the key \"{}\": only empty ranges can be given to a cell; restore a snapshot to split \
+                 existing keys",
+                held.key.escape_ascii()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the cell has a key whose lease the home never had. `compacted` is the home's compacted revision.
+pub(super) async fn leased_keys_stay(home: &mut Endpoints, cell: &mut Endpoints, compacted: i64) -> anyhow::Result<()> {
+    let own = leases(cell).await?;
+    // With auth, the home lists its leases only while all cells answer.
+    if own.is_empty() {
+        return Ok(());
+    }
+    for id in &own - &leases(home).await? {
+        let request = pb::LeaseTimeToLiveRequest { id, keys: true };
+        let lease: pb::LeaseTimeToLiveResponse = cell.ask("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
+        let Some(key) = lease.keys.first() else { continue };
+        // The parts of one snapshot have the same leases, and their histories begin at the same revision. Such a lease
+        // has only expired sooner in the home.
+        let is_restored = compacted > 1
+            && lease_at(cell, key, compacted).await? == Some(id)
+            && lease_at(cell, key, compacted - 1).await?.is_none();
+        ensure!(
+            is_restored,
+            "the new cell would lose the key \"{}\", because the home doesn't have its lease {id:016x}; add an empty \
+             cluster instead, or wait until such leases have ended",
+            key.escape_ascii()
+        );
+    }
+    Ok(())
+}
+
+/// Fails if the home's users and roles would replace others, or would open the cell's keys to everyone.
+pub(super) async fn users_stay(home: &mut Endpoints, cell: &mut Endpoints) -> anyhow::Result<()> {
+    if let Some(lost) = (&auth(cell).await? - &auth(home).await?).first() {
+        bail!(
+            "the new cell would lose {lost}, which the home doesn't have; add it to the home, or remove it from the cell"
+        );
+    }
+    Ok(())
+}
+
+async fn leases(cluster: &mut Endpoints) -> anyhow::Result<BTreeSet<i64>> {
+    // A member lists the leases that it has applied. A linearizable read makes it catch up.
+    lease_at(cluster, &Bytes::from_static(&[0]), 0).await?;
+    let all: pb::LeaseLeasesResponse = cluster.ask("/etcdserverpb.Lease/LeaseLeases", &()).await?;
+    Ok(all.leases.iter().map(|lease| lease.id).collect())
+}
+
+/// Returns a key's lease at a revision, or 0 if it had none. Returns `None` if the revision is outside of the history.
+async fn lease_at(cluster: &mut Endpoints, key: &Bytes, revision: i64) -> anyhow::Result<Option<i64>> {
+    let request = pb::RangeRequest { key: key.clone(), revision, ..Default::default() };
+    let is_outside = |text: String| text.ends_with(errors::COMPACTED) || text.ends_with(errors::FUTURE_REVISION);
+    match cluster.ask::<pb::RangeResponse>(RANGE, &request).await {
+        Ok(found) => Ok(Some(found.kvs.first().map_or(0, |kv| kv.lease))),
+        Err(error) if is_outside(error.to_string()) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Names a cluster's users and roles, and authentication itself if it is enabled.
+async fn auth(cluster: &mut Endpoints) -> anyhow::Result<BTreeSet<String>> {
+    let users: pb::AuthUserListResponse = cluster.ask("/etcdserverpb.Auth/UserList", &()).await?;
+    let roles: pb::AuthRoleListResponse = cluster.ask("/etcdserverpb.Auth/RoleList", &()).await?;
+    let status: pb::AuthStatusResponse = cluster.ask("/etcdserverpb.Auth/AuthStatus", &()).await?;
+    let users = users.users.iter().map(|name| format!("the user {name:?}"));
+    // The role root works whether or not it was added.
+    let roles = roles.roles.iter().filter(|name| *name != "root").map(|name| format!("the role {name:?}"));
+    Ok(users.chain(roles).chain(status.enabled.then(|| "authentication".to_owned())).collect())
+}
