@@ -375,6 +375,7 @@ fn shared(
         health: Mutex::default(),
         mark: Mutex::default(),
         writer_reports: Mutex::default(),
+        notes_asked: Mutex::default(),
         keeps_notes: AtomicBool::new(false),
         ticks: AtomicU64::new(0),
         syncs: AtomicU64::new(0),

@@ -21,6 +21,8 @@ use crate::{ApplyError, ProposeError, WritePlane};
 
 /// How often a leader asks the home for its word. The keys of an expired lease outlive it by about this long.
 const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
+const OTHER_HOME: &str = "the home was restored or emptied without this cell, and has another table; copy this cell's \
+                          keys with `tailwater make-mirror`, or restore all cells together";
 
 /// The part of a member's shared state that is about other cells.
 pub(crate) struct CellsState {
@@ -83,18 +85,20 @@ impl Consensus {
 
     /// Applies the home's word again and again, whenever this member leads another cell. Runs until dropped.
     pub async fn listen_to_home(&self) {
-        let mut was_heard = true;
+        let mut last_failure = None;
         loop {
             sleep(LISTEN_INTERVAL).await;
             if self.is_home() || self.shared.status.lock().leader != self.member_id() {
                 continue;
             }
             let heard = self.hear_home(Vec::new()).await;
-            match (&heard, std::mem::replace(&mut was_heard, heard.is_ok())) {
-                (Ok(_), false) => tracing::info!("the home cell answers again"),
-                (Err(error), true) => tracing::warn!(%error, "no word from the home cell: leases and compactions wait"),
-                _ => {}
+            let failure = heard.as_ref().err().map(std::mem::discriminant);
+            match heard {
+                _ if failure == last_failure => {}
+                Ok(_) => tracing::info!("the home cell answers again"),
+                Err(error) => tracing::warn!(%error, "no word from the home cell: leases and compactions wait"),
             }
+            last_failure = failure;
         }
     }
 
@@ -106,8 +110,16 @@ impl Consensus {
         })
     }
 
+    /// Checks what only the leader knows, before a step is proposed.
+    pub(super) async fn admit_step(&self, step: &Step) -> Result<(), ProposeError> {
+        if matches!(step.change, Some(Change::Init(_) | Change::Join(_))) {
+            self.check_no_archive().await?;
+        }
+        self.reach_cells_level().await
+    }
+
     /// Waits until all members can read the steps of cells.
-    pub(super) async fn reach_cells_level(&self) -> Result<(), ProposeError> {
+    async fn reach_cells_level(&self) -> Result<(), ProposeError> {
         let config = &self.shared.config;
         for _ in 0..3 * config.election_ticks {
             if self.want_level(CELLS_LEVEL, None).is_ok() {
@@ -167,7 +179,18 @@ impl Consensus {
         let answer =
             home.ask_cells(request).await.inspect_err(|error| tracing::debug!(%error, "the home gave no word"));
         let word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
+        if self.is_from_another_home(&word) {
+            return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());
+        }
         if self.is_news(&word) { self.step(Change::Hear(word)).await } else { Ok(Position(self.shared.applied.get())) }
+    }
+
+    /// Whether this cell was added to another table than the word's. Such a word would hide or delete its keys. The
+    /// leader checks this, and not the apply machine, so that members of all releases apply an entry alike.
+    fn is_from_another_home(&self, word: &Word) -> bool {
+        let table = self.shared.cells.table.borrow();
+        let added = table.as_ref().filter(|table| table.slot_of(self.shared.config.cluster_id).is_some());
+        added.zip(word.table.as_ref()).is_some_and(|(own, told)| own.message().secret != told.secret)
     }
 
     /// Whether applying a word would change more than the position heard.

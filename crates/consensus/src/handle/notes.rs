@@ -1,25 +1,31 @@
 //! What the leader tells the writer of an archive: the notes, and the rows of leases, users and roles.
 
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use prost::Message as _;
 use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
 use tailwater_api::write::{Clock, command::Command};
 use tailwater_model::{Position, StorageError, Term};
 
 use super::Consensus;
-use crate::ProposeError;
 use crate::machine::{ARCHIVED, NOTE, NOTES_LEVEL, archived, note_key};
 use crate::stored::restored_digest;
+use crate::{ApplyError, ProposeError};
 
 /// Approximate size of a response. It is read on the thread that also carries heartbeats.
 const PAGE_BYTES: usize = 128 << 10;
 /// A cell may have several archives, and writers that have stopped.
 const REPORTS_MAX: usize = 4;
+/// A node with an archive asks for notes at least every 5 s. After this much silence, the archive counts as switched off.
+const ASKED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Consensus {
     /// See [`WritePlane::read_notes`](crate::WritePlane::read_notes).
     pub(crate) async fn read_notes(&self, request: NotesRequest) -> Result<NotesResponse, ProposeError> {
         let refused = |refusal: String| Ok(NotesResponse { refusal, ..NotesResponse::default() });
         self.barrier().await?;
+        *self.shared.notes_asked.lock() = Some(self.shared.ticks.load(Ordering::Relaxed));
         if self.table().borrow().is_some() {
             return refused("a cluster of several cells can't be archived; take snapshots instead".into());
         }
@@ -45,6 +51,28 @@ impl Consensus {
             self.rows_from(&from, &mut response)?;
         }
         Ok(response)
+    }
+
+    /// Fails if this cell stands alone and has an archive, which a table of cells would stop.
+    pub(super) async fn check_no_archive(&self) -> Result<(), ProposeError> {
+        self.barrier().await?;
+        if self.table().borrow().is_some() {
+            return Ok(());
+        }
+        let shared = &self.shared;
+        let is_recent =
+            |ticks: u64| u128::from(ticks) * shared.config.heartbeat_interval.as_nanos() < ASKED_WITHIN.as_nanos();
+        let now = shared.ticks.load(Ordering::Relaxed);
+        if shared.notes_asked.lock().is_some_and(|asked| is_recent(now.saturating_sub(asked))) {
+            let reason = format!(
+                "this cluster has an archive, which would stop because cells can't be archived; set up snapshots \
+                 instead, restart its nodes without --archive, wait {ASKED_WITHIN:?}, and try again"
+            );
+            return Err(ApplyError::TableRefused(reason).into());
+        }
+        // The cell once had an archive, whose writer may not have found a new leader yet. Callers retry a timeout.
+        let is_new = shared.health.lock().as_ref().is_none_or(|health| is_recent(health.led_ticks));
+        if is_new && shared.keeps_notes.load(Ordering::Relaxed) { Err(ProposeError::Timeout) } else { Ok(()) }
     }
 
     fn keep_report(&self, report: WriterReport) {

@@ -62,8 +62,8 @@ impl Consensus {
         caller: Option<Caller>,
         command: impl Borrow<Command>,
     ) -> Result<Applied, ProposeError> {
-        if matches!(command.borrow(), Command::Cells(_)) {
-            Box::pin(self.reach_cells_level()).await?;
+        if let Command::Cells(step) = command.borrow() {
+            Box::pin(self.admit_step(step)).await?;
         }
         let answer = self.check_and_enqueue(floor, caller, command.borrow())?;
         drop(command);
