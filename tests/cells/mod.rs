@@ -5,6 +5,7 @@
 
 mod calls;
 mod faults;
+mod guards;
 mod snapshots;
 mod support;
 mod table;

@@ -16,7 +16,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn restored(kind: Kind, tool: &Path, file: &Path, flags: &[&str]) -> Server {
+pub(super) async fn restored(kind: Kind, tool: &Path, file: &Path, flags: &[&str]) -> Server {
     let restore = |data: &Path, peer: &str| {
         let mut command = Command::new(tool);
         command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(data).args(flags);
