@@ -14,6 +14,7 @@
 
 mod command;
 mod commands;
+mod connection;
 mod discovered;
 mod failure;
 mod flags;
@@ -34,6 +35,7 @@ use crate::command::{Call, HELP};
 use crate::commands::ETCDCTL;
 pub use crate::commands::OWN_NAMES;
 pub use crate::commands::completion::{Known, completion};
+pub use crate::connection::connect;
 pub use crate::discovered::discover;
 use crate::failure::Failure;
 pub use crate::terminal::without_controls;

@@ -5,14 +5,14 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tailwater_client::{Client, Error, TlsFiles};
+use tailwater_client::{Builder, Client, Error, TlsFiles};
 use tailwater_tls::{ClientTls, Protocol, Target, TlsConfig, with_scheme};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::command::Call;
 use crate::discovered;
 use crate::failure::{self, Failure};
-use crate::flags::Flag;
+use crate::flags::{Flag, Flags};
 use crate::output::{Answer, Format, Printer};
 use crate::terminal;
 
@@ -90,7 +90,11 @@ impl Settings {
     /// Fails if the settings conflict, or refer to something that doesn't exist.
     pub(crate) fn read(call: &mut Call) -> Result<Self, Failure> {
         apply_environment(call)?;
-        let flags = &call.flags;
+        Self::of(&call.flags)
+    }
+
+    /// Like [`Settings::read`], without the environment.
+    pub(crate) fn of(flags: &Flags) -> Result<Self, Failure> {
         let mut endpoints = discovered::endpoints(flags)?;
         if endpoints.is_empty() {
             endpoints = flags.list("endpoints").iter().map(|endpoint| endpoint.trim().to_owned()).collect();
@@ -135,6 +139,16 @@ impl Settings {
     /// # Errors
     /// Fails if the TLS files can't be used, an endpoint is not a valid URL, or the login fails.
     pub(crate) async fn client_of(&self, endpoints: &[String]) -> Result<Client, Failure> {
+        let client = self.builder(endpoints).build().map_err(|error| Failure::arguments(failure::reason(&error)))?;
+        if self.user.is_some() {
+            let log_in = within(self.dial_timeout, client.log_in()).await;
+            log_in.map_err(|failure| failure.with_code(failure::BAD_CONNECTION))?;
+        }
+        Ok(client)
+    }
+
+    /// Configures a client whose calls never time out by themselves.
+    pub(crate) fn builder(&self, endpoints: &[String]) -> Builder {
         let urls: Vec<_> = endpoints.iter().map(|endpoint| with_scheme(endpoint, self.tls.is_some())).collect();
         // Set up TLS only if needed, because loading the system's CAs is slow.
         let wants_tls = |url: &String| Target::of(url).is_some_and(|target| target.is_secure());
@@ -156,12 +170,7 @@ impl Settings {
         if let Some((name, password)) = &self.user {
             builder = builder.user(name, password);
         }
-        let client = builder.build().map_err(|error| Failure::arguments(failure::reason(&error)))?;
-        if self.user.is_some() {
-            let log_in = within(self.dial_timeout, client.log_in()).await;
-            log_in.map_err(|failure| failure.with_code(failure::BAD_CONNECTION))?;
-        }
-        Ok(client)
+        builder
     }
 
     /// Returns the settings for the destination cluster of `make-mirror`.
@@ -219,9 +228,13 @@ async fn within<A>(time: Duration, answer: impl Future<Output = Result<A, Error>
     }
 }
 
+/// Returns the name of the environment variable that sets a flag.
+pub(crate) fn variable(flag: &Flag) -> String {
+    format!("{PREFIX}{}", flag.name.to_uppercase().replace('-', "_"))
+}
+
 /// Sets flags that aren't on the command line from their environment variables.
 fn apply_environment(call: &mut Call) -> Result<(), Failure> {
-    let variable = |flag: &Flag| format!("{PREFIX}{}", flag.name.to_uppercase().replace('-', "_"));
     let flags: Vec<&'static Flag> = call.path.inherited_flags().collect();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();

@@ -9,6 +9,7 @@ mod environment;
 mod follow;
 mod help;
 mod mistake;
+mod running;
 mod serve;
 mod snapshot;
 mod tls;
@@ -30,6 +31,7 @@ pub(crate) use self::discovery::DiscoveryFlags;
 use self::environment::Environment;
 pub(crate) use self::follow::FollowFlags;
 pub(crate) use self::mistake::nearest;
+pub(crate) use self::running::RunningFlags;
 pub(crate) use self::serve::{Flags, REPORTED_VERSION};
 pub(crate) use self::snapshot::{
     ExportFlags, MemberFlags, RestoreFlags, SaveFlags, SnapshotCommand, SnapshotStatusFlags,

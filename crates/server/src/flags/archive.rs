@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
 
 use super::units::size;
-use super::{ConnectFlags, MemberFlags};
+use super::{ConnectFlags, MemberFlags, RunningFlags};
 use crate::config::duration;
 
 /// Where an archive is, and how to open it.
@@ -178,20 +178,6 @@ pub(crate) struct PointFlags {
     pub(crate) running: RunningFlags,
     #[command(flatten)]
     pub(crate) connect: ConnectFlags,
-}
-
-/// The keys to restore into a running cluster.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RunningFlags {
-    /// Put back the keys that begin with this text, and delete those that didn't exist then
-    #[arg(long, conflicts_with_all = ["MemberFlags", "snapshot", "bump_revision"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub(crate) prefix: Option<String>,
-    /// Only show what would change
-    #[arg(long, requires = "prefix")]
-    pub(crate) dry_run: bool,
-    /// Client URLs of the cluster, separated by commas
-    #[arg(long, requires = "prefix", default_value = "127.0.0.1:2379")]
-    pub(crate) endpoints: String,
 }
 
 fn revision() -> clap::builder::RangedI64ValueParser {

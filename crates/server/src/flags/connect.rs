@@ -69,6 +69,20 @@ impl ConnectFlags {
         Ok(builder.build()?)
     }
 
+    /// Returns these flags as arguments for [`tailwater_ctl::connect`].
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let text = |path: &PathBuf| path.display().to_string();
+        let flags = [
+            ("cacert", self.cacert.as_ref().map(text)),
+            ("cert", self.cert.as_ref().map(text)),
+            ("key", self.key.as_ref().map(text)),
+            ("insecure-skip-tls-verify", self.insecure_skip_tls_verify.then(|| "true".to_owned())),
+            ("user", self.user.clone()),
+            ("password", self.password.clone()),
+        ];
+        flags.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?))).collect()
+    }
+
     /// Returns the login, or `None` without `--user`.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ mod lifecycle;
 mod limits;
 mod lists;
 mod open_files;
+mod restore_prefix;
 mod route;
 mod stalled;
 mod startup;

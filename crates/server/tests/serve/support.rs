@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 /// `SERVE_PROGRAM` selects another build, for example to see that a test fails on an older one.
 pub(crate) fn tailwater(arguments: &[&str]) -> Command {
     let mut command = Command::new(std::env::var("SERVE_PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_tailwater").into()));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TAILWATER_") || name.starts_with("ETCD_")) {
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("TAILWATER_") || name.starts_with("ETCD")) {
         command.env_remove(name);
     }
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());

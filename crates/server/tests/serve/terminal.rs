@@ -15,7 +15,7 @@ use crate::support::{get, serve_flags, tailwater};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A program running in its own terminal. It is killed on drop.
-struct Terminal {
+pub(crate) struct Terminal {
     script: Process,
     keyboard: ChildStdin,
     screen: Arc<Mutex<String>>,
@@ -23,7 +23,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn start(program: &Path, arguments: &[String], variables: &[(&str, &str)]) -> Self {
+    pub(crate) fn start(program: &Path, arguments: &[String], variables: &[(&str, &str)]) -> Self {
         let line = std::iter::once(program.display().to_string()).chain(arguments.iter().cloned());
         let line: Vec<String> = line.map(|word| format!("'{word}'")).collect();
         let mut command = Command::new("script");
@@ -46,7 +46,7 @@ impl Terminal {
     }
 
     /// Returns the screen once it contains `text`.
-    fn wait_for(&self, text: &str) -> String {
+    pub(crate) fn wait_for(&self, text: &str) -> String {
         let begun = Instant::now();
         loop {
             let shown = self.screen.lock().unwrap().clone();
@@ -58,6 +58,12 @@ impl Terminal {
         }
     }
 
+    /// Types `keys` once the screen shows `question`.
+    pub(crate) fn answer(&mut self, question: &str, keys: &str) {
+        self.wait_for(question);
+        self.keyboard.write_all(keys.as_bytes()).unwrap();
+    }
+
     /// Presses Ctrl-C, and returns the exit code and the final screen contents.
     fn interrupt(mut self) -> (Option<i32>, String) {
         self.keyboard.write_all(b"\x03").unwrap();
@@ -65,7 +71,7 @@ impl Terminal {
     }
 
     /// Waits for the program to exit.
-    fn end(&mut self) -> (Option<i32>, String) {
+    pub(crate) fn end(&mut self) -> (Option<i32>, String) {
         let code = self.script.wait_for_exit().unwrap().code();
         self.reader.take().unwrap().join().unwrap();
         (code, self.screen.lock().unwrap().clone())

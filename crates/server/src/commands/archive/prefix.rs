@@ -3,7 +3,10 @@
 //! The changes are ordinary writes, so watchers see them and the rest of the cluster goes on. They aren't atomic, but
 //! the command is safe to repeat. A key that a client writes meanwhile is left alone.
 
+mod cluster;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -11,8 +14,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tailwater_archive::{Archive, Difference, Target};
 use tailwater_client::{Client, Error, api};
 use tailwater_consensus::StoredLease;
+use tailwater_ctl::complain;
 use tailwater_model::{Event, KeyRange};
 
+use self::cluster::Cluster;
 use super::restore::describe;
 use super::{escaped, say, say_difference, with_prefix};
 use crate::flags::PointFlags;
@@ -30,26 +35,42 @@ struct Repair {
     put: Option<Event>,
 }
 
+impl Repair {
+    fn difference(&self) -> Difference {
+        match (self.mod_revision, &self.put) {
+            (_, None) => Difference::Deleted,
+            (0, Some(_)) => Difference::Added,
+            (_, Some(_)) => Difference::Changed,
+        }
+    }
+}
+
 pub(super) async fn run(
     archive: &Archive,
     point: (Option<u64>, Target),
     prefix: &str,
     flags: &PointFlags,
 ) -> anyhow::Result<()> {
-    let (client, range) = (flags.connect.client(&flags.running.endpoints)?, with_prefix(prefix));
+    let (range, is_terminal) = (with_prefix(prefix), stdin().is_terminal() && stderr().is_terminal());
+    let Cluster { client, endpoints, id } = Cluster::connect(flags, &range, is_terminal).await?;
     let replayed = archive.replay(point, &range, || Ok(BTreeMap::new())).await?;
     let (restored, leases) = (describe(&replayed), replayed.state()?.leases);
+    let archived_id = archive.cluster_id(replayed.life).await?;
     let repairs = compare(&client, &range, replayed.sink).await.context("cannot read the cluster")?;
-    for (key, Repair { mod_revision, put }) in &repairs {
-        let difference = match (mod_revision, put) {
-            (_, None) => Difference::Deleted,
-            (0, Some(_)) => Difference::Added,
-            (_, Some(_)) => Difference::Changed,
-        };
-        say_difference(key, difference)?;
+    repairs.iter().try_for_each(|(key, repair)| say_difference(key, repair.difference()))?;
+    if is_terminal {
+        let (prefix, counts) = (escaped(prefix.as_bytes()), counts(&repairs));
+        complain(&format!("Cluster: {id:x} at {endpoints}\nPrefix:  {prefix}\nBack to: {restored}\nKeys:    {counts}"));
+    }
+    if let Some(other) = archived_id.filter(|archived| *archived != id) {
+        complain(&format!("warning: the archive belongs to cluster {other:x}, but {endpoints} is cluster {id:x}"));
     }
     if flags.running.dry_run {
         return say(&format!("Keys that differ from {restored}: {}. Nothing was written.", repairs.len()));
+    }
+    if is_terminal && !flags.running.yes && !repairs.is_empty() {
+        // The connection must answer pings while the user reads.
+        ensure!(tokio::task::spawn_blocking(confirm).await??, "cancelled; nothing was written");
     }
     let failed = "the prefix may be partly restored; run the command again";
     grant(&client, &leases, &repairs).await.context(failed)?;
@@ -63,6 +84,20 @@ pub(super) async fn run(
         overtaken.len()
     );
     Ok(())
+}
+
+fn counts(repairs: &BTreeMap<Bytes, Repair>) -> String {
+    let count = |difference| repairs.values().filter(|repair| repair.difference() == difference).count();
+    let [added, changed, deleted] = [Difference::Added, Difference::Changed, Difference::Deleted].map(count);
+    format!("{added} to add, {changed} to change, {deleted} to delete")
+}
+
+/// Asks on the terminal, and returns whether the user agrees.
+fn confirm() -> std::io::Result<bool> {
+    write!(stderr(), "Write these changes? [y/N] ")?;
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Returns the writes that turn the cluster's keys into `wanted`.
