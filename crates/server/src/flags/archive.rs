@@ -12,16 +12,16 @@ use crate::config::duration;
 /// Where an archive is, and how to open it.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StoreFlags {
-    /// Where the cluster's history is kept, as s3://BUCKET/PREFIX or file:///DIRECTORY. Credentials and region come from the variables AWS_*
+    /// Where the cluster's history is kept, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY. Credentials come from the variables AWS_*, GOOGLE_* or AZURE_*, and a proxy from HTTPS_PROXY
     #[arg(long, global = true, value_name = "URL", default_value = "", hide_default_value = true)]
     pub(crate) archive: String,
-    /// URL of an S3-compatible server [default: AWS_ENDPOINT_URL, or else Amazon S3]
+    /// URL of the store's server, such as an S3-compatible one [default: AWS_ENDPOINT_URL for S3, or else the cloud's own]
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) archive_endpoint: Option<String>,
-    /// CA certificates for verifying that server [default: the system's]
+    /// CA certificates for verifying that server [default: the system's, and AWS_CA_BUNDLE for S3]
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) archive_ca_file: Option<PathBuf>,
-    /// "environment", or "instance" to also use the role of this machine
+    /// "environment", or "instance" to also ask the metadata service: for this machine's identity, or a pod's on GKE
     #[arg(long, global = true, value_name = "SOURCE", default_value = "environment", value_parser = ["environment", "instance"])]
     pub(crate) archive_credentials: String,
     /// File with keys from `openssl rand -hex 32`, one per line. The first encrypts the archive, and all decrypt it [default: no encryption]

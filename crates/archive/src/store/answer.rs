@@ -1,0 +1,32 @@
+//! Shortens a server's error page to its code and message.
+//!
+//! The rest of a page may repeat the request with its token or signature, and has IDs that differ each time.
+
+use http::response::Parts;
+
+const MESSAGE_CHARS_MAX: usize = 200;
+/// A longer word is probably a token.
+const WORD_BYTES_MAX: usize = 120;
+
+/// Returns a line such as `403 Forbidden: AccessDenied: Access Denied`. Stores answer in XML, token services also in JSON.
+pub(super) fn summary(head: &Parts, body: &[u8]) -> String {
+    let body = String::from_utf8_lossy(body);
+    let header = |name: &str| head.headers.get(name)?.to_str().ok();
+    let xml = |name: &str| body.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
+    let json = |name: &str| {
+        let value = body.split_once(&format!("\"{name}\":"))?.1.trim_start().strip_prefix('"')?;
+        value.split(['"', '\\']).next()?.split(" Trace ID").next()
+    };
+    let code = xml("Code").or_else(|| header("x-ms-error-code")).or_else(|| json("error"));
+    let message = xml("Details").or_else(|| xml("Message")).or_else(|| json("error_description"));
+    let region = header("x-amz-bucket-region").filter(|_| head.status.is_redirection());
+    let region = region.map(|region| format!("the bucket is in {region}"));
+    let parts = [code, region.as_deref().or(message).filter(|message| Some(*message) != code)];
+    parts.into_iter().flatten().fold(head.status.to_string(), |line, part| format!("{line}: {}", without_secrets(part)))
+}
+
+fn without_secrets(text: &str) -> String {
+    let words = text.trim().trim_end_matches('.').split_whitespace();
+    let words = words.map(|word| if word.contains('=') || word.len() > WORD_BYTES_MAX { "…" } else { word });
+    Vec::from_iter(words).join(" ").chars().take(MESSAGE_CHARS_MAX).collect()
+}

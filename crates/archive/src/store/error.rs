@@ -1,0 +1,141 @@
+//! Why a request failed, and what the operator can do about it.
+
+use object_store::Error;
+
+/// Begins our own description within an error of the library. The text before it has the URL and a duration.
+pub(super) const OWN_TEXT: char = '\0';
+/// Maximum length of a message without its remedy.
+const REASON_CHARS_MAX: usize = 400;
+
+/// The texts by which each cause is known, and its remedy. The first match counts, so error codes come before HTTP
+/// statuses: a 403 may also mean a quota or a lock. `(code: …)` is the result for one object of a batch.
+const CAUSES: &[(Cause, &[&str], &str)] = &[
+    (
+        Cause::NoBucket,
+        &["NoSuchBucket", "ContainerNotFound", "ContainerBeingDeleted", "container does not exist"],
+        "create the bucket or container, or correct --archive",
+    ),
+    (
+        Cause::Busy,
+        &[
+            ": SlowDown",
+            ": Throttling",
+            "429 Too Many Requests",
+            "503 Service Unavailable",
+            "(code: 429)",
+            "(code: 503)",
+        ],
+        "if this lasts, raise --archive-interval or the store's limit on requests",
+    ),
+    (
+        Cause::Full,
+        &["QuotaExceeded", "507 Insufficient Storage", "storage cap exceeded", "No space left", "quota exceeded"],
+        "give the store more space, or run `tailwater archive prune`",
+    ),
+    (
+        Cause::Immutable,
+        &["BlobImmutable", "blob is immutable", "RetentionPolicyNotMet", "ObjectUnderActiveHold", "ObjectLocked"],
+        "retention must replace and delete objects, so protect them with versions instead, or set --archive-retention=0",
+    ),
+    (
+        Cause::NoChecksum,
+        &["Content-MD5", "MissingContentMD5"],
+        "the store must accept SHA-256 checksums, or the bucket must have no Object Lock",
+    ),
+    (
+        Cause::Setting,
+        &[": NotImplemented", "501 Not Implemented"],
+        "an archive needs a store with conditional puts (If-None-Match), so choose another one",
+    ),
+    (
+        Cause::Setting,
+        &["301 Moved Permanently", "AuthorizationHeaderMalformed", "IllegalLocationConstraint"],
+        "check AWS_REGION and --archive-endpoint",
+    ),
+    (Cause::Setting, &["signed by unknown authority"], "name the authority with --archive-ca-file"),
+    (Cause::Denied, &["407 Proxy Authentication"], "check the user and password in the proxy's URL"),
+    (Cause::Denied, &["RequestTimeTooSkewed"], "correct this machine's clock"),
+    (
+        Cause::Denied,
+        &["ExpiredToken", "TokenRefreshRequired", ": InvalidToken"],
+        "restart with a new token, or use a workload identity, which renews its tokens",
+    ),
+    (Cause::Denied, &["SignatureDoesNotMatch"], "check AWS_SECRET_ACCESS_KEY"),
+    (Cause::Denied, &["InvalidAccessKeyId"], "check AWS_ACCESS_KEY_ID"),
+    (
+        Cause::Denied,
+        &["InvalidIdentityToken", "AssumeRoleWithWebIdentity", ": invalid_", ": unauthorized_client"],
+        "check that the cloud's role or identity exists, and trusts this service account or secret",
+    ),
+    (
+        Cause::Denied,
+        &["AuthenticationFailed", "InvalidAuthenticationInfo", "401 Unauthorized", "(code: 401)"],
+        "check that the key or token is right and hasn't expired",
+    ),
+    (
+        Cause::Denied,
+        &["403 Forbidden", "(code: AccessDenied)", "(code: 403)"],
+        "check the credentials, and their rights to get, put, list and delete",
+    ),
+    (Cause::Denied, &["Permission denied", "Read-only file system"], "check this user's access to the file"),
+];
+
+/// A request to the store failed. It may have taken effect. The text is one line without secrets.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("the archive's store: {0}")]
+pub struct StoreError(pub String);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    NoBucket,
+    Busy,
+    Full,
+    Immutable,
+    NoChecksum,
+    /// The flags or variables don't fit the store.
+    Setting,
+    Denied,
+}
+
+impl StoreError {
+    /// Whether the store refuses the credentials, or they lack a right. Waiting doesn't help then.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        matches!(diagnose(&self.0), Some((Cause::Denied, _)))
+    }
+
+    /// Whether the store answers, but asks for fewer requests.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        matches!(diagnose(&self.0), Some((Cause::Busy, _)))
+    }
+}
+
+impl From<Error> for StoreError {
+    fn from(error: Error) -> Self {
+        let reason = reason(&error);
+        Self(diagnose(&reason).map(|(_, remedy)| format!("{reason}; {remedy}")).unwrap_or(reason))
+    }
+}
+
+impl Cause {
+    pub(super) fn of(error: &Error) -> Option<Self> {
+        diagnose(&reason(error)).map(|(cause, _)| cause)
+    }
+}
+
+fn reason(error: &Error) -> String {
+    let text = error.to_string();
+    let own = text.split_once(OWN_TEXT).map_or(text.as_str(), |(_, own)| own);
+    let mut line: Vec<char> = own.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if line.len() > REASON_CHARS_MAX {
+        // The cause is at the start of our own texts, and at the end of the library's.
+        line.splice(REASON_CHARS_MAX / 2..line.len() - REASON_CHARS_MAX / 2, ['…']);
+    }
+    String::from_iter(line)
+}
+
+fn diagnose(reason: &str) -> Option<(Cause, &'static str)> {
+    let known = CAUSES.iter().find(|(_, signs, _)| signs.iter().any(|sign| reason.contains(sign)));
+    known.map(|(cause, _, remedy)| (*cause, *remedy))
+}

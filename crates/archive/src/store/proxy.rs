@@ -1,0 +1,84 @@
+//! `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. A proxy's URL may hold a password, so messages name only its variable.
+
+use std::net::IpAddr;
+
+use http::{HeaderMap, Request, StatusCode, Uri, header};
+use hyper::client::conn::http1::handshake;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
+use object_store::client::HttpRequestBody;
+use tailwater_tls::loopback;
+use tokio::net::TcpStream;
+
+use super::http::{Failure, connect, place};
+use super::variables::Variables;
+
+/// The proxy for the URLs of one scheme.
+#[derive(Debug)]
+pub(super) struct Proxy {
+    pub(super) variable: &'static str,
+    /// `None` if the variable is unusable. That fails the requests that need the proxy, and not the node's start.
+    server: Option<Intercept>,
+    /// Matches the URLs that `NO_PROXY` doesn't exempt.
+    wanted: Matcher,
+}
+
+impl Proxy {
+    pub(super) fn of(variable: &'static str, variables: &Variables) -> Option<Self> {
+        const ANY: &str = "http://localhost";
+        let get = |name: &str| variables.get(name).or_else(|| variables.get(&name.to_lowercase()));
+        let (url, exempt) = (get(variable)?, get("NO_PROXY").unwrap_or_default());
+        let server = Matcher::builder().all(url).build().intercept(&Uri::from_static(ANY));
+        // With an unescaped slash in the password, the user's name would be taken for the host.
+        let is_usable =
+            |it: &Intercept| it.uri().scheme_str() == Some("http") && it.basic_auth().is_some() == url.contains('@');
+        let wanted = Matcher::builder().all(ANY).no(exempt).build();
+        // The matcher's own `*` covers names, but no addresses.
+        (exempt != "*").then(|| Self { variable, server: server.filter(is_usable), wanted })
+    }
+
+    /// Whether a request goes through this proxy. A proxy can't reach this machine's loopback or link-local addresses.
+    pub(super) fn is_for(&self, url: &Uri) -> bool {
+        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_local = loopback(host).or_else(|| host.parse().ok()).is_some_and(|address| match address {
+            IpAddr::V4(address) => address.is_loopback() || address.is_link_local(),
+            IpAddr::V6(address) => address.is_loopback() || address.is_unicast_link_local(),
+        });
+        !is_local && self.wanted.intercept(url).is_some()
+    }
+
+    pub(super) fn authorize(&self, headers: &mut HeaderMap) {
+        if let Some(credentials) = self.server.as_ref().and_then(Intercept::basic_auth) {
+            headers.insert(header::PROXY_AUTHORIZATION, credentials.clone());
+        }
+    }
+
+    pub(super) async fn connect(&self) -> Result<TcpStream, Failure> {
+        let server = self.server.as_ref().and_then(|server| place(server.uri()));
+        let (host, port, _) = server.ok_or("the variable must have the form http://[USER:PASSWORD@]HOST:PORT")?;
+        connect(&host, port).await
+    }
+
+    /// Returns a connection that the proxy has joined to a server.
+    pub(super) async fn tunnel(&self, host: &str, port: u16) -> Result<TcpStream, Failure> {
+        let target = format!("{host}:{port}");
+        let mut request = Request::connect(&target).header(header::HOST, &target).body(HttpRequestBody::empty())?;
+        self.authorize(request.headers_mut());
+        let (mut sender, connection) = handshake(TokioIo::new(self.connect().await?)).await?;
+        // The task ends with the answer.
+        tokio::spawn(connection.with_upgrades());
+        let answer = sender.send_request(request).await?;
+        match answer.status() {
+            status if status.is_success() => {}
+            status @ StatusCode::PROXY_AUTHENTICATION_REQUIRED => return Err(status.to_string().into()),
+            // The bare number keeps a proxy's 403 or 503 apart from the store's.
+            status => {
+                let status = status.as_u16();
+                return Err(format!("the proxy answers {status}; let it reach this host, or set NO_PROXY").into());
+            }
+        }
+        // In TLS the client speaks first, so nothing has been read beyond the answer.
+        let parts = hyper::upgrade::on(answer).await?.downcast::<TokioIo<TcpStream>>();
+        Ok(parts.expect("the connection keeps its type").io.into_inner())
+    }
+}
