@@ -208,13 +208,30 @@ monitoring:
 
 # The cluster's history in an object store. docs/operating/backup.md explains it. A fanout writes it if there is one.
 archive:
-  # s3://BUCKET/PREFIX; "" keeps no archive.
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; "" keeps no archive.
+  # docs/operating/archive-stores.md has the values for each cloud's workload identity.
   url: ""
-  # The URL of an S3-compatible server; "" means Amazon S3.
+  # The URL of the store's server, such as an S3-compatible one; "" means the cloud's own.
   endpoint: ""
+  # For s3://.
   region: us-east-1
-  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Leave it empty if the service account has a role.
+  # For az://.
+  storageAccount: ""
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or GOOGLE_SERVICE_ACCOUNT_KEY, or AZURE_STORAGE_KEY.
+  # With a workload identity, leave it empty and set serviceAccount.annotations.
   credentialsSecret: ""
+  # "instance" also asks the metadata service, as GKE's workload identity and a machine's identity need.
+  credentials: environment
+  # Labels of the pods that may write the archive. AKS's workload identity needs azure.workload.identity/use: "true".
+  podLabels: {}
+  # A Secret whose entry `ca.crt` holds the authorities of the store's certificate; "" means the system's.
+  caSecret: ""
+  # http://HOST:PORT. If the proxy needs a password, put HTTPS_PROXY into credentialsSecret instead.
+  proxy: ""
+  # Domains and networks that are reached without the proxy, separated by commas.
+  noProxy: ""
+  # How often changes are uploaded; "" means 400ms. A longer time costs fewer requests, and a disaster loses more.
+  interval: ""
   # A Secret whose entry `key` holds the keys that encrypt the archive. Keep a copy outside this cluster.
   keySecret: ""
   retention: 168h

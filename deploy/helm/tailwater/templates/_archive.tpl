@@ -14,6 +14,15 @@
 {{- with $archive.endpoint }}
 - {{ printf "--archive-endpoint=%s" . | quote }}
 {{- end }}
+{{- with $archive.interval }}
+- --archive-interval={{ . }}
+{{- end }}
+{{- if eq (toString $archive.credentials) "instance" }}
+- --archive-credentials=instance
+{{- end }}
+{{- if $archive.caSecret }}
+- --archive-ca-file=/etc/tailwater/archive-ca/ca.crt
+{{- end }}
 {{- if $archive.keySecret }}
 - --archive-key-file=/etc/tailwater/archive/key
 {{- end }}
@@ -26,8 +35,19 @@
 {{/* Takes root and component. */}}
 {{- define "tailwater.archiveEnv" -}}
 {{- if include "tailwater.archives" . }}
-- {name: AWS_REGION, value: {{ .root.Values.archive.region | quote }}}
+{{- $archive := .root.Values.archive }}
+- {name: AWS_REGION, value: {{ $archive.region | quote }}}
+{{- range $name, $value := dict "AZURE_STORAGE_ACCOUNT" $archive.storageAccount "HTTPS_PROXY" $archive.proxy "HTTP_PROXY" $archive.proxy "NO_PROXY" $archive.noProxy }}
+{{- if $value }}
+- {name: {{ $name }}, value: {{ $value | quote }}}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes root and component. */}}
+{{- define "tailwater.archiveLabels" -}}
+{{- if include "tailwater.archives" . }}{{ toYaml (default dict .root.Values.archive.podLabels) }}{{ end }}
 {{- end }}
 
 {{/* Takes root and component. */}}

@@ -95,6 +95,9 @@ topologySpreadConstraints:
 
 {{/* What every node mounts. A snapshot of several cells is put together in /tmp. Takes root and component. */}}
 {{- define "tailwater.nodeMounts" -}}
+{{- if and (include "tailwater.archives" .) .root.Values.archive.caSecret }}
+- {name: archive-ca, mountPath: /etc/tailwater/archive-ca, readOnly: true}
+{{- end }}
 {{- if and (include "tailwater.archives" .) .root.Values.archive.keySecret }}
 - {name: archive-key, mountPath: /etc/tailwater/archive, readOnly: true}
 {{- end }}
@@ -109,6 +112,12 @@ topologySpreadConstraints:
 
 {{/* Takes root and component. */}}
 {{- define "tailwater.nodeVolumes" -}}
+{{- if and (include "tailwater.archives" .) .root.Values.archive.caSecret }}
+- name: archive-ca
+  secret:
+    secretName: {{ .root.Values.archive.caSecret | quote }}
+    items: [{key: ca.crt, path: ca.crt}]
+{{- end }}
 {{- if and (include "tailwater.archives" .) .root.Values.archive.keySecret }}
 - name: archive-key
   secret:

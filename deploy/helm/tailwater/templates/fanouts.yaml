@@ -120,7 +120,7 @@ spec:
       # Without the chart's version, so that a new one restarts nothing by itself.
       labels:
         {{- include "tailwater.selector" $of | nindent 8 }}
-        {{- with $tier.podLabels }}
+        {{- with merge dict (default dict $tier.podLabels) (include "tailwater.archiveLabels" $of | fromYaml) }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       {{- with $tier.podAnnotations }}

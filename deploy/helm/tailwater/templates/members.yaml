@@ -113,7 +113,7 @@ spec:
       # Without the chart's version, so that a new one restarts nothing by itself.
       labels:
         {{- include "tailwater.selector" $of | nindent 8 }}
-        {{- with $members.podLabels }}
+        {{- with merge dict (default dict $members.podLabels) (include "tailwater.archiveLabels" $of | fromYaml) }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       {{- with $members.podAnnotations }}
