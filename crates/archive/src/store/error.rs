@@ -126,6 +126,10 @@ impl Cause {
 
 fn reason(error: &Error) -> String {
     let text = error.to_string();
+    // S3 may refuse a batch in an answer with status 200. The library then quotes the whole page.
+    if let Some((code, _)) = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<')) {
+        return format!("a batch of deletes failed (code: {code})");
+    }
     let own = text.split_once(OWN_TEXT).map_or(text.as_str(), |(_, own)| own);
     let mut line: Vec<char> = own.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if line.len() > REASON_CHARS_MAX {
