@@ -22,6 +22,11 @@ install_s3() {
   python3 -c 'import ensurepip, venv' 2>/dev/null || return 0
   tests/s3/install.sh "$target/s3" && mkdir -p "$reference" && ln -sf "$target/s3/bin/moto_server" "$reference/"
 }
+install_azurite() {
+  command -v npm >/dev/null || return 0
+  tests/azurite/install.sh "$target/azurite" && mkdir -p "$reference" &&
+    ln -sf "$target/azurite/node_modules/.bin/azurite-blob" "$reference/"
+}
 
 build() {
   step 'build: etcd and the Go helpers' 150 build_reference
@@ -60,6 +65,7 @@ run_rust() {
   build
   if is_acceptance; then
     step 'install: S3 server' 0 install_s3
+    step 'install: Azurite' 0 install_azurite
     build_released
     check 'test: Rust, full counts' 0 nextest acceptance --workspace
   else
@@ -82,6 +88,7 @@ run_some() {
   else
     step 'build: Rust' 600 cargo build "${selection[@]}"
   fi
+  if [[ ${ONLY:-} == *azurite* ]]; then step 'install: Azurite' 120 install_azurite; fi
   local profile=default
   if is_acceptance; then profile=acceptance; fi
   check "test: $folder ${ONLY:-}" 360 in_memory nextest "$profile" "${selection[@]}" --ignore-default-filter --status-level pass -- ${ONLY:+"$ONLY"}

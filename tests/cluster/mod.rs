@@ -21,6 +21,7 @@ mod addresses;
 mod catch_up;
 mod certificates;
 mod clocks;
+mod clouds;
 mod disaster;
 mod disk;
 mod faults;

@@ -7,13 +7,16 @@
 //! * [`cluster`] starts several members and injects network, process and disk faults.
 //! * [`cells`] puts three cells behind one endpoint, and shows their revisions as etcd would number them.
 //! * [`s3`] runs an S3-compatible server that fails, hangs and loses answers.
+//! * [`azurite`] and [`google`] stand in for the stores of Azure and Google.
 //! * [`WallClock`] skews the time of day that a server sees.
 //! * [`RawClient`] calls any method with arbitrary bytes, so tests can send malformed requests.
 //! * [`proxy`] forwards every call and corrupts responses in one chosen way, to prove that a test can fail.
 
+pub mod azurite;
 pub mod cells;
 pub mod cluster;
 mod disk;
+pub mod google;
 mod methods;
 mod metrics;
 mod node;

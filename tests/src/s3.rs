@@ -135,7 +135,7 @@ async fn serve(request: Request<Incoming>, port: u16, faults: Arc<Faults>) -> an
     Ok(answer)
 }
 
-async fn forward(port: u16, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Full<Bytes>>> {
+pub(crate) async fn forward(port: u16, request: Request<Full<Bytes>>) -> anyhow::Result<Response<Full<Bytes>>> {
     let stream = TokioIo::new(TcpStream::connect(("127.0.0.1", port)).await?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
     tokio::spawn(connection);
