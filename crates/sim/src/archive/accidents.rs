@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join3};
-use tailwater_archive::{Archive, Retention, Target};
+use tailwater_archive::{Archive, ArchiveError, Damage, Retention, Target};
 use tailwater_model::Revision;
 use tokio::time::sleep;
 
@@ -111,6 +111,10 @@ async fn check_claims(world: &World, archive: &Archive) -> Checked {
         claims[1].0 = Target::Latest;
     } else {
         world.report.borrow_mut().gaps += 1;
+    }
+    // A list goes by names, so it can't see that a writer has put another segment in the place of a deleted one.
+    if verdict.findings.iter().any(|it| matches!(it, ArchiveError::Object { damage: Damage::Foreign, .. })) {
+        return Ok(());
     }
     for (target, revision) in claims {
         compare(world, &restore(world, archive, target).await?.map_err(|error| failed(&error))?, revision, true)?;

@@ -36,10 +36,12 @@ pub(super) async fn prune(archive: &Archive, flags: &PruneFlags) -> anyhow::Resu
         archive.expire(&expiry).await.context("some of the old history may be gone; run the command again")?;
     }
     let ((life, point), verb) = (expiry.beginning(), if flags.dry_run { "Would delete" } else { "Deleted" });
-    let lives = match expiry.earlier_lives() {
-        0 if expiry.bytes() == 0 => return say(NOTHING),
-        0 => "",
-        _ => ", and all earlier lives",
-    };
-    say(&format!("{verb} {} of life {life} before {point}{lives}.", human_bytes(expiry.bytes())))
+    if expiry.earlier_lives() > 0 {
+        say(&format!("{verb} the whole history of all lives before life {life}."))?;
+    }
+    match (expiry.earlier_lives(), expiry.bytes()) {
+        (0, 0) => say(NOTHING),
+        (_, 0) => Ok(()),
+        (_, bytes) => say(&format!("{verb} {} of life {life} before {point}.", human_bytes(bytes))),
+    }
 }

@@ -64,7 +64,11 @@ pub(super) async fn history(archive: &Archive, flags: &HistoryFlags) -> anyhow::
     };
     let gaps = archive.history(flags.life, flags.key.clone().into(), (from, to), each).await?;
     gaps.iter().for_each(|after| tracing::warn!(%after, "the archive has a gap, so versions may be missing"));
-    ensure!(is_found, "the archive has no version of {}", escaped(flags.key.as_bytes()));
+    ensure!(
+        is_found,
+        "the archive has no version of {} in the life that was read; --life chooses another",
+        escaped(flags.key.as_bytes())
+    );
     printed
 }
 
