@@ -284,7 +284,7 @@ fn wrong_flags_are_named() {
     let (archive, key) =
         (format!("--archive=file://{}", home.path().display()), format!("--archive-key-file={}", key.display()));
     for (arguments, told) in [
-        (&["serve", "--archive=/var/backup"][..], "must have the form s3://BUCKET/PREFIX or file:///DIRECTORY"),
+        (&["serve", "--archive=/var/backup"][..], "must have the form s3://BUCKET/PREFIX, gs://BUCKET/PREFIX"),
         (&["serve", "--restore-from-archive"], "needs --archive"),
         (&["serve", &archive, &key], "--archive-key-file"),
         (&["serve", &archive, "--roles=gateway", "--upstream=http://127.0.0.1:1"], "needs a node with all keys"),
