@@ -1,7 +1,7 @@
 //! Sets aside the data of a member that was replaced, so that its directory can start over as an empty one.
 //!
 //! The data moves into the subdirectory `removed.tmp`, which then becomes `removed-ID`. A start that finds the former
-//! finishes the move. Once the successor votes, the data is either deleted or [kept](super::kept) for good.
+//! finishes the move. Once the successor votes, the data is either deleted or [kept] for good.
 
 use std::fs::{self, File};
 use std::io::Result;

@@ -1,4 +1,4 @@
-//! Saves a mirror's data as a [kept](crate::data_dir::kept) snapshot, before a new copy of etcd replaces it.
+//! Saves a mirror's data as a [kept] snapshot, before a new copy of etcd replaces it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
