@@ -35,11 +35,11 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
-        CellsBug::Page => 3,
+        CellsBug::Page => 4,
         CellsBug::Create => 8,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
-        CellsBug::Word => 6,
+        CellsBug::Word => 3,
         CellsBug::Grant => 1,
         CellsBug::Gateways => 1,
     }
