@@ -51,11 +51,14 @@ impl Archive {
     }
 
     /// Returns the numbers of all lives, or only that of `life`.
-    pub(crate) async fn lives(&self, life: Option<u64>) -> Result<RangeInclusive<u64>, StoreError> {
-        Ok(match life {
-            Some(life) => life..=life,
-            None => 1..=self.last_life().await?,
-        })
+    pub(crate) async fn lives(&self, life: Option<u64>) -> Result<RangeInclusive<u64>, ArchiveError> {
+        match (life, self.last_life().await?) {
+            (Some(life), last) if life > last && !self.has_data(life).await? => {
+                Err(ArchiveError::Refused(format!("the archive has no life {life}; its last is life {last}")))
+            }
+            (Some(life), _) => Ok(life..=life),
+            (None, last) => Ok(1..=last),
+        }
     }
 
     async fn has_data(&self, life: u64) -> Result<bool, StoreError> {

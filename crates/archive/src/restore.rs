@@ -16,7 +16,7 @@ use tailwater_model::{Event, EventKind, KeyRange, Revision, StorageError};
 
 pub use self::directory::Directory;
 pub use self::disaster::Founded;
-pub(crate) use self::disaster::digest_of as life_digest;
+pub(crate) use self::disaster::{digest_of as life_digest, peer_hash};
 pub use self::revisions::bump_above;
 use crate::archive::{READS_MAX, part_name};
 use crate::chain::{Chain, Link, events, has_reached};

@@ -76,7 +76,7 @@ pub struct StoreConfig {
     pub ca_file: Option<PathBuf>,
     /// Whether credentials may come from the machine's metadata service. Default false.
     pub asks_instance: bool,
-    /// Whether a missing directory is created. Default false.
+    /// Whether a missing directory is created, at once or as soon as that works. Default false.
     pub creates_directory: bool,
 }
 
@@ -91,8 +91,12 @@ pub fn open_store(config: &StoreConfig) -> Result<Arc<dyn Objects>, String> {
 fn open(config: &StoreConfig, variables: &Variables) -> Result<Bucket, String> {
     let wrong = |reason: &dyn std::fmt::Display| format!("--archive={}: {reason}", config.url);
     if let Some(directory) = config.url.strip_prefix("file://").filter(|path| path.starts_with('/')) {
-        let made = if config.creates_directory { std::fs::create_dir_all(directory) } else { Ok(()) };
-        made.and_then(|()| std::fs::read_dir(directory)).map_err(|error| wrong(&error))?;
+        if config.creates_directory && std::fs::create_dir_all(directory).and(std::fs::read_dir(directory)).is_err() {
+            // Like a bucket that is away, this must not keep a node from starting. Each request reports the reason.
+            let prefix = Path::from_absolute_path(directory).map_err(|error| wrong(&error))?;
+            return Ok(Bucket::new(Store::Directory(LocalFileSystem::new().with_fsync(true)), prefix));
+        }
+        std::fs::read_dir(directory).map_err(|error| wrong(&error))?;
         let store = LocalFileSystem::new_with_prefix(directory).map_err(|error| wrong(&error))?;
         return Ok(Bucket::new(Store::Directory(store.with_fsync(true)), Path::default()));
     }

@@ -187,6 +187,7 @@ impl Writer {
                 () = Box::pin(self.keep_reviewing()) => {}
                 () = Box::pin(self.keep_bases()) => {}
                 never = Box::pin(self.keep_expiring()) => match never {},
+                never = Box::pin(self.report_rollback(life)) => match never {},
             }
             tracing::info!("another node writes the archive; this one stands by");
             self.check_successor().await

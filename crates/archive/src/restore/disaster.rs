@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 use tailwater_api::archive::{Life, Origin};
 use tailwater_model::{KeyRange, Revision};
@@ -38,7 +38,32 @@ pub(crate) fn digest_of(life: &Life) -> Bytes {
     sha256(&life.encode_to_vec())
 }
 
+/// Returns the form in which segments hold a member's peer URL.
+pub(crate) fn peer_hash(url: &str) -> u64 {
+    sha256(url.as_bytes()).get_u64_le()
+}
+
 impl Archive {
+    /// Checks that founders with these peer URLs may replace the archive's cluster. Returns that cluster's ID if they
+    /// have nothing in common with it.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Refused`] if they are that cluster's first members, and others were added later. Nobody has asked
+    /// the others whether they are empty.
+    pub async fn check_founders(&self, cluster_id: u64, peer_urls: &[&str]) -> Result<Option<u64>, ArchiveError> {
+        let life = self.last_life().await?;
+        let (owner, peers) = (self.cluster_id(life).await?, self.head(life).await?.unwrap_or_default().peers);
+        let unnamed = peers.iter().filter(|peer| !peer_urls.iter().any(|url| peer_hash(url) == **peer)).count();
+        if owner == Some(cluster_id) && unnamed > 0 {
+            return Err(ArchiveError::Refused(format!(
+                "--initial-cluster lacks {unnamed} of the cluster's {} peer URLs, and those members may still have \
+                 data; name all members there. If they are gone for good, use `tailwater archive restore --latest`",
+                peers.len()
+            )));
+        }
+        Ok(owner.filter(|owner| *owner != cluster_id && unnamed == peers.len()))
+    }
+
     /// Restores the latest point into a store at `path`, for one founder of the next life. `founders` identifies the
     /// data directories of all founders. First waits to see that no cluster writes to the archive. Safe to repeat.
     ///

@@ -109,6 +109,10 @@ impl StoreError {
     pub fn is_busy(&self) -> bool {
         matches!(diagnose(&self.0), Some((Cause::Busy, _)))
     }
+
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(diagnose(&self.0), Some((Cause::Full, _)))
+    }
 }
 
 impl From<Error> for StoreError {

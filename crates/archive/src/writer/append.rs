@@ -9,7 +9,7 @@ use super::Writer;
 use super::collect::Batch;
 use super::health::Task;
 use crate::archive::{PROBE, Stored, if_whole, segment_name};
-use crate::{ArchiveError, clock};
+use crate::{ArchiveError, Retention, clock};
 
 impl Writer {
     /// Empties the queue. Returns once another writer has created the next segment.
@@ -50,7 +50,7 @@ impl Writer {
     /// was the end of the archive at the time `seen`.
     async fn store(&self, batch: Batch, seen: Instant) -> bool {
         let Stored { message: head, digest, bytes } = self.head.borrow().clone();
-        let number = head.number + 1;
+        let (number, has_changes) = (head.number + 1, !batch.is_gap && !batch.is_empty());
         let mut segment = Segment {
             life: head.life,
             number,
@@ -72,10 +72,18 @@ impl Writer {
         let name = segment_name(head.life, number);
         let object = self.archive.keys.seal(&name, &segment.encode_to_vec());
         (segment.events, segment.notes) = (Vec::new(), Vec::new());
+        let begun = Instant::now();
         loop {
-            match self.health.note(Task::Append, self.create_segment(&segment, &object, seen).await).await {
+            let created = self.create_segment(&segment, &object, seen).await;
+            let is_full = matches!(&created, Err(ArchiveError::Store(error)) if error.is_full());
+            match self.health.note(Task::Append, created).await {
                 Some(true) => break,
                 Some(false) => return false,
+                None if is_full && has_changes && self.has_expired(batch.bytes, begun) => {
+                    tracing::warn!("the archive's store is full; skipping changes that retention wouldn't keep");
+                    let gap = Batch { to: batch.to, is_gap: true, round: batch.round, ..Batch::default() };
+                    return Box::pin(self.store(gap, seen)).await;
+                }
                 None => {}
             }
         }
@@ -85,7 +93,7 @@ impl Writer {
                 Some(after) => tracing::warn!(
                     after,
                     before,
-                    "the archive has a gap, because the cluster dropped changes before they were stored"
+                    "the archive has a gap, because changes were dropped before they were stored"
                 ),
                 None => tracing::error!(before, "the archive has a gap, because its last segment is lost"),
             }
@@ -93,6 +101,14 @@ impl Writer {
         }
         self.head.replace(Stored::new(segment, &object));
         true
+    }
+
+    /// Whether retention would delete waiting changes as soon as a base follows them. Retention first gets some time to
+    /// make room, because nothing after a gap can be restored until a base is stored.
+    fn has_expired(&self, batch_bytes: usize, since: Instant) -> bool {
+        let (Retention { age, bytes }, waited) = (self.config.retention, since.elapsed());
+        let is_too_much = bytes.is_some_and(|max| (batch_bytes + self.queue_bytes()) as u64 > max);
+        waited >= self.archive.intervals.life_check && (is_too_much || age.is_some_and(|max| waited > max))
     }
 
     async fn create_segment(&self, segment: &Segment, object: &Bytes, seen: Instant) -> Result<bool, ArchiveError> {

@@ -26,6 +26,7 @@ pub(super) enum Task {
     Base,
     Review,
     Retention,
+    Rollback,
 }
 
 pub(super) struct Health {
@@ -66,6 +67,11 @@ impl Health {
             self.warned.set(Some(Instant::now()));
             tracing::warn!(reason, "the archive waits");
         }
+        self.show(task, reason);
+    }
+
+    /// Records a failure without logging it.
+    pub(super) fn show(&self, task: Task, reason: String) {
         self.failures.borrow_mut().entry(task).or_insert_with(|| (Instant::now(), String::new())).1 = reason;
     }
 

@@ -1,11 +1,13 @@
 //! Finds the life of the archive that a cell writes, and its last segment.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tailwater_api::archive::{Base, Life, NotesRequest, NotesResponse, Segment, notes_response::Sequel};
 use tokio::time::{Instant, sleep};
 
 use super::Writer;
+use super::health::Task;
 use crate::ArchiveError;
 use crate::archive::{LIVES, NONE_KEPT, Stored, folder, if_whole, numbered};
 use crate::restore::life_digest;
@@ -86,6 +88,35 @@ impl Writer {
             self.reported.set(None);
         }
         Ok(())
+    }
+
+    /// Reports a problem for as long as the life before this one has writes that the cell has lost in a rollback.
+    pub(super) async fn report_rollback(&self, life: u64) -> Infallible {
+        let earlier = life - 1;
+        loop {
+            match self.rolled_back_from(earlier).await {
+                Ok(None) => break,
+                Ok(Some(revision)) => self.health.show(Task::Rollback, format!(
+                    "the cluster's disks were rolled back, and only life {earlier} of the archive has its writes up to \
+                     revision {revision}. Read them with `tailwater archive restore --life={earlier}` before they \
+                     expire. `tailwater archive prune --keep-latest` deletes them"
+                )),
+                // The other loops report a store that fails.
+                Err(_) => {}
+            }
+            sleep(self.archive.intervals.expiry).await;
+        }
+        self.health.succeed(Task::Rollback);
+        std::future::pending().await
+    }
+
+    /// Returns the last revision of an earlier life, if that is still kept and has this life's history ID.
+    async fn rolled_back_from(&self, earlier: u64) -> Result<Option<i64>, ArchiveError> {
+        if earlier == 0 || self.archive.first_kept(earlier).await? == NONE_KEPT {
+            return Ok(None);
+        }
+        let end = self.archive.head(earlier).await?.and_then(|head| head.to);
+        Ok(end.filter(|end| end.history_id == self.life.borrow().history_id).map(|end| end.revision))
     }
 
     /// Returns once the archive has a life after this one.

@@ -1,6 +1,5 @@
 //! Decides whether a cell may begin the next life, when the last one isn't its own.
 
-use bytes::Buf as _;
 use tailwater_api::archive::{Life, Mark, NotesRequest, NotesResponse, Origin, Segment, notes_response::Sequel};
 use tailwater_model::{AlarmKind, Fact};
 use tokio::time::{sleep, timeout};
@@ -12,12 +11,12 @@ use super::life::history_of;
 use crate::ArchiveError;
 use crate::archive::{REVISIONS, folder, if_whole, numbered};
 use crate::requests::successor_name;
-use crate::seal::sha256;
+use crate::restore::peer_hash;
 
 /// Returns hashes of the members' peer URLs.
 pub(super) fn peers(facts: &[Fact]) -> Vec<u64> {
     let members = facts.iter().flat_map(|fact| if let Fact::Members(members) = fact { &members[..] } else { &[] });
-    members.flat_map(|member| &member.peer_urls).map(|url| sha256(url.as_bytes()).get_u64_le()).collect()
+    members.flat_map(|member| &member.peer_urls).map(|url| peer_hash(url)).collect()
 }
 
 impl Writer {
@@ -25,6 +24,11 @@ impl Writer {
     pub(super) async fn ask_for_life(&self, last: u64, cell: &NotesResponse) -> Result<u64, ArchiveError> {
         self.health.uncover();
         if last == 0 {
+            if !cell.reports.is_empty() {
+                tracing::warn!(
+                    "beginning a second archive of this cluster; check that all nodes have the same --archive"
+                );
+            }
             return self.begin_life(self.new_life(1, cell)).await;
         }
         let revision = cell.end.unwrap_or_default().revision.unsigned_abs();
@@ -35,10 +39,30 @@ impl Writer {
         }
         let owner = if_whole(self.archive.life(last).await)?.map(|life| life.cluster_id);
         if owner == Some(cell.cluster_id) || self.has_same_members(last, owner.is_some(), cell).await? {
-            return self.take_over(self.new_life(last + 1, cell)).await;
+            let next = self.new_life(last + 1, cell);
+            if !cell.restored.is_empty() || self.shares_past(last, cell).await? {
+                return self.take_over(next).await;
+            }
+            let reason = "the archive has the data of an earlier cluster, which empty members can restore with \
+                          --restore-from-archive. This cluster began without that data";
+            return self.await_hand_over(next, reason.into()).await;
         }
         let owner = owner.map_or_else(|| "another cluster".to_owned(), |id| format!("cluster {id:x}"));
         self.await_hand_over(self.new_life(last + 1, cell), format!("the archive belongs to {owner}")).await
+    }
+
+    /// Whether the cell's data comes from the archive's cluster, as after a rollback or `--force-new-cluster`. A cluster
+    /// that was founded empty with the same flags has the same ID, but other terms.
+    async fn shares_past(&self, last: u64, cell: &NotesResponse) -> Result<bool, ArchiveError> {
+        let history_id = history_of(cell);
+        for life in (1..=last).rev() {
+            if let Some(mark) = self.archive.newest_base(life).await?.0.and_then(|base| base.from) {
+                let request = NotesRequest { after: Some(Mark { history_id, ..mark }), ..NotesRequest::default() };
+                return Ok(mark.history_id == history_id || self.ask(request).await?.sequel() != Sequel::OtherPast);
+            }
+        }
+        // An archive without a base has nothing to lose.
+        Ok(true)
     }
 
     /// Whether the cell stands where the cluster of a life stood. A cluster's ID comes from its first members, so it
@@ -65,6 +89,7 @@ impl Writer {
         is_restored: bool,
         cell: &NotesResponse,
     ) -> Result<u64, ArchiveError> {
+        self.health.uncover();
         // The origin makes the other cluster raise CORRUPT if it comes back.
         let (life, revision) = (self.head.borrow().message.life, cell.end.unwrap_or_default().revision);
         let next =

@@ -55,7 +55,10 @@ pub enum ClaimError {
 pub(super) fn level_reason(members: &[String]) -> String {
     match members {
         [] => "the cluster is raising its format level".to_owned(),
-        _ => format!("these members must first be up, with a release that has format level 5: {}", members.join(", ")),
+        _ => format!(
+            "these members must first be up, with a release that has format level 5: {}. Remove any that are gone for good",
+            members.join(", ")
+        ),
     }
 }
 

@@ -26,8 +26,10 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
     discard(&config.data_dir)?;
     let (Some(archiving), Some(founding)) = (&config.archiving, &config.founding) else { return Ok(()) };
     let (archive, url) = (archiving.archive.clone().patient(), &archiving.url);
-    let is_empty =
-        archive.is_empty().await.with_context(|| format!("cannot see whether {url} holds an earlier cluster"))?;
+    let unseen = || format!("cannot see whether --archive={url} holds an earlier cluster");
+    // A directory that can't be created would look empty.
+    url.strip_prefix("file://").map(fs::read_dir).transpose().with_context(unseen)?;
+    let is_empty = archive.is_empty().await.with_context(unseen)?;
     match (is_empty, archiving.restores) {
         (true, _) if founding.joins => bail!(
             "all members are empty, and so is the archive {url}; correct --archive, or found an empty cluster with \
@@ -40,6 +42,15 @@ pub(super) async fn prepare(config: &Config, disks: impl Iterator<Item = u64>) -
              --restore-from-archive, or give them another --archive"
         ),
         (false, true) => {}
+    }
+    let peer_urls: Vec<&str> = founding.members.iter().flat_map(|it| &it.peer_urls).map(String::as_str).collect();
+    let checked = archive.check_founders(founding.identity.cluster_id, &peer_urls).await;
+    if let Some(owner) = checked.with_context(|| format!("cannot restore {url}"))? {
+        tracing::warn!(
+            cluster = format!("{owner:x}"),
+            "the archive belongs to another cluster, which this one will replace. To make a copy instead, stop now \
+             and use `tailwater archive restore`"
+        );
     }
     tracing::warn!(archive = url, "all members are empty; restoring the archive unless it grows within 30 s");
     let (folder, disks): (_, Vec<u8>) = (config.data_dir.join(FOLDER), disks.flat_map(u64::to_be_bytes).collect());

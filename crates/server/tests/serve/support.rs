@@ -51,7 +51,7 @@ pub(crate) struct Server {
     child: Process,
     pub(crate) port: u16,
     pub(crate) metrics_port: u16,
-    arguments: Vec<String>,
+    pub(crate) arguments: Vec<String>,
     _own: Option<TempDir>,
 }
 

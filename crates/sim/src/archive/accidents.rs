@@ -23,6 +23,7 @@ use crate::violation::{Checked, Guarantee, check};
 const REPAIR_WITHIN: Duration = Duration::from_secs(90);
 /// A lag of 30 s is a problem. An idle writer needs a heartbeat to notice it.
 const NOTICE_WITHIN: Duration = Duration::from_secs(55);
+const EMPTY_SEGMENT_BYTES_MAX: usize = 600;
 const COUNT_SECONDS: u64 = 10;
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 const CLOCK_ERRORS_MS: [i64; 5] = [0, 7_200_000, -7_200_000, 365 * 86_400_000, -365 * 86_400_000];
@@ -49,6 +50,7 @@ async fn play(world: &Rc<World>) -> Checked {
         let (repaired, last) = (copy(world), world.history.borrow().last().map_or(0, |state| state.revision));
         check_repaired(world, &repaired, Revision(last)).await?;
         check_standbys(world).await?;
+        check_full_store(world).await?;
         check_problems(world).await.map(|()| copies)
     };
     let copies = tokio::select! {
@@ -157,6 +159,21 @@ async fn check_standbys(world: &World) -> Checked {
     // A compaction may leave a gap, after which they look for themselves.
     let is_cheap = world.compacts || requests[MEMBERS - 2] <= COUNT_SECONDS * 6 / 5 + 1;
     written.and(check(is_cheap, Guarantee::Archived, || format!("{requests:?} requests in {COUNT_SECONDS} s")))
+}
+
+/// Changes that don't fit into the store must give way to a base once they have expired.
+async fn check_full_store(world: &World) -> Checked {
+    let Some(age) = world.writer.retention.age.filter(|age| *age < WEEK) else { return Ok(()) };
+    world.store.limit_segments(EMPTY_SEGMENT_BYTES_MAX);
+    world.is_stormy.set(true);
+    let stopping = async {
+        sleep(Duration::from_secs(1)).await;
+        world.is_stormy.set(false);
+    };
+    join(model::run_client(world), stopping).await.0?;
+    sleep(age * 3 + REPAIR_WITHIN).await;
+    let last = world.history.borrow().last().map_or(0, |state| state.revision);
+    check_repaired(world, &copy(world), Revision(last)).await
 }
 
 /// Whatever the clocks have done, the lag must be low now, and grow once the store hangs.

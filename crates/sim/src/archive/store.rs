@@ -20,6 +20,7 @@ pub(super) struct Store {
     down_until: Mutex<Option<Instant>>,
     lists_truly: AtomicBool,
     hangs: AtomicBool,
+    segment_bytes_max: AtomicUsize,
     /// The member whose task runs, and the number of requests from each member.
     caller: AtomicUsize,
     requests: Mutex<[u64; MEMBERS]>,
@@ -34,6 +35,7 @@ impl Store {
             down_until,
             lists_truly: false.into(),
             hangs: false.into(),
+            segment_bytes_max: usize::MAX.into(),
             caller: 0.into(),
             requests: Mutex::default(),
         }
@@ -53,6 +55,11 @@ impl Store {
     /// Answers no further request.
     pub(super) fn hang(&self) {
         self.hangs.store(true, Ordering::Relaxed);
+    }
+
+    /// Has no room for larger segments.
+    pub(super) fn limit_segments(&self, bytes: usize) {
+        self.segment_bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn set_caller(&self, member: usize) {
@@ -103,6 +110,10 @@ impl Store {
 #[async_trait]
 impl Objects for Store {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        let is_too_large = name.contains("segments") && object.len() > self.segment_bytes_max.load(Ordering::Relaxed);
+        if is_too_large && !self.exists(name).await? {
+            return Err(StoreError("QuotaExceeded".into()));
+        }
         self.serve(|objects| !objects.contains_key(name) && objects.insert(name.into(), object).is_none()).await
     }
 

@@ -10,9 +10,10 @@ const FINDINGS_SHOWN_MAX: usize = 1000;
 
 pub(super) async fn run(archive: &Archive) -> anyhow::Result<()> {
     let Verdict { findings, latest } = archive.verify().await.context("no access, so the archive wasn't checked")?;
-    findings.iter().take(FINDINGS_SHOWN_MAX).try_for_each(|error| say(&error.to_string()))?;
-    if findings.len() > FINDINGS_SHOWN_MAX {
-        say(&format!("and {} more", findings.len() - FINDINGS_SHOWN_MAX))?;
+    let shown = if findings.iter().all(ArchiveError::is_unreadable) { 1 } else { FINDINGS_SHOWN_MAX };
+    findings.iter().take(shown).try_for_each(|error| say(&error.to_string()))?;
+    if findings.len() > shown {
+        say(&format!("and {} more", findings.len() - shown))?;
     }
     let is_locked = |error: &ArchiveError| matches!(error, ArchiveError::Object { damage: Damage::Locked, .. });
     match latest {

@@ -3,15 +3,14 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use futures_util::{StreamExt as _, stream};
 use tailwater_archive::{Archive, Directory, Point, Replayed, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
-use tailwater_gateway::Snapshots;
 use tailwater_model::{KeyRange, Revision};
 
 use super::{prefix, remark, say};
 use crate::data_dir::{self, DataDir};
 use crate::flags::PointFlags;
+use crate::peers::snapshots;
 
 /// The memtable and the cache of a store that is only read once.
 const STORE_MEMORY_BYTES: usize = 16 << 20;
@@ -75,8 +74,5 @@ pub(super) fn describe<S>(replayed: &Replayed<S>) -> String {
 async fn save(state: &Path, file: &Path) -> anyhow::Result<()> {
     let (memtable_bytes, block_cache_bytes) = (STORE_MEMORY_BYTES, STORE_MEMORY_BYTES);
     let (log, _) = EventLog::open(&EventLogConfig { path: state.to_owned(), memtable_bytes, block_cache_bytes })?;
-    let mut pieces = Snapshots::new(log).open().map_err(|fault| anyhow::anyhow!("{}", fault.status().1))?;
-    let pieces = stream::poll_fn(|context| pieces.poll_recv(context));
-    let pieces = pieces.map(|piece| piece.map_err(|fault| tonic::Status::internal(fault.status().1)));
-    Ok(tailwater_client::store_snapshot(pieces, file).await.map(drop)?)
+    Ok(tailwater_client::store_snapshot(snapshots::of_store(log)?, file).await.map(drop)?)
 }

@@ -102,3 +102,76 @@ fn a_longer_interval_makes_fewer_segments() {
     archived.write(3, "put key 2");
     assert!(segments(&archived.path("the archive")).len() as f64 <= 1.0 + begun.elapsed().as_secs_f64() / 1.8);
 }
+
+impl Archived {
+    /// Kills the server, lets `change` work on its files, and starts it with further flags.
+    fn restart(&mut self, flags: &[&str], change: impl FnOnce(&Self)) {
+        self.server.signal("KILL");
+        self.server.wait();
+        change(self);
+        let usual = self.server.arguments.clone();
+        self.server.arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        self.server = self.server.again(self.path(&format!("{}.log", free_port())));
+        self.server.arguments = usual;
+    }
+
+    fn rename(&self, from: &str, to: &str) {
+        std::fs::remove_dir_all(self.path(to)).ok();
+        std::fs::rename(self.path(from), self.path(to)).unwrap();
+    }
+}
+
+#[test]
+fn the_first_member_of_a_grown_cluster_does_not_restore_alone() {
+    let mut archived = Archived::start();
+    ask(&archived.server, &format!("member add m2 --learner --peer-urls=http://127.0.0.1:{}", free_port()));
+    archived.write(2, "put key value");
+    archived.restart(&["--restore-from-archive"], |it| it.rename("data", "lost"));
+    archived.server.wait_for("--initial-cluster lacks 1 of the cluster's 2 peer URLs");
+    assert_eq!(archived.server.wait().code(), Some(1));
+}
+
+#[test]
+fn a_survivor_continues_the_archive_but_an_empty_cluster_with_its_id_does_not() {
+    let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
+    archived.write(2, "put key first");
+    archived.restart(&["--force-new-cluster"], |_| ());
+    archived.server.wait_for("added a base to the archive");
+    archived.restart(&[], |it| [("data", "lost"), ("the archive", "real")].iter().for_each(|(a, b)| it.rename(a, b)));
+    archived.server.wait_for("added a base to the archive");
+    (0..30).for_each(|_| drop(ask(&archived.server, "put key other")));
+    archived.restart(&[], |it| it.rename("real", "the archive"));
+    archived.server.wait_ready();
+    assert!(await_status(&archived.server, "began without that data").contains("archive hand-over"));
+}
+
+#[test]
+fn writes_that_a_rollback_has_lost_show_in_the_status() {
+    let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
+    archived.restart(&[], |it| {
+        std::process::Command::new("cp").arg("-a").args([it.path("data"), it.path("old")]).status().unwrap();
+    });
+    archived.server.wait_ready();
+    archived.write(2, "put key lost");
+    archived.restart(&[], |it| it.rename("old", "data"));
+    archived.server.wait_ready();
+    await_status(&archived.server, "only life 1 of the archive has its writes up to revision 2");
+    assert!(archived.command("history key --life=9").unwrap_err().contains("its last is life 2"));
+}
+
+#[test]
+fn a_member_with_data_starts_without_its_archives_directory() {
+    let mut archived = Archived::start_with(&[SHORTEST_CLOCK]);
+    archived.restart(&[], |it| {
+        it.rename("the archive", "away");
+        std::fs::write(it.path("the archive"), "").unwrap();
+    });
+    archived.server.wait_ready();
+    await_status(&archived.server, "the archive's store");
+    archived.server.signal("STOP");
+    std::fs::remove_file(archived.path("the archive")).unwrap();
+    archived.rename("away", "the archive");
+    archived.server.signal("CONT");
+    archived.write(2, "put key value");
+    assert_eq!(archived.command("diff 1 2").unwrap(), "+ key\n");
+}
