@@ -27,7 +27,7 @@ async fn an_emptied_etcd_is_copied_only_after_the_mirrors_data_is_saved() {
     // A directory with the temporary file's name makes the snapshot fail.
     let obstacles = [0, 1, 2].map(|slot| mirrored.cluster.data(slot).join("mirror-snapshot.tmp"));
     obstacles.iter().try_for_each(fs::create_dir).unwrap();
-    mirrored.etcd.restore_etcd(&empty, Some("stranger")).await.unwrap();
+    mirrored.etcd.restore_etcd(&empty, None).await.unwrap();
     until("the copy waits", async || logs(&mirrored, "until the mirror's own data is saved")).await;
     obstacles.iter().try_for_each(fs::remove_dir).unwrap();
 

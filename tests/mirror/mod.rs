@@ -6,6 +6,7 @@
 //! * `SEED=n`: the first round's seed.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod accidents;
 mod following;
 mod kept;
 mod load;

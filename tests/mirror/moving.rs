@@ -71,6 +71,7 @@ async fn leases_get_their_whole_time_after_a_move_and_then_expire() {
     tokio::time::sleep(Duration::from_secs(6)).await;
     mirrored.steer(&[]).await.unwrap();
     assert_eq!(front.lease_keep_alive(session.lease()).await.unwrap().ttl, 4);
+    drop(session);
     until("the lease has expired", async || front.range(everything()).await.unwrap().count == 0).await;
     mirrored.finish();
 }

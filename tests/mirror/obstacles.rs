@@ -9,7 +9,7 @@ use tailwater_tests::{Kind, Node, RawClient, program};
 
 use crate::mirror::support::*;
 
-async fn set_alarm(client: &Client, action: AlarmAction, alarm: pb::AlarmMember) {
+pub(crate) async fn set_alarm(client: &Client, action: AlarmAction, alarm: pb::AlarmMember) {
     client
         .alarm(pb::AlarmRequest { action: action as i32, member_id: alarm.member_id, alarm: alarm.alarm })
         .await
@@ -54,17 +54,22 @@ async fn each_obstacle_to_a_move_is_named() {
     assert!(refused.contains("Restore it from a new snapshot"), "{refused}");
     assert_eq!(contents(&client(other.urls())).await.unwrap().revision, 2);
 
-    // Someone disarms the fence, and a forgotten client writes to the old etcd.
+    assert!(!mirrored.steer(&["--status"]).await.unwrap().contains("standby"), "a refused standby isn't stored");
+
+    // Someone disarms the fence while the mirror is paused, and a forgotten client writes to the old etcd.
     let fence = old.alarm(pb::AlarmRequest::default()).await.unwrap().alarms[0];
+    (0..3).for_each(|slot| mirrored.cluster.pause(slot).unwrap());
     set_alarm(&old, AlarmAction::Deactivate, fence).await;
-    until_problem(&mirrored, "has lost its fence").await;
     put(&old, "stray key", "").await;
+    (0..3).for_each(|slot| mirrored.cluster.resume(slot).unwrap());
     until_problem(&mirrored, "has taken writes").await;
-    until("the log names the key", async || (0..3).any(|slot| mirrored.cluster.log(slot).contains("stray key"))).await;
+    assert!(old.put(put_request("fenced", "", 0)).await.unwrap_err().to_string().contains("corrupt cluster"));
     let mut status = tokio::process::Command::new(program(Kind::Tailwater).unwrap());
     let shown =
         printed(&status.args(["status", "--endpoints", mirrored.cluster.url(3)]).output().await.unwrap()).unwrap();
     assert!(shown.contains("has taken writes") && !shown.contains("stray key"), "{shown}");
+    let finished = mirrored.steer(&["--finish"]).await.unwrap();
+    assert!(finished.contains("such as to \"stray key\"") && finished.contains("Stop the old etcd"), "{finished}");
     other.finish();
     mirrored.finish();
 }

@@ -1,20 +1,24 @@
 //! The Maintenance methods that use a member's store (Hash, HashKV and Defragment), plus Downgrade.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use metrics::{gauge, histogram};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
+use tailwater_api::mirror::{Action, MoveRequest, Outcome};
 use tailwater_api::write::{SetDowngrade, command::Command};
 use tailwater_consensus::Answer;
 use tailwater_eventlog::{EventLog, HashError, StoreHash};
-use tailwater_model::Revision;
+use tailwater_model::{AlarmKind, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;
 use crate::kv::mismatched;
 use crate::metrics::{DEFRAG_INFLIGHT, DEFRAG_SECONDS, HASH_SECONDS};
 use crate::status::{Code, Fault};
+
+/// Time between two questions about the defragmentation of a mirrored etcd.
+const JOB_POLL: Duration = Duration::from_millis(50);
 
 impl Gateway {
     /// `Maintenance.HashKV`. Hashes this member's store, so that members can be compared. A node without a store asks
@@ -54,9 +58,34 @@ impl Gateway {
         }
     }
 
-    /// `Maintenance.Defragment`. Reclaims disk space from this member's files without interrupting service. Does
-    /// nothing on a node without a store.
+    /// Lets the leader of a mirror defragment its etcd, if that is out of space. It blocks the etcd, so nothing else
+    /// justifies it.
+    async fn defragment_full_etcd(&self) -> Result<(), Fault> {
+        let is_full = self.fanout().snapshot().alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+        // Without a leader, a member can still defragment its own store.
+        if !is_full || self.storage().is_some() && self.write_plane().status().leader.0 == 0 {
+            return Ok(());
+        }
+        let job_id = rand::random_range(1..=u64::MAX);
+        let request = MoveRequest { action: Action::Defragment as i32, job_id, ..MoveRequest::default() };
+        let reason = loop {
+            let report = self.write_plane().steer_move(request.clone()).await?;
+            match report.job {
+                _ if report.state.is_none_or(|state| state.takes_writes()) => return Ok(()),
+                Some(job) if job.outcome() == Outcome::Running => tokio::time::sleep(JOB_POLL).await,
+                Some(job) if job.id == job_id && job.outcome() == Outcome::Done => return Ok(()),
+                Some(job) if job.id == job_id => break job.reasons.join(" "),
+                _ => break "The mirror's leader has an older release.".to_owned(),
+            }
+        };
+        let text = format!("tailwater: the mirrored etcd wasn't defragmented; run `etcdctl defrag` there. {reason}");
+        Err(Fault::Other(Code::FailedPrecondition, text))
+    }
+
+    /// `Maintenance.Defragment`. Reclaims disk space from this member's files without interrupting service. A node
+    /// without a store has nothing of its own to do.
     pub(crate) async fn defragment(&self, _: pb::DefragmentRequest) -> Result<pb::DefragmentResponse, Fault> {
+        self.defragment_full_etcd().await?;
         let Some(storage) = self.storage().cloned() else { return Ok(pb::DefragmentResponse::default()) };
         tracing::info!("starting defragment");
         let begin = Instant::now();

@@ -1,7 +1,8 @@
 //! The calls that we make to an etcd, over one connection that is never reopened. An etcd that restarts may come back
 //! with other data, so a new connection has to be checked before it is used.
 
-mod connect;
+mod alarms;
+pub(crate) mod connect;
 pub(crate) mod grpc;
 pub(crate) mod watch;
 
@@ -14,7 +15,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use prost::Message;
-use tailwater_api::etcdserverpb::alarm_request::AlarmAction;
 use tailwater_api::mirror::Lease;
 use tailwater_api::{errors, etcdserverpb as pb};
 
@@ -206,19 +206,10 @@ impl Etcd {
         self.call("/etcdserverpb.Auth/AuthStatus", &pb::AuthStatusRequest {}).await
     }
 
-    /// Lists, raises or disarms alarms.
-    pub(crate) async fn alarm(
-        &self,
-        action: AlarmAction,
-        alarm: pb::AlarmMember,
-    ) -> Result<Vec<pb::AlarmMember>, CallError> {
-        let request = pb::AlarmRequest { action: action as i32, member_id: alarm.member_id, alarm: alarm.alarm };
-        let answer: pb::AlarmResponse = self.call("/etcdserverpb.Maintenance/Alarm", &request).await?;
-        Ok(answer.alarms)
-    }
-
-    pub(crate) async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, CallError> {
-        self.alarm(AlarmAction::Get, pb::AlarmMember::default()).await
+    pub(crate) async fn members(&self) -> Result<Vec<pb::Member>, CallError> {
+        let answer: pb::MemberListResponse =
+            self.call("/etcdserverpb.Cluster/MemberList", &pb::MemberListRequest::default()).await?;
+        Ok(answer.members)
     }
 
     /// Lists the leases that this member knows. Call [`Etcd::revision`] first to make the list current.

@@ -6,6 +6,10 @@
 
 use tailwater_api::etcdserverpb::{AlarmMember, AlarmType};
 use tailwater_api::mirror::{Phase, State};
+use tailwater_model::Fact;
+
+use crate::mirror::Shared;
+use crate::{CallError, Etcd, Trouble};
 
 /// The fence of the state's attempt.
 pub(crate) fn current(state: &State) -> AlarmMember {
@@ -26,6 +30,39 @@ pub(crate) fn is_abandoned(state: &State, alarm: &AlarmMember) -> bool {
         Phase::Closing => attempt < state.attempt,
         _ => false,
     })
+}
+
+/// Whether one of an etcd's `alarms` is the fence of a move that this cell doesn't know of. That is the move of another
+/// mirror, or of this one before its disks were lost or rolled back.
+pub(crate) async fn has_foreign(shared: &Shared, etcd: &Etcd, alarms: &[AlarmMember]) -> Result<bool, CallError> {
+    let state = shared.state();
+    let is_own = |alarm| attempt_of(&state, alarm).is_some_and(|attempt| attempt <= state.attempt);
+    let corrupt = alarms.iter().filter(|alarm| alarm.alarm == AlarmType::Corrupt as i32 && !is_own(*alarm));
+    // Marks are random. A real alarm names a member of either side, or has a small number if no member is known.
+    let marks: Vec<u64> = corrupt.map(|alarm| alarm.member_id).filter(|id| *id > u64::from(u32::MAX)).collect();
+    if marks.is_empty() {
+        return Ok(false);
+    }
+    let mut members: Vec<u64> = etcd.members().await?.iter().map(|member| member.id).collect();
+    for fact in shared.history().tail.snapshot().1 {
+        if let Fact::Members(own) = fact {
+            members.extend(own.iter().map(|member| member.id.0));
+        }
+    }
+    Ok(marks.iter().any(|mark| !members.contains(mark)))
+}
+
+/// Fails if another move has fenced the etcd. Its data may then be outdated, although it still answers reads.
+pub(crate) async fn refuse_foreign(shared: &Shared, etcd: &Etcd, alarms: &[AlarmMember]) -> Result<(), Trouble> {
+    if !has_foreign(shared, etcd, alarms).await? {
+        return Ok(());
+    }
+    *shared.saw_foreign_fence.lock() = Some(tokio::time::Instant::now());
+    Err(Trouble::Unsuitable(format!(
+        "another move has fenced {}, so its data is outdated. Use the cluster that took over, or restore its backup. \
+         Only if that cluster is lost for good, run `etcdctl alarm disarm` at the etcd",
+        etcd.url
+    )))
 }
 
 #[cfg(test)]

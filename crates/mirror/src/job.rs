@@ -2,15 +2,17 @@
 //! If the leader changes, the command asks the new one to run the same job, which starts from the replicated phase.
 
 mod attempt;
+mod clients;
 mod plan;
+mod upkeep;
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tailwater_api::mirror::{Action, Empty, Job, MoveRequest, Outcome, Phase, Standby, step::Change};
+use tailwater_api::mirror::{Action, Empty, Job, MoveRequest, Outcome, Phase, step::Change};
 use tailwater_consensus::ProposeError;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::mirror::Shared;
@@ -19,12 +21,22 @@ use crate::{CallError, Trouble};
 /// Minimum time between an abandoned attempt and the next, so that the writes that waited get through.
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(3);
 
+const CANCELLED: &str = "The job was cancelled.";
+
 /// The newest job.
 #[derive(Default)]
 pub(crate) struct Jobs {
     /// The report, and the request until the job has started.
     newest: Mutex<Option<(Job, Option<MoveRequest>)>>,
     offered: Notify,
+    cancellation: watch::Sender<Cancellation>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Cancellation {
+    is_asked: bool,
+    /// Whether the job has begun a change that it must complete or abandon itself.
+    is_too_late: bool,
 }
 
 /// Why a job ends early.
@@ -58,10 +70,34 @@ impl Jobs {
         let mut newest = self.newest.lock();
         let is_free =
             newest.as_ref().is_none_or(|(job, _)| job.outcome() != Outcome::Running && job.id != request.job_id);
-        if is_free && request.action() != Action::Show {
-            *newest = Some((Job { id: request.job_id, action: request.action, ..Job::default() }, Some(request)));
-            self.offered.notify_one();
+        let job = Job { id: request.job_id, action: request.action, ..Job::default() };
+        match request.action() {
+            // The job's own request may still be on its way.
+            Action::Cancel if is_free => {
+                *newest =
+                    Some((Job { outcome: Outcome::Blocked as i32, reasons: vec![CANCELLED.into()], ..job }, None));
+            }
+            Action::Cancel if newest.as_ref().is_some_and(|(running, _)| running.id == job.id) => {
+                self.cancellation.send_modify(|cancellation| cancellation.is_asked = true);
+            }
+            Action::Cancel | Action::Show => {}
+            _ if is_free => {
+                *newest = Some((job, Some(request)));
+                self.cancellation.send_replace(Cancellation::default());
+                self.offered.notify_one();
+            }
+            _ => {}
         }
+    }
+
+    /// Makes the job run to its end from here on, unless it is cancelled already.
+    fn commit(&self) -> Result<(), Failed> {
+        self.cancellation.send_modify(|cancellation| cancellation.is_too_late = true);
+        if self.cancellation.borrow().is_asked { Err(Failed::blocked(CANCELLED)) } else { Ok(()) }
+    }
+
+    async fn cancelled(&self) {
+        self.cancellation.subscribe().wait_for(|it| it.is_asked && !it.is_too_late).await.map(drop).ok();
     }
 
     pub(crate) fn newest(&self) -> Option<Job> {
@@ -92,6 +128,10 @@ impl Jobs {
         let (outcome, reasons) = match done {
             Ok(()) => (Outcome::Done, Vec::new()),
             Err(Failed::Blocked(reasons)) => (Outcome::Blocked, reasons),
+            // The command would try again.
+            Err(Failed::Interrupted(_)) if self.cancellation.borrow().is_asked => {
+                (Outcome::Blocked, vec![CANCELLED.into()])
+            }
             Err(Failed::Interrupted(reason)) => (Outcome::Interrupted, vec![reason]),
         };
         if let Some((job, _)) = &mut *self.newest.lock() {
@@ -105,12 +145,23 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
     loop {
         // This is the attempt of an earlier leader, or our own whose last step timed out.
         abandon(shared).await;
-        let request = shared.jobs.next().await;
-        if matches!(request.action(), Action::Move | Action::Undo) {
-            sleep_until(next_attempt).await;
-        }
+        let request = tokio::select! {
+            biased;
+            _ = shared.until(|view| matches!(view.state.phase(), Phase::Closing | Phase::Returning)) => continue,
+            request = shared.jobs.next() => request,
+        };
         let attempt = shared.state().attempt;
-        let done = Box::pin(perform(shared, request)).await;
+        let performing = async {
+            if matches!(request.action(), Action::Move | Action::Undo) {
+                sleep_until(next_attempt).await;
+            }
+            Box::pin(perform(shared, request)).await
+        };
+        let done = tokio::select! {
+            biased;
+            () = shared.jobs.cancelled() => Err(Failed::blocked(CANCELLED)),
+            done = performing => done,
+        };
         if done.is_err() {
             shared.settle().await;
             abandon(shared).await;
@@ -142,6 +193,8 @@ async fn abandon(shared: &Shared) {
 async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
     let (state, action) = (shared.state(), request.action());
     match (action, state.phase()) {
+        (Action::AcceptNewEtcd, _) => return upkeep::accept_new_etcd(shared, &state).await,
+        (Action::Defragment, _) => return upkeep::defragment(shared, &state).await,
         (_, Phase::Copying) => return Err(Failed::blocked("The copy of the etcd is not complete yet.")),
         (Action::Undo, Phase::Following) => {
             shared.jobs.say("The etcd takes the writes, so nothing is left to undo.".into());
@@ -150,7 +203,7 @@ async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
         _ => {}
     }
     if !request.standby_urls.is_empty() && request.standby_urls != state.standby_urls {
-        shared.step(&state, Change::Standby(Standby { urls: request.standby_urls })).await?;
+        upkeep::set_standby(shared, &state, request.standby_urls).await?;
     }
     match (action, state.phase()) {
         (Action::Plan, Phase::Following) => plan::for_move(shared).await.map(drop),
@@ -158,11 +211,10 @@ async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
         (Action::Move, Phase::Following) => attempt::take_over(shared).await,
         (Action::Move, Phase::Moved) => attempt::prove_move(shared).await,
         (Action::Undo, Phase::Moved) => attempt::hand_back(shared).await,
-        (Action::Finish, Phase::Moved) => {
-            shared.step(&state, Change::Finish(Empty {})).await?;
-            shared.jobs.say("Stop the old etcd and the standby for good, and remove --follow-etcd.".into());
-            Ok(())
-        }
+        (Action::FindClients, Phase::Following) => clients::find(shared, &*plan::session(shared).await?).await,
+        (Action::FindClients, _) => Ok(()),
+        (Action::DropStandby, _) => upkeep::drop_standby(shared, &state).await,
+        (Action::Finish, Phase::Moved) => upkeep::finish(shared, &state).await,
         (Action::Finish, _) => Err(Failed::blocked("The etcd still takes the writes. Run `tailwater move` first.")),
         _ => Err(CallError::Unsent("the phase has changed".into()).into()),
     }

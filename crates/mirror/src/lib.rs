@@ -7,7 +7,7 @@
 //! Start at [`Mirror`]. It stands in for the replica as the member's write plane, and passes writes, leases and barriers
 //! on to the source. [`Mirror::run`] does the leader's work, in three loops side by side:
 //!
-//! * `source` copies the source, follows it, and after a move checks that it stays fenced;
+//! * `source` copies the source, follows it, and after a move keeps it fenced;
 //! * `standby` feeds the cell's revisions to a second etcd, which is the way back;
 //! * `job` plans, moves, undoes or finishes when an operator asks.
 //!
@@ -18,6 +18,8 @@
 //! * A client's write is sent again only if it certainly had no effect.
 //! * A write is answered after the cell has applied its revision.
 //! * The source is fenced before its last revision is read, and a fence is lifted only after its attempt was abandoned.
+//! * The cell takes over only if its fence is the source's only one, and serves nothing current under another fence.
+//! * An etcd with another cluster ID is copied only at an operator's request.
 //! * A connection to an etcd is used only after its newest common revision has been compared with ours.
 
 mod compare;

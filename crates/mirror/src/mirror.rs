@@ -13,7 +13,7 @@ use tailwater_consensus::{Consensus, MirrorView, ProposeError};
 use tailwater_eventlog::LocalSource;
 use tailwater_model::{Position, Term};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::job::Jobs;
 use crate::report::Problems;
@@ -51,6 +51,9 @@ pub struct Mirror {
 /// See [`Mirror::keep_with`].
 type Keep = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
+/// See [`Mirror::fetch_metrics_with`].
+type FetchMetrics = Box<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
+
 pub(crate) struct Shared {
     pub(crate) config: MirrorConfig,
     pub(crate) consensus: Consensus,
@@ -58,6 +61,13 @@ pub(crate) struct Shared {
     /// Reads this member's history. Set by [`Mirror::run`].
     history: OnceLock<LocalSource>,
     pub(crate) keep: OnceLock<Keep>,
+    pub(crate) fetch_metrics: OnceLock<FetchMetrics>,
+    /// The cluster ID and the URL of the last connection to the source.
+    pub(crate) reached: Mutex<Option<(u64, String)>>,
+    /// The ID of another etcd that an operator has told this leader to copy.
+    pub(crate) accepted: Mutex<Option<u64>>,
+    /// When the source last had the fence of another move.
+    pub(crate) saw_foreign_fence: Mutex<Option<Instant>>,
     /// The checked connection to the source, while this member leads and follows.
     pub(crate) session: watch::Sender<Option<Arc<Session>>>,
     pub(crate) lag: Mutex<Lag>,
@@ -77,6 +87,10 @@ impl Mirror {
             consensus,
             history: OnceLock::new(),
             keep: OnceLock::new(),
+            fetch_metrics: OnceLock::new(),
+            reached: Mutex::default(),
+            accepted: Mutex::default(),
+            saw_foreign_fence: Mutex::default(),
             session: watch::Sender::new(None),
             lag: Mutex::new(Lag::new()),
             fed: watch::Sender::new(None),
@@ -90,6 +104,14 @@ impl Mirror {
     /// succeeds, and `keep` may be called again for the same data. Call this once, before [`Mirror::run`].
     pub fn keep_with(&self, keep: impl Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static) {
         self.shared.keep.get_or_init(|| Box::new(keep));
+    }
+
+    /// Sets how a plan gets the page `/metrics` of an etcd's client URL. Call this once, before [`Mirror::run`].
+    pub fn fetch_metrics_with(
+        &self,
+        fetch: impl Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync + 'static,
+    ) {
+        self.shared.fetch_metrics.get_or_init(|| Box::new(fetch));
     }
 
     /// Does the leader's work whenever this member leads, and keeps the metrics current. Runs until dropped. `history`
@@ -116,6 +138,7 @@ impl Mirror {
                     never = Box::pin(lead(shared)) => match never {},
                 }
                 *shared.problems.lock() = Problems::default();
+                *shared.accepted.lock() = None;
             }
             sleep(LEADER_INTERVAL).await;
         }
@@ -127,6 +150,7 @@ async fn lead(shared: &Shared) -> Infallible {
     tokio::select! {
         biased;
         never = source::run(shared) => never,
+        never = source::endpoints::run(shared) => never,
         never = standby::run(shared) => never,
         never = job::run(shared) => never,
     }
@@ -175,14 +199,6 @@ impl Shared {
     pub(crate) async fn step(&self, state: &State, change: Change) -> Result<Position, ProposeError> {
         let step = Step { epoch: state.epoch, attempt: state.attempt, change: Some(change) };
         Ok(self.consensus.propose(Command::Mirror(Box::new(step))).await?.position)
-    }
-
-    /// Returns the source's URLs. The configured ones win, so that operators can change etcd's members. After a return
-    /// they are probably still those of the fenced etcd, and count only if they include a URL of the new source.
-    pub(crate) fn source_urls<'a>(&'a self, state: &'a State) -> &'a [String] {
-        let configured = &self.config.source_urls;
-        let is_current = |url: &String| !state.has_returned || state.source_urls.contains(url);
-        if configured.iter().any(is_current) { configured } else { &state.source_urls }
     }
 }
 

@@ -148,8 +148,11 @@ impl Shared {
                     applied => Some(applied?),
                 },
                 Server::Source(session) => {
+                    let number = session.traffic.lock().on_send(self.revision());
                     let passed = timeout_at(deadline, Box::pin(self.pass_on(&session, &command))).await;
-                    passed.map_err(|_| ProposeError::Timeout)??
+                    let passed = passed.unwrap_or(Err(ProposeError::Timeout));
+                    session.traffic.lock().on_result(number, &passed);
+                    passed?
                 }
             };
             match tried {
@@ -175,8 +178,10 @@ impl Shared {
 
     async fn keep_alive(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, ProposeError> {
         let numbers: &Vec<i64> = &ids.iter().map(|id| id.0).collect();
-        let at_source =
-            |session: Arc<Session>| async move { pass_on::repeatable(session.etcd.keep_alive(numbers).await) };
+        let at_source = |session: Arc<Session>| async move {
+            session.traffic.lock().on_renewal(numbers);
+            pass_on::repeatable(session.etcd.keep_alive(numbers).await)
+        };
         Ok(self.read(|| self.consensus.lease_keep_alive_all(ids.clone()), at_source).await?.1)
     }
 

@@ -1,9 +1,19 @@
 //! What operators see of a mirror: a summary, the current problems, and metrics.
 
-use tailwater_api::mirror::{MoveResponse, Phase};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb::AlarmType;
+use tailwater_api::mirror::{Action, MoveResponse, Outcome, Phase};
+use tokio::time::Instant;
 
 use crate::mirror::Shared;
 use crate::{Mirror, metrics};
+
+/// Maximum number of keys or leases that one message names.
+pub(crate) const NAMED_MAX: usize = 10;
+/// A concern that isn't set again ends after this time. That is long enough for an alert about a single event.
+const CONCERN_LASTS: Duration = Duration::from_secs(300);
 
 /// One of the two etcds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,9 +22,35 @@ pub(crate) enum Side {
     Standby,
 }
 
+/// A problem of the source that doesn't stop the leader's work on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Concern {
+    Rival,
+    Stranger,
+    Renewals,
+    Disarmed,
+    Copied,
+}
+
 /// What is wrong with each side. The texts appear on pages without a login, so they never name keys.
 #[derive(Debug, Default)]
-pub(crate) struct Problems([Option<String>; 2]);
+pub(crate) struct Problems {
+    sides: [Option<String>; 2],
+    concerns: BTreeMap<Concern, (String, Instant)>,
+}
+
+/// Returns a key as printable text.
+pub(crate) fn quoted(key: &[u8]) -> String {
+    format!("\"{}\"", key.escape_ascii())
+}
+
+/// Lists the first few items, and counts the others.
+pub(crate) fn some_of(items: &[String]) -> String {
+    match items.split_at_checked(NAMED_MAX) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => items.join(", "),
+    }
+}
 
 impl Side {
     fn label(self) -> &'static str {
@@ -40,12 +76,12 @@ impl Mirror {
 
 impl Shared {
     pub(crate) fn problem(&self, side: Side) -> Option<String> {
-        self.problems.lock().0[side as usize].clone()
+        self.problems.lock().sides[side as usize].clone()
     }
 
     /// Sets or clears a side's problem, and logs the change.
     pub(crate) fn set_problem(&self, side: Side, problem: Option<String>) {
-        let before = std::mem::replace(&mut self.problems.lock().0[side as usize], problem.clone());
+        let before = std::mem::replace(&mut self.problems.lock().sides[side as usize], problem.clone());
         match problem {
             _ if problem == before => {}
             Some(problem) => tracing::warn!(etcd = side.label(), problem, "the mirror has a problem"),
@@ -53,10 +89,52 @@ impl Shared {
         }
     }
 
+    /// Sets or clears a concern, and logs it if it is new.
+    pub(crate) fn set_concern(&self, concern: Concern, problem: Option<String>) {
+        let concerns = &mut self.problems.lock().concerns;
+        let before = concerns.remove(&concern).map(|(text, _)| text);
+        if let Some(problem) = problem {
+            if before.as_ref() != Some(&problem) {
+                tracing::warn!(etcd = Side::Source.label(), problem, "the mirror has a problem");
+            }
+            concerns.insert(concern, (problem, Instant::now()));
+        }
+    }
+
+    pub(crate) fn problems_of(&self, side: Side) -> Vec<String> {
+        let (mut found, state) = (Vec::from_iter(self.problem(side)), self.state());
+        if side == Side::Source && state.involves_etcd() {
+            let concerns = &mut self.problems.lock().concerns;
+            concerns.retain(|_, (_, set)| set.elapsed() < CONCERN_LASTS);
+            found.extend(concerns.values().map(|(text, _)| text.clone()));
+            found.extend(state.alarms.iter().map(|alarm| {
+                let is_full = alarm.alarm() == AlarmType::Nospace;
+                let remedy = if is_full { "Compact, defragment, and then disarm it" } else { "Repair that member" };
+                format!(
+                    "The etcd has a {} alarm for member {:x}. {remedy}.",
+                    alarm.alarm().as_str_name(),
+                    alarm.member_id
+                )
+            }));
+        }
+        found
+    }
+
     pub(crate) fn report(&self) -> MoveResponse {
-        let problems = self.problems.lock().0.iter().flatten().cloned().collect();
+        let problems = [self.problems_of(Side::Source), self.problems_of(Side::Standby)].concat();
         let state = Some((*self.state()).clone());
-        MoveResponse { state, summary: self.summary(), problems, job: self.jobs.newest() }
+        MoveResponse { state, summary: self.summary() + self.running_job(), problems, job: self.jobs.newest() }
+    }
+
+    fn running_job(&self) -> &'static str {
+        match self.jobs.newest().filter(|job| job.outcome() == Outcome::Running).map(|job| job.action()) {
+            None => "",
+            Some(Action::Move) => " A move is running; `tailwater move --cancel` stops it.",
+            Some(Action::Undo) => " An undo is running; `tailwater move --cancel` stops it.",
+            Some(Action::Plan | Action::FindClients) => " A plan is running.",
+            Some(Action::Defragment) => " The etcd is being defragmented.",
+            Some(_) => " A job of `tailwater move` is running.",
+        }
     }
 
     fn summary(&self) -> String {
@@ -65,6 +143,11 @@ impl Shared {
         let behind = |side| self.lag(side).map(|lag| format!(", {lag} revisions behind")).unwrap_or_default();
         let own = match state.phase() {
             Phase::None => "This cluster is not a mirror.".to_owned(),
+            Phase::Copying | Phase::Following
+                if self.problem(Side::Source).is_some() && self.lag(Side::Source).is_none() =>
+            {
+                format!("Waiting for the etcd at {source}.")
+            }
             Phase::Copying => format!("Copying the etcd at {source}: about {} MiB so far.", state.pieces),
             Phase::Following => format!("Following the etcd at {source}{}.", behind(Side::Source)),
             Phase::Closing => format!("Taking over from the etcd at {source}; writes wait."),
@@ -88,7 +171,8 @@ impl Shared {
     pub(crate) fn refresh_gauges(&self) {
         ::metrics::gauge!(metrics::PHASE).set(self.state().phase);
         for side in [Side::Source, Side::Standby] {
-            ::metrics::gauge!(metrics::PROBLEM, "etcd" => side.label()).set(u8::from(self.problem(side).is_some()));
+            ::metrics::gauge!(metrics::PROBLEM, "etcd" => side.label())
+                .set(u8::from(!self.problems_of(side).is_empty()));
             ::metrics::gauge!(metrics::LAG_REVISIONS, "etcd" => side.label()).set(self.lag(side).unwrap_or(0) as f64);
         }
     }

@@ -1,11 +1,14 @@
 //! The leader's work on the source, which depends on the phase.
 
 mod copy;
+pub(crate) mod endpoints;
 mod follow;
-mod guard;
+pub(crate) mod guard;
 pub(crate) mod lag;
 pub(crate) mod poll;
+mod renewals;
 pub(crate) mod session;
+pub(crate) mod traffic;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -15,11 +18,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::Trouble;
 use crate::mirror::Shared;
-use crate::report::Side;
+use crate::report::{Concern, Side};
 
 /// Minimum time between two tries to follow the source. Writes wait meanwhile.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum time between two tries to copy the source.
+/// Minimum time between two tries to copy the source, or to follow one that needs an operator.
 const COPY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(shared: &Shared) -> Infallible {
@@ -43,14 +46,20 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
         };
         let Some(trouble) = trouble else {
             shared.set_problem(Side::Source, None);
+            shared.set_concern(Concern::Renewals, None);
             continue;
         };
         shared.set_problem(Side::Source, Some(format!("The etcd can't be followed: {trouble}.")));
         if state.follows() && matches!(trouble, Trouble::OtherHistory(_)) {
             // If this fails, the next try finds the same difference.
-            shared.step(&state, Change::BeginCopy(Empty {})).await.ok();
+            if shared.step(&state, Change::BeginCopy(Empty {})).await.is_ok() {
+                let text =
+                    format!("A new copy of the etcd was needed: {trouble}. `tailwater status` names the kept data.");
+                shared.set_concern(Concern::Copied, Some(text));
+            }
         }
-        sleep_until(begun + if state.follows() { FOLLOW_PAUSE } else { COPY_PAUSE }).await;
+        let is_urgent = state.follows() && !matches!(trouble, Trouble::Unsuitable(_));
+        sleep_until(begun + if is_urgent { FOLLOW_PAUSE } else { COPY_PAUSE }).await;
         // A step that timed out may still take effect.
         shared.settle().await;
     }

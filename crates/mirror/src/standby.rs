@@ -56,7 +56,10 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
                 return std::future::pending().await;
             }
             let Err(trouble) = feed(shared, &state).await;
-            shared.set_problem(Side::Standby, Some(describe(&trouble)));
+            shared.set_problem(
+                Side::Standby,
+                Some(describe(&trouble) + " To go on without it, run `tailwater move --drop-standby`."),
+            );
             sleep(RETRY_PAUSE).await;
         };
         tokio::select! {
@@ -72,7 +75,7 @@ fn duty(state: &State) -> (u64, &[String]) {
     (state.epoch, if state.phase() == Phase::Copying { &[] } else { &state.standby_urls })
 }
 
-fn describe(trouble: &Trouble) -> String {
+pub(crate) fn describe(trouble: &Trouble) -> String {
     let reason = match trouble {
         Trouble::OtherHistory(reason) => reason.clone(),
         Trouble::History(HistoryError::Compacted(at)) => format!("it lacks changes from before our compaction at {at}"),
@@ -81,8 +84,9 @@ fn describe(trouble: &Trouble) -> String {
     format!("The standby can't follow this cluster: {reason}. Restore it from a new snapshot.")
 }
 
-async fn feed(shared: &Shared, state: &State) -> Result<Infallible, Trouble> {
-    let etcd = Etcd::connect(&*shared.config.dialer, &state.standby_urls).await?;
+/// Connects to an etcd, and checks that it can be the standby. Changes nothing.
+pub(crate) async fn check(shared: &Shared, state: &State, urls: &[String]) -> Result<Fed, Trouble> {
+    let etcd = Etcd::connect(&*shared.config.dialer, urls).await?;
     if [state.source_cluster_id, shared.config.cluster_id].contains(&etcd.cluster_id) {
         return Err(Trouble::Unsuitable(format!(
             "{} has the ID of the source or of this cluster; restore a new etcd with its own --initial-cluster-token",
@@ -98,6 +102,14 @@ async fn feed(shared: &Shared, state: &State) -> Result<Infallible, Trouble> {
     if shared.compare_record(&etcd, revision).await?.is_none() {
         shared.compare_all(&etcd, revision).await?;
     }
+    if let Some(alarm) = etcd.poll_alarms().await?.0.first() {
+        return Err(Trouble::Unsuitable(format!("{} has a {} alarm", etcd.url, alarm.alarm().as_str_name())));
+    }
+    Ok(Fed { etcd, revision })
+}
+
+async fn feed(shared: &Shared, state: &State) -> Result<Infallible, Trouble> {
+    let Fed { etcd, revision } = check(shared, state, &state.standby_urls).await?;
     let leases = Leases::of(&etcd).await?;
     tracing::info!(url = etcd.url, revision, "feeding the standby");
     let _published = Published::new(&shared.fed, Fed { etcd: etcd.clone(), revision });

@@ -8,4 +8,5 @@ pub(crate) mod dev;
 mod endpoints;
 pub(crate) mod moving;
 pub(crate) mod proxy;
+mod question;
 pub(crate) mod snapshot;

@@ -5,8 +5,10 @@
 //!
 //! Members crash, pause and are cut off. An etcd restarts, drops connections, lets watches hang, and gets requests
 //! that dead processes sent long ago. Clients bypass the mirror. In a third of the worlds nobody moves, and the source
-//! is instead restored from an older backup, or compacts what the cell lacks.
+//! is instead restored from an older backup, or compacts what the cell lacks. Of the others, some have a second mirror
+//! that moves at the same times, and in the rest someone disarms the fence. An empty etcd answers at a listed address.
 
+mod accidents;
 mod clients;
 mod etcd;
 mod faults;
@@ -30,6 +32,10 @@ use crate::{Sink, Violation};
 
 /// The number of members.
 const MEMBERS: usize = 3;
+/// The index of the second mirror's only member.
+const RIVAL: usize = MEMBERS;
+/// The index of the empty etcd.
+const STRANGER: usize = 1;
 /// How long the faults go on, in virtual time.
 const FAULTS_FOR: Duration = Duration::from_secs(30);
 /// How long the clients go on after the last fault.
@@ -87,8 +93,9 @@ pub struct MirrorReport {
 struct World {
     stage: Stage,
     bug: Option<MirrorBug>,
+    has_rival: bool,
     members: Mutex<Vec<Member>>,
-    /// The first is the original source. The others were made as standbys.
+    /// The first is the original source, and the second is the stranger. The others were made as standbys.
     etcds: Mutex<Vec<Store>>,
     oracle: Mutex<Oracle>,
 }
@@ -102,8 +109,9 @@ pub fn run_mirror(seed: u64, bug: Option<MirrorBug>, sink: Option<Sink>) -> std:
         let world = Arc::new(World {
             stage,
             bug,
-            members: Mutex::new((0..MEMBERS).map(|_| Member::new()).collect()),
-            etcds: Mutex::new(vec![Store::new(100)]),
+            has_rival: seed % 6 == 5,
+            members: Mutex::new((0..=RIVAL).map(|_| Member::new()).collect()),
+            etcds: Mutex::new(vec![Store::new(100), Store::new(101)]),
             oracle: Mutex::default(),
         });
         world.executor.run(play(&world, seed.is_multiple_of(3))).await;
@@ -118,7 +126,7 @@ async fn play(world: &Arc<World>, loses_history: bool) {
     clients::start(world);
     // The first copy should find a history with a compaction.
     sleep(Duration::from_millis(300)).await;
-    (0..MEMBERS).for_each(|index| members::start(world, index));
+    (0..MEMBERS + usize::from(world.has_rival)).for_each(|index| members::start(world, index));
     if !loses_history {
         world.executor.spawn(None, operator::run(world.clone()));
     }

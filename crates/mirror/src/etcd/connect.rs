@@ -17,44 +17,101 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// How long to wait for the other endpoints once one is usable.
 const GRACE: Duration = Duration::from_millis(50);
 
-impl Etcd {
-    /// Connects to a member that is part of a quorum. Prefers the leader, because writes need one hop less there.
-    ///
-    /// # Errors
-    /// Fails if no endpoint is usable, or if the endpoints belong to different clusters.
-    pub async fn connect(dialer: &dyn Dialer, urls: &[String]) -> Result<Self, Trouble> {
+/// The etcd that a caller has been connected to before.
+#[derive(Clone, Copy)]
+pub(crate) struct Known {
+    pub(crate) cluster_id: u64,
+    /// A member below this revision was emptied or restored, so it is used only if no other one answers.
+    pub(crate) revision: i64,
+}
+
+/// A member that is part of a quorum.
+pub(crate) struct Usable {
+    pub(crate) etcd: Etcd,
+    pub(crate) member_id: u64,
+    revision: i64,
+    leads: bool,
+}
+
+/// What some endpoints have answered.
+#[derive(Default)]
+pub(crate) struct Endpoints {
+    pub(crate) usable: Vec<Usable>,
+    unsuitable: Option<Trouble>,
+    /// Why each of the others can't be used.
+    reasons: Vec<String>,
+}
+
+impl Endpoints {
+    /// Waits for the answers of all endpoints.
+    pub(crate) async fn all(dialer: &dyn Dialer, urls: &[String]) -> Self {
+        Self::until(dialer, urls, |_| false).await
+    }
+
+    /// Tries all endpoints at once, and stops shortly after one `is_enough`.
+    async fn until(dialer: &dyn Dialer, urls: &[String], is_enough: impl Fn(&Usable) -> bool) -> Self {
         let mut tries: FuturesUnordered<_> =
-            urls.iter().map(|url| async move { (url, Self::try_url(dialer, url).await) }).collect();
-        let (mut usable, mut reasons) = (Vec::new(), Vec::new());
-        let mut deadline = None;
+            urls.iter().map(|url| async move { (url, Etcd::try_url(dialer, url).await) }).collect();
+        let (mut found, mut deadline) = (Self::default(), None);
         while let Some((url, tried)) = match deadline {
             Some(deadline) => timeout_at(deadline, tries.next()).await.unwrap_or_default(),
             None => tries.next().await,
         } {
             match tried {
                 Ok(member) => {
-                    deadline.get_or_insert(Instant::now() + GRACE);
-                    usable.push(member);
+                    deadline = deadline.or(is_enough(&member).then(|| Instant::now() + GRACE));
+                    found.usable.push(member);
                 }
-                Err(unsuitable @ Trouble::Unsuitable(_)) => return Err(unsuitable),
-                Err(trouble) => reasons.push(format!("{url}: {trouble}")),
+                Err(unsuitable @ Trouble::Unsuitable(_)) => found.unsuitable = Some(unsuitable),
+                Err(trouble) => found.reasons.push(format!("{url}: {trouble}")),
             }
         }
-        let Some((chosen, _)) = usable.iter().find(|(_, leads)| *leads).or(usable.first()) else {
-            reasons.sort();
-            return Err(Trouble::Unreachable(reasons.join("; ")));
-        };
-        match usable.iter().find(|(other, _)| other.cluster_id != chosen.cluster_id) {
-            Some((other, _)) => Err(Trouble::Unsuitable(format!(
+        found.usable.sort_by(|one, other| one.etcd.url.cmp(&other.etcd.url));
+        found
+    }
+
+    /// Returns the member to use, if all that answer belong to one cluster.
+    pub(crate) fn only_cluster(self) -> Result<Etcd, Trouble> {
+        let chosen = self.usable.iter().max_by_key(|member| member.leads).filter(|_| self.unsuitable.is_none());
+        let Some(Usable { etcd: chosen, .. }) = chosen else { return Err(self.trouble()) };
+        match self.usable.iter().find(|other| other.etcd.cluster_id != chosen.cluster_id) {
+            Some(other) => Err(Trouble::Unsuitable(format!(
                 "{} and {} belong to different clusters; list the members of one etcd only",
-                chosen.url, other.url
+                chosen.url, other.etcd.url
             ))),
             None => Ok(chosen.clone()),
         }
     }
 
-    /// Returns the member at `url`, and whether it is the leader.
-    async fn try_url(dialer: &dyn Dialer, url: &str) -> Result<(Self, bool), Trouble> {
+    fn trouble(mut self) -> Trouble {
+        self.reasons.sort();
+        self.unsuitable.unwrap_or_else(|| Trouble::Unreachable(self.reasons.join("; ")))
+    }
+}
+
+impl Etcd {
+    /// Connects to a member that is part of a quorum. Prefers the leader, because writes need one hop less there.
+    ///
+    /// # Errors
+    /// Fails if no endpoint is usable, or if the endpoints belong to different clusters.
+    pub async fn connect(dialer: &dyn Dialer, urls: &[String]) -> Result<Self, Trouble> {
+        Endpoints::until(dialer, urls, |_| true).await.only_cluster()
+    }
+
+    /// Like [`Etcd::connect`], but ignores the endpoints of other clusters.
+    pub(crate) async fn reconnect(dialer: &dyn Dialer, urls: &[String], known: Known) -> Result<Self, Trouble> {
+        let is_known = |member: &Usable| member.etcd.cluster_id == known.cluster_id;
+        let is_current = |member: &Usable| is_known(member) && member.revision >= known.revision;
+        let mut found = Endpoints::until(dialer, urls, is_current).await;
+        let own = found.usable.iter().filter(|member| is_known(member));
+        if let Some(chosen) = own.max_by_key(|member| (is_current(member), member.leads)) {
+            return Ok(chosen.etcd.clone());
+        }
+        found.reasons.extend(found.usable.iter().map(|other| format!("{}: another cluster answers", other.etcd.url)));
+        Err(found.trouble())
+    }
+
+    async fn try_url(dialer: &dyn Dialer, url: &str) -> Result<Usable, Trouble> {
         let mut etcd = Self { connection: dialer.dial(url).await?, url: url.to_owned(), cluster_id: 0 };
         match within(ANSWER_MAX, etcd.revision()).await {
             Err(error) if error.says(errors::USER_EMPTY) => return Err(etcd.has_auth()),
@@ -70,7 +127,12 @@ impl Etcd {
         }
         let header = status.header.unwrap_or_default();
         etcd.cluster_id = header.cluster_id;
-        Ok((etcd, status.leader == header.member_id))
+        Ok(Usable {
+            etcd,
+            member_id: header.member_id,
+            revision: header.revision,
+            leads: status.leader == header.member_id,
+        })
     }
 
     /// Fails if auth is enabled. Our clients would otherwise get the rights of our own certificate.

@@ -30,16 +30,12 @@ pub(crate) struct Watch {
 }
 
 impl Etcd {
-    /// Watches every key from revision `from` on.
+    /// Watches every key from revision `from` on. Asks for no fragments, because the work of splitting a revision
+    /// grows with the square of its events.
     pub(crate) async fn watch(&self, from: i64) -> Result<Watch, CallError> {
         let all = Bytes::from_static(b"\0");
-        let create = pb::WatchCreateRequest {
-            key: all.clone(),
-            range_end: all,
-            start_revision: from,
-            fragment: true,
-            ..Default::default()
-        };
+        let create =
+            pb::WatchCreateRequest { key: all.clone(), range_end: all, start_revision: from, ..Default::default() };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         Ok(Watch::new(self.open(WATCH, &[request]).await?))
     }
@@ -96,6 +92,10 @@ impl Watch {
         self.received += 1;
         let response = response.unwrap_or_else(|| Err(CallError::Unanswered("the watch has ended".into())));
         match response.and_then(decode::<pb::WatchResponse>) {
+            // gRPC sends at most 2 GiB at once.
+            Err(CallError::Status { text, .. }) if text.contains("larger than max") => {
+                self.end = Some(Trouble::OtherHistory("its changes are too large for a watch".into()));
+            }
             Err(error) => self.end = Some(error.into()),
             Ok(response) if response.compact_revision > 0 => {
                 let reason =

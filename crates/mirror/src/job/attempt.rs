@@ -31,6 +31,7 @@ pub(super) async fn take_over(shared: &Shared) -> Result<(), Failed> {
             return Err(Failed::Interrupted(format!("this cluster stays more than {LAG_MAX:?} behind the etcd")));
         }
     }
+    shared.jobs.commit()?;
     let before = shared.state();
     let pause = Pause::begin();
     shared.step(&State { attempt: before.attempt, ..poll::session_state(&session) }, Change::Close(Empty {})).await?;
@@ -43,14 +44,22 @@ pub(super) async fn take_over(shared: &Shared) -> Result<(), Failed> {
 }
 
 /// Raises the fence, and returns the source's final state once the cell has its last revision.
-async fn close(shared: &Shared, session: &Session, state: &State) -> Result<Open, Trouble> {
+async fn close(shared: &Shared, session: &Session, state: &State) -> Result<Open, Failed> {
     let etcd = &session.etcd;
     etcd.alarm(AlarmAction::Activate, fence::current(state)).await?;
     // Only a revision that is read after the fence is final.
     let revision = session.revision().await?;
     let (_, known) = shared.consensus.lease_table().await?;
     let compacted = etcd.compacted(shared.view().log.compacted.0, revision);
-    let (leases, compacted) = tokio::try_join!(biased; etcd.leases(&known), compacted)?;
+    let (leases, compacted, alarms) = tokio::try_join!(biased; etcd.leases(&known), compacted, etcd.alarms())?;
+    // Of two mirrors that both raise a fence and then look, at least one sees the other's.
+    if alarms.iter().any(|alarm| fence::attempt_of(state, alarm).is_none()) {
+        return Err(Failed::blocked(
+            "The etcd has got another alarm during the move. If that is a second mirror's fence, move only one of them.",
+        ));
+    } else if !alarms.contains(&fence::current(state)) {
+        return Err(Failed::Interrupted("someone has disarmed the fence".into()));
+    }
     shared.until(|view| view.log.revision.0 >= revision).await;
     Ok(Open { revision, compacted, leases })
 }
@@ -59,7 +68,7 @@ async fn close(shared: &Shared, session: &Session, state: &State) -> Result<Open
 pub(super) async fn prove_move(shared: &Shared) -> Result<(), Failed> {
     let state = shared.state();
     shared.jobs.say(format!("This cluster took over at revision {}.", state.moved_at));
-    match Etcd::connect(&*shared.config.dialer, shared.source_urls(&state)).await {
+    match shared.connect_source(&state).await {
         Ok(etcd) => prove(shared, &etcd, state.moved_at).await,
         Err(trouble) => unproved(shared, &trouble),
     }
@@ -95,6 +104,7 @@ pub(super) async fn hand_back(shared: &Shared) -> Result<(), Failed> {
         let lag = shared.lag(Side::Standby).map_or("far".to_owned(), |lag| format!("{lag} revisions"));
         return Err(Failed::Interrupted(format!("the standby is {lag} behind; it needs fewer writes to catch up")));
     }
+    shared.jobs.commit()?;
     let before = shared.state();
     let pause = Pause::begin();
     shared.step(&before, Change::BeginReturn(Empty {})).await?;
@@ -104,6 +114,9 @@ pub(super) async fn hand_back(shared: &Shared) -> Result<(), Failed> {
     let mut sessions = shared.session.subscribe();
     timeout(PATIENCE, sessions.wait_for(Option::is_some)).await.map(drop).ok();
     shared.jobs.say(format!("The standby took over at revision {revision}. Writes waited {} ms.", pause.end()));
+    shared
+        .jobs
+        .say("Stop the old etcd, whose fence is no longer checked, and set --follow-etcd to the standby.".into());
     Ok(())
 }
 

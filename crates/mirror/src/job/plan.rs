@@ -8,7 +8,7 @@ use tailwater_api::mirror::Lease;
 use tailwater_model::{AlarmKind, AuthFacts, Fact};
 use tokio::time::{Instant, timeout};
 
-use super::Failed;
+use super::{Failed, clients};
 use crate::mirror::Shared;
 use crate::report::Side;
 use crate::source::poll;
@@ -23,6 +23,8 @@ const QUOTA_BYTES_USUAL: i64 = 2 << 30;
 /// Space that must be free in the source. In etcd 3.5, a request that exceeds the quota raises NOSPACE, which replaces
 /// the fence. This is more than the largest request that etcd recommends allowing.
 const ROOM_BYTES_MIN: i64 = 12 << 20;
+/// A mirror that has taken over raises a disarmed fence again within this time, even if it must elect a leader first.
+const RIVAL_WAIT: Duration = Duration::from_secs(10);
 /// How long the standby's rate is measured.
 const MEASURED_FOR: Duration = Duration::from_secs(1);
 /// We promise this part of the measured rate. Real writes cost more, and the standby must be able to catch up.
@@ -31,10 +33,7 @@ const PROMISED_PART: u32 = 3;
 /// Checks that the cell can take over from the source, and returns the session that was checked.
 pub(super) async fn for_move(shared: &Shared) -> Result<Arc<Session>, Failed> {
     let say = |line| shared.jobs.say(line);
-    let mut sessions = shared.session.subscribe();
-    let session =
-        timeout(PATIENCE, sessions.wait_for(Option::is_some)).await.ok().and_then(|found| found.ok()?.clone());
-    let session = session.ok_or_else(|| problem(shared, Side::Source))?;
+    let session = session(shared).await?;
     let etcd = &session.etcd;
     poll::once(shared, &session).await?;
     let (status, (_, leases)) = (etcd.status().await?, shared.consensus.lease_table().await?);
@@ -50,6 +49,7 @@ pub(super) async fn for_move(shared: &Shared) -> Result<Arc<Session>, Failed> {
     if etcd.auth_status().await?.auth_revision.max(1) != auth(shared).revision {
         say("Users or roles have changed in the etcd since it was copied. These changes don't move.".into());
     }
+    clients::find(shared, &session).await?;
     let (revision, lag) = catch_up(shared, &session).await?;
     say(format!("The data is equal: {}.", shared.compare_all(etcd, revision).await?));
     let pause = lag + expected_work(shared, etcd, &leases).await?;
@@ -62,6 +62,13 @@ pub(super) async fn for_move(shared: &Shared) -> Result<Arc<Session>, Failed> {
         false => measure_standby(shared, &standby(shared).await?).await?,
     }
     Ok(session)
+}
+
+/// Waits for a connection to the source.
+pub(super) async fn session(shared: &Shared) -> Result<Arc<Session>, Failed> {
+    let mut sessions = shared.session.subscribe();
+    let found = timeout(PATIENCE, sessions.wait_for(Option::is_some)).await.ok().and_then(|found| found.ok()?.clone());
+    found.ok_or_else(|| problem(shared, Side::Source))
 }
 
 /// Checks that the standby can take over from the cell.
@@ -90,6 +97,10 @@ fn obstacles(shared: &Shared, source: &pb::StatusResponse) -> Vec<String> {
     let mut found = Vec::new();
     for alarm in shared.own_alarms() {
         found.push(format!("A {} alarm is raised. See `etcdctl alarm list`.", alarm.alarm().as_str_name()));
+    }
+    if shared.saw_foreign_fence.lock().is_some_and(|seen| seen.elapsed() < RIVAL_WAIT) {
+        found
+            .push(format!("Another mirror has fenced the etcd within the last {RIVAL_WAIT:?}. Move only one of them."));
     }
     let quota = if source.db_size_quota == 0 { QUOTA_BYTES_USUAL } else { source.db_size_quota };
     if (0..ROOM_BYTES_MIN).contains(&(quota - source.db_size)) {

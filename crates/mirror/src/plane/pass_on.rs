@@ -98,8 +98,10 @@ impl Shared {
     pub(super) async fn reach(&self, session: &Session, revision: i64) -> Result<Position, ProposeError> {
         session.learn(revision);
         let view = self.until(|view| view.state.epoch != session.epoch || view.log.revision.0 >= revision).await;
-        // After a new copy, the revision may belong to another history.
-        if view.state.epoch == session.epoch { Ok(view.log.applied) } else { Err(ProposeError::Timeout) }
+        // After a new copy, the revision may belong to another history. So does one after the move, which the source
+        // can make while someone has disarmed its fence.
+        let is_same = view.state.epoch == session.epoch && !(1..revision).contains(&view.state.moved_at);
+        if is_same { Ok(view.log.applied) } else { Err(ProposeError::Timeout) }
     }
 
     /// Repeats in the cell what the write changed without an event. Returns `None` if no step was applied.

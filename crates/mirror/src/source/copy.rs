@@ -13,7 +13,7 @@ use crate::etcd::watch::BATCH_BYTES_MAX;
 use crate::mirror::Shared;
 use crate::report::Side;
 use crate::trouble::blocking;
-use crate::{Etcd, OnlineCopy, Trouble, metrics};
+use crate::{OnlineCopy, Trouble, fence, metrics};
 
 /// Time between two tries to save the cell's data. Each may read the whole store.
 const KEEP_PAUSE: Duration = Duration::from_secs(3);
@@ -22,8 +22,9 @@ const KEEP_PAUSE: Duration = Duration::from_secs(3);
 pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
     let before = shared.state();
     keep_own_data(shared).await;
-    let etcd = Etcd::connect(&*shared.config.dialer, shared.source_urls(&before)).await?;
+    let etcd = shared.connect_source(&before).await?;
     etcd.refuse_auth().await?;
+    fence::refuse_foreign(shared, &etcd, &etcd.poll_alarms().await?.0).await?;
     shared.set_problem(Side::Source, None);
     tracing::info!(url = etcd.url, "copying etcd");
     ::metrics::counter!(metrics::COPIES).increment(1);

@@ -13,23 +13,26 @@ use crate::etcd::Waited;
 use crate::etcd::watch::Watch;
 use crate::mirror::{Published, Shared};
 use crate::report::Side;
-use crate::{CallError, Etcd, Trouble};
+use crate::{CallError, Trouble};
 
-/// How long the watch may be silent while the source is known to be ahead.
-pub(super) const PATIENCE: Duration = Duration::from_millis(500);
+/// How long the watch may be silent while the source is known to be ahead. etcd needs seconds to encode a huge
+/// revision, and a new watch would make it do that again.
+pub(super) const PATIENCE: Duration = Duration::from_secs(4);
+/// How often a silent watch is looked at.
+const LOOK: Duration = Duration::from_millis(500);
 /// The patience doubles up to this limit, because an etcd can take seconds to start a watch that is far behind.
 const PATIENCE_MAX: Duration = Duration::from_secs(64);
 
 /// Opens a session and follows the source until something goes wrong.
 pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration) -> Result<Infallible, Trouble> {
-    let etcd = Etcd::connect(&*shared.config.dialer, shared.source_urls(state)).await?;
-    if etcd.cluster_id != state.source_cluster_id {
-        return Err(Trouble::OtherHistory(format!("{} is now part of the cluster {:x}", etcd.url, etcd.cluster_id)));
-    }
+    let etcd = shared.connect_source(state).await?;
     etcd.refuse_auth().await?;
     let session = Arc::new(Session::new(etcd, state.epoch));
     let own = shared.revision();
-    poll::current_revision(shared, &session).await?;
+    // The revision of an etcd that another move has fenced must not count as current.
+    poll::alarms(shared, &session).await?;
+    let current = poll::current_revision(shared, &session).await?;
+    session.traffic.lock().begin_after(current);
     let watch = match shared.compare_record(&session.etcd, own).await? {
         Some(watch) => watch,
         None => session.etcd.watch(own + 1).await?,
@@ -58,15 +61,19 @@ async fn repeat(
     mut watch: Watch,
     patience: &mut Duration,
 ) -> Result<Infallible, Trouble> {
+    let mut silent = Duration::ZERO;
     loop {
         let (is_behind, received) = (session.known() > shared.revision(), watch.received);
-        let events = match session.etcd.wait(*patience, watch.next()).await {
+        let waited = session.etcd.wait(LOOK, watch.next()).await;
+        let is_late = matches!(waited, Waited::Silent) && is_behind && watch.received == received;
+        silent = if is_late { silent + LOOK } else { Duration::ZERO };
+        let events = match waited {
             Waited::Done(events) => events?,
             Waited::Receiving => {
                 shared.lag.lock().on_progress();
                 continue;
             }
-            Waited::Silent if is_behind && watch.received == received => {
+            Waited::Silent if silent >= *patience => {
                 *patience = (*patience * 2).min(PATIENCE_MAX);
                 return Err(Trouble::Hanging);
             }
@@ -77,13 +84,21 @@ async fn repeat(
             continue;
         }
         session.learn(last);
+        session.traffic.lock().on_events(&events);
         shared.set_problem(Side::Source, None);
         shared.lag.lock().on_progress();
         match shared.step(state, Change::Records(Records { events })).await {
             // A copy can carry such a record in pieces.
             Err(ProposeError::TooLarge) => return Err(Trouble::OtherHistory(format!("its revision {last} is huge"))),
-            stepped => stepped?,
-        };
+            // Applying a huge record takes longer than a request may.
+            Err(ProposeError::Timeout) => {
+                shared.settle().await;
+                if shared.revision() < last {
+                    return Err(ProposeError::Timeout.into());
+                }
+            }
+            stepped => drop(stepped?),
+        }
         let reached = shared.revision();
         if reached < last {
             return Err(Trouble::OtherHistory(format!("its revision {} doesn't follow from our keys", reached + 1)));

@@ -1,58 +1,110 @@
-//! After a move, checks that the old etcd stays fenced. An etcd that can't be reached takes no writes, so that is fine.
+//! After a move, keeps the old etcd fenced, and reports what it has taken while its fence was disarmed.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use tailwater_api::etcdserverpb::{ResponseHeader, alarm_request::AlarmAction};
 use tailwater_api::mirror::State;
+use tokio::time::{sleep, timeout};
 
+use super::renewals;
+use super::traffic::Written;
 use crate::mirror::Shared;
-use crate::report::Side;
+use crate::report::{Concern, NAMED_MAX, Side, quoted};
 use crate::{Etcd, Trouble, fence};
 
-const INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of keys that the log names.
-const KEYS_MAX: usize = 20;
+/// Time between two looks at the fence. They add nothing to the etcd's raft log.
+const INTERVAL: Duration = Duration::from_millis(100);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
+/// How long the etcd may take to say which keys were written.
+const NAMING_MAX: Duration = Duration::from_secs(5);
+
+const DISARMED: &str =
+    "Someone has disarmed the old etcd's fence, and it was raised again. Stop any job that disarms alarms.";
+const RIVAL: &str =
+    "Another mirror has fenced the old etcd too. If it has taken over, two clusters take writes: stop one of them.";
 
 pub(super) async fn run(shared: &Shared, state: &State) -> Infallible {
     loop {
-        // A problem stays until the etcd is seen to be fenced again: its writes are lost even if it stops.
-        watch_over(shared, state).await.ok();
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-async fn watch_over(shared: &Shared, state: &State) -> Result<(), Trouble> {
-    let etcd = Etcd::connect(&*shared.config.dialer, shared.source_urls(state)).await?;
-    if etcd.cluster_id != state.source_cluster_id {
-        return Ok(());
-    }
-    loop {
-        let is_fenced = etcd.alarms().await?.iter().any(|alarm| fence::attempt_of(state, alarm).is_some());
-        let (url, moved_at) = (&etcd.url, state.moved_at);
-        let is_written = etcd.revision().await? > moved_at;
-        let problem = match (is_written, is_fenced) {
-            (true, _) => Some(format!(
-                "The old etcd at {url} has taken writes since revision {moved_at}, which this cluster lacks. Stop it. \
-                 The leader's log names the keys."
-            )),
-            (false, false) => Some(format!("The old etcd at {url} has lost its fence and would take writes. Stop it.")),
-            (false, true) => None,
-        };
-        let is_news = problem != shared.problem(Side::Source);
-        shared.set_problem(Side::Source, problem);
-        if is_news && is_written {
-            name_keys(&etcd, moved_at).await?;
+        // A problem about writes stays, because they are lost even if the etcd stops.
+        match shared.connect_source(state).await {
+            Ok(etcd) => while watch_over(shared, state, &etcd).await.is_ok() {},
+            Err(_) => shared.set_concern(Concern::Renewals, None),
         }
-        tokio::time::sleep(INTERVAL).await;
+        sleep(RECONNECT_PAUSE).await;
     }
 }
 
-async fn name_keys(etcd: &Etcd, moved_at: i64) -> Result<(), Trouble> {
-    let mut watch = etcd.watch(moved_at + 1).await?;
-    let events = tokio::time::timeout(5 * INTERVAL, watch.next()).await.map_err(|_| Trouble::Hanging)??;
-    let keys: BTreeSet<_> = events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| &kv.key).collect();
-    let keys: Vec<String> = keys.into_iter().take(KEYS_MAX).map(|key| key.escape_ascii().to_string()).collect();
-    tracing::error!(url = etcd.url, keys = keys.join(" "), "the old etcd has taken writes after the move");
-    Ok(())
+/// Returns once the etcd has changed, or its fence had to be raised again.
+async fn watch_over(shared: &Shared, state: &State, etcd: &Etcd) -> Result<(), Trouble> {
+    let (_, first) = keep_fenced(shared, state, etcd).await?;
+    let fencing = async {
+        while keep_fenced(shared, state, etcd).await? == (true, first) {
+            sleep(INTERVAL).await;
+        }
+        Ok(())
+    };
+    let reporting = async {
+        report_writes(shared, state, etcd).await?;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        ended = fencing => ended,
+        ended = reporting => ended,
+        Err(trouble) = renewals::run(shared, etcd, first.raft_term) => Err(trouble),
+    }
+}
+
+/// Raises the fence unless it is there. Returns whether it was there, and the etcd's revision and term.
+pub(crate) async fn keep_fenced(
+    shared: &Shared,
+    state: &State,
+    etcd: &Etcd,
+) -> Result<(bool, ResponseHeader), Trouble> {
+    let (alarms, header) = etcd.poll_alarms().await?;
+    let is_fenced = alarms.iter().any(|alarm| fence::attempt_of(state, alarm).is_some());
+    if !is_fenced {
+        etcd.alarm(AlarmAction::Activate, fence::current(state)).await?;
+        shared.set_concern(Concern::Disarmed, Some(DISARMED.into()));
+    }
+    let has_rival = fence::has_foreign(shared, etcd, &alarms).await?;
+    shared.set_concern(Concern::Rival, has_rival.then(|| RIVAL.into()));
+    Ok((is_fenced, header))
+}
+
+/// Sets a problem if clients have written to the etcd since the move, and returns some of the keys.
+pub(crate) async fn report_writes(shared: &Shared, state: &State, etcd: &Etcd) -> Result<Option<String>, Trouble> {
+    let (url, moved_at, revision) = (&etcd.url, state.moved_at, etcd.revision().await?);
+    if revision <= moved_at {
+        return Ok(None);
+    }
+    let keys = match timeout(NAMING_MAX, written_keys(etcd, moved_at, revision)).await {
+        Ok(Ok(keys)) if keys.is_empty() => return Ok(None),
+        Ok(Ok(keys)) => Vec::from_iter(keys).join(", "),
+        _ => "unknown keys".to_owned(),
+    };
+    tracing::error!(url, keys, "the old etcd has taken writes after the move");
+    shared.set_problem(Side::Source, Some(format!(
+        "The old etcd at {url} has taken writes since revision {moved_at}, which this cluster lacks. Read them there with \
+         `etcdctl watch --rev={} --prefix ''`, and then stop it.",
+        moved_at + 1
+    )));
+    Ok(Some(keys))
+}
+
+/// Leaves out the ends of leases, which the etcd catches up on as soon as it has no fence.
+async fn written_keys(etcd: &Etcd, mut after: i64, last: i64) -> Result<BTreeSet<String>, Trouble> {
+    let (mut watch, mut keys) = (etcd.watch(after + 1).await?, BTreeSet::new());
+    while after < last && keys.len() < NAMED_MAX {
+        for record in watch.next().await?.chunk_by(|one, other| one.revision() == other.revision()) {
+            let written = Written::of(record);
+            after = written.revision;
+            if keys.len() < NAMED_MAX && !written.is_expiry(etcd).await? {
+                keys.insert(quoted(&written.key));
+            }
+        }
+    }
+    Ok(keys)
 }

@@ -34,7 +34,9 @@ pub(crate) async fn once(shared: &Shared, session: &Session) -> Result<(), Troub
     // Read our leases before theirs. A lease that is granted in between must not look as if it were gone.
     let (_, known) = shared.consensus.lease_table().await?;
     current_revision(shared, session).await?;
-    let changes = lease_changes(&known, etcd.leases(&known).await?);
+    let leases = etcd.leases(&known).await?;
+    session.traffic.lock().on_leases(&leases);
+    let changes = lease_changes(&known, leases);
     if changes != LeaseChanges::default() {
         shared.step(&state, Change::Leases(changes)).await?;
     }
@@ -63,9 +65,11 @@ pub(crate) async fn current_revision(shared: &Shared, session: &Session) -> Resu
 }
 
 /// Lifts the fences of abandoned attempts, and stores the source's other alarms. Returns a position that has them.
+/// Fails if another move has fenced the source.
 pub(crate) async fn alarms(shared: &Shared, session: &Session) -> Result<Position, Trouble> {
     let _one_at_a_time = session.alarms.lock().await;
-    let mut alarms = session.etcd.alarms().await?;
+    let (mut alarms, header) = session.etcd.poll_alarms().await?;
+    session.traffic.lock().on_term(header.raft_term);
     let view = shared.view();
     // After a return, the attempts of this view say nothing about the fence of the session's etcd.
     let lifts = |alarm: &&_| view.state.epoch == session.epoch && fence::is_abandoned(&view.state, alarm);
@@ -73,6 +77,8 @@ pub(crate) async fn alarms(shared: &Shared, session: &Session) -> Result<Positio
         session.etcd.alarm(AlarmAction::Deactivate, *alarm).await?;
         tracing::info!("lifted the fence of an abandoned move");
     }
+    // This comes second, or two mirrors that have both given up would wait for each other.
+    fence::refuse_foreign(shared, &session.etcd, &alarms).await?;
     alarms.retain(|alarm| fence::attempt_of(&view.state, alarm).is_none());
     alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
     if alarms == view.state.alarms {

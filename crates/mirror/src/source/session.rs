@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
+use super::traffic::Traffic;
 use crate::{CallError, Etcd};
 
 /// The leader's connection to the source.
@@ -18,6 +19,7 @@ pub(crate) struct Session {
     pub(crate) poll_now: Notify,
     /// Held while the source's alarms are read and stored, so that an older list can't replace a newer one.
     pub(crate) alarms: Mutex<()>,
+    pub(crate) traffic: parking_lot::Mutex<Traffic>,
     /// The highest revision that the source has reported.
     known: AtomicI64,
     /// Number of callers that have asked for the revision.
@@ -34,6 +36,7 @@ impl Session {
             ended: CancellationToken::new(),
             poll_now: Notify::new(),
             alarms: Mutex::new(()),
+            traffic: Traffic::new().into(),
             known: AtomicI64::new(0),
             asked: AtomicU64::new(0),
             answered: Mutex::new((0, 0)),

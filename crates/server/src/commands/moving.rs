@@ -4,24 +4,34 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
 use tailwater_ctl::without_controls;
-use tokio::time::sleep;
+use tailwater_transport::LinkConfig;
+use tokio::signal::ctrl_c;
+use tokio::time::{sleep, timeout};
 
 use super::endpoints::Endpoints;
+use super::question;
 use crate::config::check_urls;
 use crate::flags::{ConnectFlags, refuse};
+use crate::survey::{Asking, Door, ask_all};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of tries of a job that is interrupted.
 const TRIES_MAX: usize = 5;
+/// A leader that has ignored a request this often doesn't know its action.
+const IGNORED_MAX: usize = 10;
+/// How long `--status` and Ctrl-C wait for the leader.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// The exit status of a command that SIGINT has ended.
+const INTERRUPTED: u8 = 130;
 
 /// Flags of `tailwater move`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MoveFlags {
-    /// Only check the next move or undo: obstacles, sizes, the expected pause and the standby's rate
+    /// Only check the next move or undo: obstacles, clients of the etcd, sizes, the expected pause and the standby's rate
     #[arg(long, group = "action")]
     plan: bool,
     /// Hand the writes to the standby, and mirror it
@@ -30,11 +40,23 @@ pub(crate) struct MoveFlags {
     /// Give up the way back: stop feeding the standby and checking the old etcd
     #[arg(long, group = "action")]
     finish: bool,
-    /// Only show the phase and any problems
+    /// Only show the phase, a running job and any problems
     #[arg(long, group = "action")]
     status: bool,
+    /// Stop the running job, unless writes are changing sides already
+    #[arg(long, group = "action")]
+    cancel: bool,
+    /// Stop feeding the standby, and forget it
+    #[arg(long, group = "action")]
+    drop_standby: bool,
+    /// Copy the etcd at --follow-etcd although it is another cluster; the mirror keeps a snapshot of its old data
+    #[arg(long, group = "action")]
+    accept_new_etcd: bool,
+    /// On a terminal, move without asking even if clients still use the etcd directly
+    #[arg(long, short)]
+    yes: bool,
     /// Client URLs of an etcd that was restored from a recent snapshot; from now on it repeats every write, as the way back
-    #[arg(long, value_name = "URLS", conflicts_with_all = ["finish", "status"])]
+    #[arg(long, value_name = "URLS", conflicts_with_all = ["finish", "status", "cancel", "drop_standby", "accept_new_etcd"])]
     standby: Option<String>,
     /// Client URLs of this cluster (not of the etcd), separated by commas
     #[arg(long, default_value = "127.0.0.1:2379")]
@@ -46,10 +68,13 @@ pub(crate) struct MoveFlags {
 /// Runs the command.
 pub(crate) fn run(flags: &MoveFlags) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(steer(flags))) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => refuse(&format!("{error:#}")),
-    }
+    let ended = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+        let ended = runtime.block_on(steer(flags));
+        // A question may still wait for its answer.
+        runtime.shutdown_background();
+        ended
+    });
+    ended.unwrap_or_else(|error| refuse(&format!("{error:#}")))
 }
 
 impl MoveFlags {
@@ -59,58 +84,192 @@ impl MoveFlags {
             (self.undo, Action::Undo),
             (self.finish, Action::Finish),
             (self.status, Action::Show),
+            (self.cancel, Action::Cancel),
+            (self.drop_standby, Action::DropStandby),
+            (self.accept_new_etcd, Action::AcceptNewEtcd),
         ];
         chosen.into_iter().find(|(is_set, _)| *is_set).map_or(Action::Move, |(_, action)| action)
     }
 }
 
-async fn steer(flags: &MoveFlags) -> anyhow::Result<()> {
+async fn steer(flags: &MoveFlags) -> anyhow::Result<ExitCode> {
     let standby_urls = flags.standby.as_deref().map(|urls| check_urls("standby", urls)).transpose();
     let standby_urls = standby_urls.map_err(anyhow::Error::msg)?.unwrap_or_default();
-    let mut cluster =
-        Endpoints::new(&flags.endpoints, &flags.connect, "give --endpoints the client URLs of the mirror")?;
-    let mut request = MoveRequest { action: flags.action() as i32, standby_urls, job_id: 0 };
-    for tries in 1.. {
-        request.job_id = rand::random_range(1..=u64::MAX);
-        let (report, job) = follow(&mut cluster, &request).await?;
-        if job.outcome() == Outcome::Interrupted && tries < TRIES_MAX {
-            print(&format!("Trying again: {}.", job.reasons.join(" ")));
-            continue;
-        }
-        print(&report.summary);
-        report.problems.iter().filter(|problem| !job.reasons.contains(problem)).for_each(|problem| print(problem));
-        match job.outcome() {
-            Outcome::Blocked => bail!("{}", job.reasons.join(" ")),
-            Outcome::Interrupted => bail!("gave up after {tries} tries: {}", job.reasons.join(" ")),
-            _ if flags.status && !report.problems.is_empty() => bail!("the mirror has a problem"),
-            _ => break,
-        }
+    let cluster = Endpoints::new(&flags.endpoints, &flags.connect, "give --endpoints the client URLs of the mirror")?;
+    let mut leader = Leader { cluster, job_id: 0, has_answered: false };
+    let ended = match flags.action() {
+        Action::Show => leader.show().await,
+        Action::Cancel => leader.cancel().await,
+        _ => tokio::select! {
+            biased;
+            ended = leader.perform(flags, standby_urls) => ended,
+            Ok(()) = ctrl_c() => return Ok(leader.interrupt().await),
+        },
+    };
+    if let Err(error) = &ended
+        && !leader.has_answered
+        && let Some(text) = ask_status_pages(flags).await
+    {
+        print(&text);
+        bail!("the mirror doesn't take this command now ({error:#})");
     }
-    Ok(())
+    ended.map(|()| ExitCode::SUCCESS)
 }
 
-/// Repeats the request until its job has ended, and prints each new line. A new leader starts the job again.
-async fn follow(cluster: &mut Endpoints, request: &MoveRequest) -> anyhow::Result<(MoveResponse, Job)> {
-    let mut printed = Vec::new();
-    loop {
-        let report: MoveResponse = cluster.ask("/tailwater.mirror.v1.Mirror/Move", request).await?;
-        match report.state.as_ref().map_or(Phase::None, |state| state.phase()) {
-            Phase::None => bail!("this cluster is not a mirror; it would have to be founded with --follow-etcd"),
-            Phase::Finished if request.action() == Action::Undo => bail!("the move is finished, and can't be undone"),
-            Phase::Finished => return Ok((report, Job::default())),
-            _ if request.action() == Action::Show => return Ok((report, Job::default())),
-            _ => {}
+/// The way to a mirror's leader.
+struct Leader {
+    cluster: Endpoints,
+    /// The last job that this command has asked for; 0 before the first.
+    job_id: u64,
+    has_answered: bool,
+}
+
+impl Leader {
+    async fn ask(&mut self, action: Action, standby_urls: &[String]) -> anyhow::Result<MoveResponse> {
+        let request = MoveRequest { action: action as i32, standby_urls: standby_urls.to_vec(), job_id: self.job_id };
+        let report: MoveResponse = self.cluster.ask("/tailwater.mirror.v1.Mirror/Move", &request).await?;
+        self.has_answered = true;
+        ensure!(
+            phase(&report) != Phase::None,
+            "this cluster is not a mirror; it would have to be founded with --follow-etcd"
+        );
+        Ok(report)
+    }
+
+    async fn show(&mut self) -> anyhow::Result<()> {
+        let Ok(report) = timeout(ANSWER_MAX, self.ask(Action::Show, &[])).await else {
+            bail!("the mirror's leader doesn't answer; see `tailwater status`")
+        };
+        let report = report?;
+        print_state(&report, &[]);
+        ensure!(report.problems.is_empty(), "the mirror has a problem");
+        Ok(())
+    }
+
+    async fn perform(&mut self, flags: &MoveFlags, standby_urls: Vec<String>) -> anyhow::Result<()> {
+        if flags.action() == Action::Move && !flags.yes && question::is_terminal() {
+            let (_, found) = self.follow(Action::FindClients, &[], false).await?;
+            let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with("Warning: ")).collect();
+            warnings.iter().for_each(|line| print(line));
+            ensure!(warnings.is_empty() || question::confirm("Move anyway?").await?, "cancelled; nothing was changed");
         }
-        // Another operator's job comes first.
-        if let Some(job) = report.job.clone().filter(|job| job.id == request.job_id) {
-            job.lines.iter().filter(|line| !printed.contains(*line)).for_each(|line| print(line));
-            printed.clone_from(&job.lines);
-            if job.outcome() != Outcome::Running {
-                return Ok((report, job));
+        for tries in 1.. {
+            let (report, job) = self.follow(flags.action(), &standby_urls, true).await?;
+            if job.outcome() == Outcome::Interrupted && tries < TRIES_MAX {
+                print(&format!("Trying again: {}.", job.reasons.join(" ")));
+                continue;
+            }
+            print_state(&report, &job.reasons);
+            match job.outcome() {
+                Outcome::Blocked => bail!("{}", job.reasons.join(" ")),
+                Outcome::Interrupted => bail!("gave up after {tries} tries: {}", job.reasons.join(" ")),
+                _ => break,
             }
         }
-        sleep(POLL_INTERVAL).await;
+        Ok(())
     }
+
+    /// Repeats a request until its job has ended, and `prints` each new line. A new leader starts the job again.
+    async fn follow(
+        &mut self,
+        action: Action,
+        standby_urls: &[String],
+        prints: bool,
+    ) -> anyhow::Result<(MoveResponse, Job)> {
+        self.job_id = rand::random_range(1..=u64::MAX);
+        let (mut printed, mut ignored) = (Vec::new(), 0);
+        loop {
+            let report = self.ask(action, standby_urls).await?;
+            let lines = match report.job.clone() {
+                Some(job) if job.id == self.job_id => job.lines,
+                _ if phase(&report) == Phase::Finished => {
+                    ensure!(action != Action::Undo, "the move is finished, and can't be undone");
+                    return Ok((report, Job::default()));
+                }
+                Some(job) if job.outcome() == Outcome::Running => vec!["Waiting for another job to end.".to_owned()],
+                _ if ignored >= IGNORED_MAX => {
+                    let reasons = vec!["The mirror's leader can't do this. Upgrade the members first.".to_owned()];
+                    return Ok((report, Job { outcome: Outcome::Blocked as i32, reasons, ..Job::default() }));
+                }
+                _ => {
+                    ignored += 1;
+                    Vec::new()
+                }
+            };
+            lines.iter().filter(|line| prints && !printed.contains(*line)).for_each(|line| print(line));
+            printed = lines;
+            if let Some(job) =
+                report.job.clone().filter(|job| job.id == self.job_id && job.outcome() != Outcome::Running)
+            {
+                return Ok((report, job));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Cancels this command's job, or any job if it has none. Waits until that has ended, and says how.
+    async fn cancel(&mut self) -> anyhow::Result<()> {
+        if self.job_id == 0 {
+            let report = self.ask(Action::Show, &[]).await?;
+            let Some(job) = report.job.as_ref().filter(|job| job.outcome() == Outcome::Running) else {
+                print(&format!("No job is running. {}", report.summary));
+                return Ok(());
+            };
+            self.job_id = job.id;
+        }
+        loop {
+            let report = self.ask(Action::Cancel, &[]).await?;
+            match report.job.as_ref().filter(|job| job.id == self.job_id).map(|job| (job.outcome(), job.action())) {
+                Some((Outcome::Running, _)) => sleep(POLL_INTERVAL).await,
+                Some((Outcome::Done, action)) if ![Action::Plan, Action::FindClients].contains(&action) => {
+                    bail!("too late to cancel: the job is done. {}", report.summary)
+                }
+                _ => {
+                    print(&format!("The job has ended. {}", report.summary));
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    async fn interrupt(&mut self) -> ExitCode {
+        print("Cancelling the job.");
+        let cancelled = tokio::select! {
+            cancelled = timeout(ANSWER_MAX, self.cancel()) => cancelled.ok(),
+            Ok(()) = ctrl_c() => None,
+        };
+        match cancelled {
+            Some(Ok(())) => {}
+            Some(Err(error)) => print(&format!("The job wasn't cancelled ({error:#}). See `tailwater move --status`.")),
+            None => print("The leader may still be running the job. See `tailwater move --status`."),
+        }
+        INTERRUPTED.into()
+    }
+}
+
+/// Returns what the members say over HTTP. They answer that without a leader, and before the first copy.
+async fn ask_status_pages(flags: &MoveFlags) -> Option<String> {
+    let (link, patience) = (LinkConfig::for_client_urls(flags.connect.tls()), Duration::from_secs(1));
+    let asking = Asking {
+        clients: link.clone(),
+        peers: link,
+        prefers_peers: false,
+        patience,
+        patience_in_all: 2 * patience,
+        nodes_max: 32,
+    };
+    let doors = flags.connect.urls(&flags.endpoints).into_iter().map(|url| vec![Door::Client(url)]).collect();
+    Some(ask_all(doors, None, Vec::new(), &asking).await.mirror).filter(|text| !text.is_empty())
+}
+
+fn phase(report: &MoveResponse) -> Phase {
+    report.state.as_ref().map_or(Phase::None, |state| state.phase())
+}
+
+/// Prints the summary, and the problems that aren't among the `reasons` of an error.
+fn print_state(report: &MoveResponse, reasons: &[String]) {
+    print(&report.summary);
+    report.problems.iter().filter(|problem| !reasons.contains(problem)).for_each(|problem| print(problem));
 }
 
 /// Prints a line from the server. The job continues even if nobody reads the output.

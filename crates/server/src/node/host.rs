@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -40,6 +41,7 @@ pub(crate) struct Host {
     drain_grace: Duration,
     draining: watch::Sender<Draining>,
     connections: TaskTracker,
+    is_listening: AtomicBool,
     /// The welcome message for a terminal, printed when the server first becomes ready.
     welcome: Mutex<Option<String>>,
     _trimming: AbortOnDropHandle<()>,
@@ -66,6 +68,7 @@ impl Host {
             drain_grace: config.drain_grace,
             draining: watch::channel(Draining::No).0,
             connections: TaskTracker::new(),
+            is_listening: AtomicBool::new(false),
             welcome: Mutex::new(welcome::text(config)),
             _trimming: AbortOnDropHandle::new(control.spawn(super::trim::when_idle())),
             control,
@@ -73,11 +76,14 @@ impl Host {
         })
     }
 
-    /// Starts accepting clients and probes.
+    /// Starts accepting clients and probes. Safe to repeat.
     ///
     /// # Errors
     /// Fails if a listener can't be used.
     pub(crate) fn listen(&self, front: &Front) -> anyhow::Result<()> {
+        if self.is_listening.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
         let connections =
             Connections::new(front.clone(), self.limits, self.draining.subscribe(), self.connections.clone());
         let (surface, traffic) = match self.http_listeners.is_empty() {

@@ -216,15 +216,13 @@ impl MemberNode {
         self.host.control.block_on(async {
             let serving = async {
                 let telling = tell_waiting(&self.host, &self.consensus, &self.peer, &self.others);
-                let is_open = self.join_or_say_why_not().await?;
+                self.join_or_say_why_not().await?;
                 drop(telling);
                 let check = self.corruption_check();
                 if self.config.initial_corrupt_check {
                     check.at_start().await?;
                 }
-                if !is_open {
-                    self.open()?;
-                }
+                self.open()?;
                 self.host.tell_ready(None);
                 let own = MemberId(self.identity.member_id);
                 // A mirror's source compacts by its own settings, and so does a cell's home. Revision 0 is never compacted.
@@ -284,29 +282,41 @@ impl MemberNode {
     }
 
     /// Joins the cluster. A member whose data has diverged can't join yet, so it starts listening early to report the
-    /// reason to clients and probes. Returns whether the member is already listening.
-    async fn join_or_say_why_not(&self) -> anyhow::Result<bool> {
+    /// reason to clients and probes.
+    async fn join_or_say_why_not(&self) -> anyhow::Result<()> {
         let mut joining = pin!(self.join());
         let mut stands_aside = self.stands_aside.clone();
         tokio::select! {
-            joined = &mut joining => return joined.map(|()| false),
+            joined = &mut joining => return joined,
             Ok(_) = stands_aside.wait_for(|stands_aside| *stands_aside) => {}
         }
         self.open()?;
-        joining.await.map(|()| true)
+        joining.await
     }
 
-    /// Starts listening for clients.
+    /// Starts serving clients. Safe to repeat.
     fn open(&self) -> anyhow::Result<()> {
         if let Some((_, gateway)) = &self.read {
             self.front.open(gateway.clone());
         }
+        self.front.shut(false);
         self.host.listen(&self.front)
+    }
+
+    /// Waits for a mirror's first copy. If that takes long, probes and `/status` are answered meanwhile.
+    async fn await_first_copy(&self) -> anyhow::Result<()> {
+        let mut copying = pin!(mirroring::await_first_copy(&self.consensus, &self.mirror));
+        if tokio::time::timeout(mirroring::QUICK_COPY, &mut copying).await.is_err() {
+            self.front.shut(true);
+            self.host.listen(&self.front)?;
+            copying.await;
+        }
+        Ok(())
     }
 
     /// Waits until the state is loaded and there is a leader, then publishes this member's name and client URLs.
     async fn join(&self) -> anyhow::Result<()> {
-        mirroring::await_first_copy(&self.consensus, &self.mirror).await;
+        self.await_first_copy().await?;
         if let Some((fanout, _)) = &self.read {
             fanout.ready().await;
         }

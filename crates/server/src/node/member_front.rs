@@ -1,4 +1,4 @@
-//! Health checks and metrics for a member that serves no clients.
+//! Health checks and metrics for a member that serves no clients, or is a mirror that waits for its first copy.
 
 use metrics::gauge;
 use tailwater_consensus::Consensus;
@@ -18,13 +18,22 @@ pub(crate) struct MemberFront {
     age: MemberAge,
     reported_version: String,
     quota_bytes: u64,
+    /// Whether a gateway answers instead, as soon as the member is ready.
+    awaits_gateway: bool,
 }
 
 impl MemberFront {
     pub(crate) fn new(config: &Config, consensus: &Consensus, source: &LocalSource, age: MemberAge) -> Self {
         let reported_version = config.reported_version.clone();
-        let quota_bytes = config.quota_bytes;
-        Self { consensus: consensus.clone(), source: source.clone(), age, reported_version, quota_bytes }
+        let (quota_bytes, awaits_gateway) = (config.quota_bytes, config.roles.serves_clients());
+        Self {
+            consensus: consensus.clone(),
+            source: source.clone(),
+            age,
+            reported_version,
+            quota_bytes,
+            awaits_gateway,
+        }
     }
 
     /// Returns the message for the first alarm whose kind satisfies `matters`.
@@ -44,6 +53,9 @@ impl MemberFront {
     fn leaderless(&self) -> Option<String> {
         if self.consensus.rival().is_some() {
             return Some(aside::REASON.to_owned());
+        }
+        if self.awaits_gateway || self.consensus.mirror().borrow().state.awaits_first_copy() {
+            return Some("this mirror has no copy of its etcd yet; see `tailwater move --status`".to_owned());
         }
         if self.age.for_clients().1 {
             return Some(STUCK.to_owned());

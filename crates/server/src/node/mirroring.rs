@@ -3,17 +3,23 @@
 mod keep;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::bail;
 use tailwater_api::mirror::Phase;
 use tailwater_consensus::Consensus;
 use tailwater_eventlog::LocalSource;
 use tailwater_mirror::{GrpcDialer, Mirror, MirrorConfig};
+use tailwater_transport::{LinkConfig, fetch_text};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::peers::upstream::TELL_INTERVAL;
+
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Clients that connect wait this long for the first copy. Later ones are told why the mirror isn't ready.
+pub(super) const QUICK_COPY: Duration = Duration::from_secs(2);
 
 /// Creates the member's write plane.
 pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Consensus) -> Mirror {
@@ -51,6 +57,11 @@ pub(super) fn start(
             let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("mirror").enable_all().build()?;
             let (log, data_dir) = (consensus.event_log(), config.data_dir.clone());
             mirror.keep_with(move || Box::pin(keep::save(log.clone(), data_dir.clone())));
+            let link = LinkConfig::for_client_urls(config.follow.tls.clone());
+            mirror.fetch_metrics_with(move |url| {
+                let link = link.clone();
+                Box::pin(async move { fetch_text(&url, "/metrics", METRICS_TIMEOUT, &link).await.ok() })
+            });
             runtime.spawn(mirror.clone().run(source.clone()));
             return Ok(Some(runtime));
         }

@@ -109,7 +109,8 @@ async fn bypasser(world: Arc<World>) {
     while world.is_busy() {
         sleep(world.millis(5, 200)).await;
         let sources = world.oracle.lock().sources();
-        let Ok(link) = Link::open(&world, sources[world.index(sources.len())]) else { continue };
+        let etcd = sources[world.index(sources.len())];
+        let Ok(link) = Link::open(&world, etcd) else { continue };
         let (command, write) = world.draw(0);
         let answer = match command {
             Command::Put(put) => call(&link, "/Put", &put).await.map(Answer::Put),
@@ -118,6 +119,7 @@ async fn bypasser(world: Arc<World>) {
             _ => unreachable!("not drawn"),
         };
         let outcome = match answer {
+            Ok(_) if world.etcds.lock()[etcd].was_disarmed => Outcome::Unknown,
             Ok(answer) => outcome_of(&answer),
             Err(CallError::Unanswered(_)) => Outcome::Unknown,
             Err(_) => Outcome::Refused,

@@ -29,6 +29,8 @@ pub(super) struct Store {
     pub(super) leases: BTreeMap<i64, (i64, Instant)>,
     /// The member IDs of the CORRUPT alarms.
     pub(super) alarms: BTreeSet<u64>,
+    /// Whether someone has ever disarmed a fence here. Writes that bypass the mirror may be lost from then on.
+    pub(super) was_disarmed: bool,
     /// Rises when the connections break.
     pub(super) life: u64,
     /// The etcd refuses connections until then.
@@ -48,6 +50,7 @@ impl Store {
             compacted: 0,
             leases: BTreeMap::new(),
             alarms: BTreeSet::new(),
+            was_disarmed: false,
             life: 0,
             down_until: Instant::now(),
             hung_at: None,

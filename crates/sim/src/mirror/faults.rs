@@ -7,7 +7,7 @@ use tailwater_api::mirror::Phase;
 use tokio::time::{Instant, sleep};
 
 use super::etcd::up_to;
-use super::{MEMBERS, World, members};
+use super::{MEMBERS, RIVAL, STRANGER, World, accidents, members};
 
 /// Injects one fault after another while the world is stormy. Each is repaired before the next.
 pub(super) async fn run(world: &Arc<World>, loses_history: bool) {
@@ -19,15 +19,17 @@ pub(super) async fn run(world: &Arc<World>, loses_history: bool) {
             sleep(Duration::from_millis(3)).await;
         }
         sleep(world.millis(0, 20)).await;
-        match world.index(if loses_history { 12 } else { 9 }) {
-            fault @ 0..5 => strike_member(world, fault).await,
+        match world.index(if loses_history { 12 } else { 11 }) {
+            9.. if world.has_rival => strike_member(world, Some(RIVAL), world.index(4)).await,
+            9.. if !loses_history => accidents::disarm(world).await,
+            fault @ 0..5 => strike_member(world, None, fault).await,
             fault => strike_etcd(world, fault),
         }
     }
 }
 
-async fn strike_member(world: &Arc<World>, fault: usize) {
-    let leader = world.any_leader().map(|(index, _)| index).filter(|_| world.chance(800));
+async fn strike_member(world: &Arc<World>, chosen: Option<usize>, fault: usize) {
+    let leader = chosen.or(world.any_leader().map(|(index, _)| index).filter(|_| world.chance(800)));
     let (index, time) = (leader.unwrap_or_else(|| world.index(MEMBERS)), world.millis(100, 3500));
     world.trace(|| {
         format!("member {index} is {} for {time:?}", ["killed", "killed", "paused", "paused", "cut off"][fault])
@@ -54,7 +56,7 @@ fn strike_etcd(world: &World, fault: usize) {
     let source = *world.oracle.lock().sources().last().expect("there is a first source");
     let mut etcds = world.etcds.lock();
     // The newest etcd is the standby, if there is one.
-    let index = if world.chance(600) { source } else { etcds.len() - 1 };
+    let index = if world.chance(600) || etcds.len() - 1 == STRANGER { source } else { etcds.len() - 1 };
     let store = &mut etcds[index];
     let what = match fault {
         5 | 6 => {

@@ -13,7 +13,7 @@ use tailwater_model::{Cursor, HistoryId, Member as Listed, MemberId, Position, R
 use tokio::time::{Instant, sleep};
 
 use super::network::{Network, url};
-use super::{MEMBERS, World};
+use super::{MEMBERS, RIVAL, STRANGER, World};
 use crate::member::{ELECTION_TICKS, REQUEST_TIMEOUT, TICK, listed};
 use crate::violation::{Guarantee, broken};
 
@@ -64,18 +64,15 @@ impl PeerTransport for Wire {
 /// Starts a member's process from its disk.
 pub(super) fn start(world: &Arc<World>, index: usize) {
     let directory = world.root.join(index.to_string());
+    let (id, is_rival) = (index as u64 + 1, index == RIVAL);
+    let (cluster_id, ids) = if is_rival { (2, id..=id) } else { (1, 1..=MEMBERS as u64) };
     let config = ConsensusConfig {
         source_urls: vec![url(0)],
         heartbeat_interval: Duration::from_micros(TICK),
         election_ticks: ELECTION_TICKS,
         request_timeout: REQUEST_TIMEOUT,
         block_cache_bytes: 1 << 20,
-        ..ConsensusConfig::new(
-            directory.clone(),
-            MemberId(index as u64 + 1),
-            1,
-            (1..=MEMBERS as u64).map(listed).collect(),
-        )
+        ..ConsensusConfig::new(directory.clone(), MemberId(id), cluster_id, ids.map(listed).collect())
     };
     let any = || world.random.lock().any();
     let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
@@ -85,11 +82,11 @@ pub(super) fn start(world: &Arc<World>, index: usize) {
         Err(error) => return world.judge(broken(Guarantee::Sound, format!("member {index} can't start: {error}"))),
     };
     let config = MirrorConfig {
-        source_urls: vec![url(0)],
+        source_urls: if is_rival { vec![url(0)] } else { vec![url(0), url(STRANGER)] },
         dialer: Arc::new(Network(Arc::downgrade(world))),
         directory,
         request_timeout: REQUEST_TIMEOUT,
-        cluster_id: 1,
+        cluster_id,
         quota_bytes: 0,
     };
     let mirror = Mirror::new(consensus.clone(), config);
@@ -148,7 +145,7 @@ impl Threads {
         if let Some(source) = self.waiting.poll() {
             self.world.executor.spawn(Some(self.index), running.mirror.clone().run(source.clone()));
             running.source = Some(source.clone());
-            self.observed = Some((source.clone(), source.tail.end()));
+            self.observed = Some((source.clone(), source.tail.end())).filter(|_| self.index != RIVAL);
         }
         let Some((source, cursor)) = &mut self.observed else { return Ok(()) };
         let end = source.tail.end();
@@ -169,7 +166,8 @@ impl World {
     /// Returns a member that believes it leads, with its write plane. That may be a former leader.
     pub(super) fn any_leader(&self) -> Option<(usize, Mirror)> {
         let members = self.members.lock();
-        let running = members.iter().enumerate().filter_map(|(index, member)| Some((index, member.running.as_ref()?)));
+        let running =
+            members[..MEMBERS].iter().enumerate().filter_map(|(index, member)| Some((index, member.running.as_ref()?)));
         let leads =
             |(_, running): &(usize, &Running)| running.consensus.status().leader == running.consensus.member_id();
         let mut leaders: Vec<_> =

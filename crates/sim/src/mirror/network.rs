@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::etcd::up_to;
-use super::{MirrorBug, World};
+use super::{MirrorBug, STRANGER, World};
 
 /// Dials the URLs that [`url`] returns.
 pub(super) struct Network(pub(super) Weak<World>);
@@ -54,8 +54,10 @@ impl Dialer for Network {
 
 impl Link {
     pub(super) fn open(world: &Arc<World>, etcd: usize) -> Result<Self, CallError> {
+        // Before the first copy, a mirror can't know which etcd is meant.
+        let is_absent = etcd == STRANGER && world.oracle.lock().newest.state.source_cluster_id == 0;
         let store = &world.etcds.lock()[etcd];
-        match store.is_down() {
+        match store.is_down() || is_absent {
             true => Err(CallError::Unsent("connection refused".into())),
             false => Ok(Self { world: world.clone(), etcd, life: store.life }),
         }

@@ -7,9 +7,9 @@ use tailwater_api::mirror::{Action, MoveRequest, Outcome, Phase};
 use tailwater_consensus::WritePlane as _;
 use tokio::time::sleep;
 
-use super::World;
 use super::etcd::{Store, up_to};
 use super::network::url;
+use super::{World, accidents};
 
 pub(super) async fn run(world: Arc<World>) {
     while world.is_stormy() {
@@ -21,6 +21,9 @@ pub(super) async fn run(world: Arc<World>) {
         let standby = if wants_standby || is_spoilt(&world).await { restore_standby(&world).await } else { None };
         let job_id = world.random.lock().any();
         let request = MoveRequest { action: action as i32, standby_urls: standby.into_iter().collect(), job_id };
+        if world.has_rival {
+            world.executor.spawn(None, accidents::move_rival(world.clone()));
+        }
         steer(&world, request).await;
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::etcd::{Record, keys_after, revision_after, up_to};
 use super::network::etcd_at;
-use super::{FAULTS_FOR, MirrorReport, World};
+use super::{FAULTS_FOR, MEMBERS, MirrorReport, World, accidents};
 use crate::violation::{Checked, Guarantee, Violation, broken, check};
 
 /// How long the last requests and leases get to end.
@@ -143,8 +143,12 @@ pub(super) async fn settle(world: &World) {
     let mut hasher = DefaultHasher::new();
     truth.iter().flatten().for_each(|event| event.encode_to_vec().hash(&mut hasher));
     world.oracle.lock().report.history = hasher.finish();
-    for checked in [check_writes(world, &truth), check_members(world, &truth), check_liveness(world, &truth)] {
-        world.judge(checked);
+    world.judge(check_writes(world, &truth));
+    world.judge(accidents::check_stranger(world));
+    world.judge(accidents::check_rival(world).await);
+    if !accidents::has_rival_moved(world) {
+        world.judge(check_members(world, &truth));
+        world.judge(check_liveness(world, &truth));
     }
 }
 
@@ -173,7 +177,7 @@ fn check_members(world: &World, truth: &[Record]) -> Checked {
         check(is_true, Guarantee::Identical, || format!("the cell's revision {revision} is not the true one"))?;
     }
     let keys: Vec<KeyValue> = keys_after(truth).into_values().collect();
-    for (index, member) in world.members.lock().iter().enumerate() {
+    for (index, member) in world.members.lock()[..MEMBERS].iter().enumerate() {
         let source = member.running.as_ref().and_then(|running| running.source.as_ref());
         let source =
             source.ok_or_else(|| Violation { guarantee: Guarantee::Live, what: format!("member {index} is down") })?;

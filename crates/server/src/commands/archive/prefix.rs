@@ -6,7 +6,6 @@
 mod cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{IsTerminal as _, Write as _, stderr, stdin};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use tailwater_model::{Event, KeyRange};
 use self::cluster::Cluster;
 use super::restore::describe;
 use super::{escaped, say, say_difference, with_prefix};
+use crate::commands::question;
 use crate::flags::PointFlags;
 
 /// Number of keys in one read of the cluster.
@@ -51,7 +51,7 @@ pub(super) async fn run(
     prefix: &str,
     flags: &PointFlags,
 ) -> anyhow::Result<()> {
-    let (range, is_terminal) = (with_prefix(prefix), stdin().is_terminal() && stderr().is_terminal());
+    let (range, is_terminal) = (with_prefix(prefix), question::is_terminal());
     let Cluster { client, endpoints, id } = Cluster::connect(flags, &range, is_terminal).await?;
     let replayed = archive.replay(point, &range, || Ok(BTreeMap::new())).await?;
     let (restored, leases) = (describe(&replayed), replayed.state()?.leases);
@@ -69,8 +69,7 @@ pub(super) async fn run(
         return say(&format!("Keys that differ from {restored}: {}. Nothing was written.", repairs.len()));
     }
     if is_terminal && !flags.running.yes && !repairs.is_empty() {
-        // The connection must answer pings while the user reads.
-        ensure!(tokio::task::spawn_blocking(confirm).await??, "cancelled; nothing was written");
+        ensure!(question::confirm("Write these changes?").await?, "cancelled; nothing was written");
     }
     let failed = "the prefix may be partly restored; run the command again";
     grant(&client, &leases, &repairs).await.context(failed)?;
@@ -93,13 +92,6 @@ fn counts(repairs: &BTreeMap<Bytes, Repair>) -> String {
 }
 
 /// Asks on the terminal, and returns whether the user agrees.
-fn confirm() -> std::io::Result<bool> {
-    write!(stderr(), "Write these changes? [y/N] ")?;
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
-}
-
 /// Returns the writes that turn the cluster's keys into `wanted`.
 async fn compare(
     client: &Client,

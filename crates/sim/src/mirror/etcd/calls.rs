@@ -44,8 +44,10 @@ impl Store {
             "Compact" => serve(request, |request: pb::CompactionRequest| self.compact(request.revision)),
             "Alarm" => serve(request, |request| Ok(self.alarm(&request, bug))),
             "Status" => serve(request, |pb::StatusRequest {}| {
-                Ok(pb::StatusResponse { header: self.header(), version: "3.7.0".into(), ..Default::default() })
+                let errors = self.alarms.iter().map(|id| format!("memberID:{id} alarm:CORRUPT ")).collect();
+                Ok(pb::StatusResponse { header: self.header(), version: "3.7.0".into(), errors, ..Default::default() })
             }),
+            "MemberList" => serve(request, |_: pb::MemberListRequest| Ok(pb::MemberListResponse::default())),
             "AuthStatus" => serve(request, |pb::AuthStatusRequest {}| Ok(pb::AuthStatusResponse::default())),
             _ => self.lease_call(method, request, bug),
         }
@@ -71,8 +73,11 @@ impl Store {
                 Ok(pb::LeaseKeepAliveResponse { header, id, ttl: ttl.unwrap_or(0) })
             }),
             "LeaseTimeToLive" => serve(request, |pb::LeaseTimeToLiveRequest { id, .. }| {
-                let granted_ttl = self.leases.get(&id).map_or(0, |(ttl, _)| *ttl);
-                Ok(pb::LeaseTimeToLiveResponse { header, id, ttl: granted_ttl - 1, granted_ttl, keys: Vec::new() })
+                let left = |expiry: Instant| {
+                    expiry.checked_duration_since(Instant::now()).map_or(-1, |left| left.as_secs().cast_signed())
+                };
+                let (granted_ttl, ttl) = self.leases.get(&id).map_or((0, -1), |(ttl, expiry)| (*ttl, left(*expiry)));
+                Ok(pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: Vec::new() })
             }),
             "LeaseLeases" => serve(request, |pb::LeaseLeasesRequest {}| {
                 Ok(pb::LeaseLeasesResponse {

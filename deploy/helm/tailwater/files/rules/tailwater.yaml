@@ -55,6 +55,11 @@ groups:
     expr: increase(tailwater_archive_losses_total{job="tailwater-members"}[1h]) > 0 or increase(tailwater_archive_losses_total{job="tailwater-fanouts"}[1h]) > 0
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: something has deleted objects of the archive; `tailwater archive check` names them."}
+  - alert: TailwaterMirrorProblem
+    expr: max by (job, namespace, etcd) (tailwater_mirror_problem{job="tailwater-members"}) > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations: {summary: "The mirror has a problem with its {{ $labels.etcd }}; `tailwater move --status` names it."}
   - alert: TailwaterLeaderFlaps
     expr: increase(etcd_server_leader_changes_seen_total{job="tailwater-members"}[1h]) > 3
     labels: {severity: warning}

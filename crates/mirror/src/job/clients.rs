@@ -1,0 +1,98 @@
+//! Looks for clients that still use the source directly. After a move they couldn't write, and would read old data.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tailwater_api::errors;
+use tokio::time::Instant;
+
+use super::{Failed, plan};
+use crate::CallError;
+use crate::etcd::LEASE_CALLS_MAX;
+use crate::mirror::Shared;
+use crate::report::{NAMED_MAX, quoted, some_of};
+use crate::source::session::Session;
+use crate::source::traffic::Written;
+
+/// Adds what it finds to the job's report.
+pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Failed> {
+    plan::catch_up(shared, session).await?;
+    let (keys, leases) = (written_keys(session).await?, renewed_leases(session).await?);
+    let (say, window) = (|line| shared.jobs.say(line), session.traffic.lock().window().as_secs());
+    if !keys.is_empty() {
+        say(format!("Warning: clients write directly to the etcd, most recently {}.", keys.join(", ")));
+    }
+    if !leases.is_empty() {
+        say(format!("Warning: clients renew leases directly at the etcd: {}.", some_of(&leases)));
+    }
+    if keys.is_empty() && leases.is_empty() {
+        say(format!("No client was seen to write or to renew a lease directly at the etcd in the last {window} s."));
+    }
+    let (counts, members) = (watchers(shared).await, session.etcd.members().await?.len());
+    // One of them is ours.
+    let (others, answered) = (counts.iter().sum::<u64>().saturating_sub(1), counts.len());
+    say(match others {
+        0 if answered < members => {
+            format!("The etcd's watchers can't be counted: /metrics answers on {answered} of {members} members.")
+        }
+        0 => "The etcd has no watcher but this mirror.".into(),
+        _ => format!(
+            "Warning: the etcd has other watchers than this mirror: {others}. After the move they get no events."
+        ),
+    });
+    Ok(())
+}
+
+/// Describes the last few keys that were written directly.
+async fn written_keys(session: &Session) -> Result<Vec<String>, CallError> {
+    let (direct, mut keys, mut named) = (session.traffic.lock().direct_writes(), Vec::new(), Vec::new());
+    let judge = |written: Written| async move {
+        match written.is_expiry(&session.etcd).await {
+            Err(error) if error.says(errors::COMPACTED) => Ok(None),
+            is_expiry => Ok::<_, CallError>((!is_expiry?).then_some(written)),
+        }
+    };
+    let mut judged = stream::iter(direct.into_iter().rev()).map(judge).buffered(LEASE_CALLS_MAX);
+    while keys.len() < NAMED_MAX
+        && let Some(written) = judged.try_next().await?
+    {
+        if let Some(Written { key, seen, .. }) = written.filter(|written| !keys.contains(&written.key)) {
+            named.push(format!("{} ({} s ago)", quoted(&key), seen.elapsed().as_secs()));
+            keys.push(key);
+        }
+    }
+    Ok(named)
+}
+
+/// Describes the leases that have more time left than our own renewals explain.
+async fn renewed_leases(session: &Session) -> Result<Vec<String>, CallError> {
+    let (etcd, mut named) = (&session.etcd, Vec::new());
+    let look = |id| async move { Ok::<_, CallError>((Instant::now(), etcd.time_to_live(id, false).await?)) };
+    let looks: Vec<_> = stream::iter(etcd.lease_ids().await?).map(look).buffered(LEASE_CALLS_MAX).try_collect().await?;
+    for (asked, lease) in looks {
+        let Some(lease) = lease.filter(|lease| (1..=lease.granted_ttl).contains(&lease.ttl)) else { continue };
+        let renewed = asked.checked_sub(Duration::from_secs(lease.granted_ttl.abs_diff(lease.ttl)));
+        if renewed.is_some_and(|at| session.traffic.lock().is_direct_renewal(lease.id, at)) {
+            let keys = if named.len() < NAMED_MAX { etcd.time_to_live(lease.id, true).await? } else { None };
+            let key = keys.and_then(|lease| lease.keys.into_iter().min()).map(|key| format!(" with {}", quoted(&key)));
+            named.push(format!("{:016x}{}", lease.id, key.unwrap_or_default()));
+        }
+    }
+    Ok(named)
+}
+
+/// Returns the number of watchers of each member whose `/metrics` answers.
+async fn watchers(shared: &Shared) -> Vec<u64> {
+    let Some(fetch) = shared.fetch_metrics.get() else { return Vec::new() };
+    let urls = shared.source_urls(&shared.state()).to_vec();
+    let pages = join_all(urls.into_iter().map(fetch)).await;
+    let count = |page: &String| {
+        let value = |name| page.lines().find_map(|line| line.strip_prefix(name));
+        let watchers: f64 = value("etcd_debugging_mvcc_watcher_total ")?.parse().ok()?;
+        // A million is written with an exponent. Two URLs may lead to one member.
+        Some((value("etcd_server_id{")?.to_owned(), watchers.to_string().parse().ok()?))
+    };
+    pages.iter().flatten().filter_map(count).collect::<BTreeMap<_, _>>().into_values().collect()
+}

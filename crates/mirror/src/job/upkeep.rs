@@ -1,0 +1,125 @@
+//! The jobs in which writes don't change sides. Each checks first, and changes something only afterwards.
+
+use std::time::Duration;
+
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::mirror::{Empty, Standby, State, step::Change};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Failed;
+use super::plan::PATIENCE;
+use crate::etcd::LONG_TIMEOUT;
+use crate::etcd::connect::Endpoints;
+use crate::mirror::Shared;
+use crate::report::{Concern, Side};
+use crate::source::guard;
+use crate::{Trouble, fence, standby};
+
+/// Time between two tries to reach a standby that is still starting.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) async fn set_standby(shared: &Shared, state: &State, urls: Vec<String>) -> Result<(), Failed> {
+    let deadline = Instant::now() + PATIENCE;
+    while let Err(trouble) = standby::check(shared, state, &urls).await {
+        if Instant::now() >= deadline || matches!(trouble, Trouble::Unsuitable(_) | Trouble::OtherHistory(_)) {
+            return Err(Failed::blocked(standby::describe(&trouble) + " Nothing was changed."));
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Ok(shared.step(state, Change::Standby(Standby { urls })).await.map(drop)?)
+}
+
+pub(super) async fn drop_standby(shared: &Shared, state: &State) -> Result<(), Failed> {
+    shared.jobs.commit()?;
+    shared.step(state, Change::Standby(Standby::default())).await?;
+    shared.set_problem(Side::Standby, None);
+    shared.jobs.say(match state.standby_urls.is_empty() {
+        true => "There is no standby.".into(),
+        false => format!("The standby at {} gets no more writes. Stop it.", state.standby_urls.join(",")),
+    });
+    Ok(())
+}
+
+pub(super) async fn finish(shared: &Shared, state: &State) -> Result<(), Failed> {
+    let written = async {
+        let etcd = shared.connect_source(state).await?;
+        guard::keep_fenced(shared, state, &etcd).await?;
+        guard::report_writes(shared, state, &etcd).await
+    };
+    shared.jobs.say(match written.await {
+        Ok(None) => "No client has written to the old etcd since the move.".into(),
+        Ok(Some(keys)) => format!("Warning: clients have written to the old etcd since the move, such as to {keys}."),
+        Err(trouble) => format!("The old etcd can't be asked whether it has taken writes since the move: {trouble}."),
+    });
+    // Nothing reports these afterwards.
+    shared.problems_of(Side::Source).iter().for_each(|problem| shared.jobs.say(format!("Warning: {problem}")));
+    shared.jobs.commit()?;
+    shared.step(state, Change::Finish(Empty {})).await?;
+    shared.jobs.say(
+        "Stop the old etcd and the standby for good, now: nothing checks its fence or its leases any more. Then remove \
+         --follow-etcd.".into()
+    );
+    Ok(())
+}
+
+pub(super) async fn accept_new_etcd(shared: &Shared, state: &State) -> Result<(), Failed> {
+    if state.moved_at > 0 {
+        return Err(Failed::blocked("This cluster takes the writes, so it copies no etcd."));
+    }
+    if state.awaits_first_copy()
+        || shared.connect_source(state).await.is_ok_and(|it| it.cluster_id == state.source_cluster_id)
+    {
+        shared.jobs.say("The mirror has its etcd, so there is nothing to accept.".into());
+        return Ok(());
+    }
+    let urls = Some(&shared.config.source_urls).filter(|urls| !urls.is_empty()).unwrap_or(&state.source_urls);
+    let etcd = Endpoints::all(&*shared.config.dialer, urls).await.only_cluster()?;
+    let id = etcd.cluster_id;
+    if id == shared.config.cluster_id {
+        return Err(Failed::blocked(format!("{} is this mirror itself. Correct --follow-etcd.", etcd.url)));
+    }
+    let alarms = etcd.poll_alarms().await?.0;
+    fence::refuse_foreign(shared, &etcd, &alarms).await?;
+    if alarms.iter().any(|alarm| fence::attempt_of(state, alarm).is_some()) {
+        return Err(Failed::blocked(format!(
+            "{} has the outdated data from before a move. Correct --follow-etcd.",
+            etcd.url
+        )));
+    }
+    shared.jobs.commit()?;
+    *shared.accepted.lock() = Some(id);
+    if state.follows() {
+        shared.step(state, Change::BeginCopy(Empty {})).await?;
+    }
+    shared.jobs.say(format!("Copying the cluster {id:x} at {}. `tailwater status` names the kept data.", etcd.url));
+    // The job lasts as long as the copy, so that the command repeats it at a new leader.
+    while timeout(PATIENCE, shared.until(|view| view.state.source_cluster_id == id)).await.is_err() {
+        if let Some(problem) = shared.problem(Side::Source) {
+            return Err(Failed::blocked(problem + " The leader keeps trying."));
+        }
+    }
+    *shared.accepted.lock() = None;
+    shared.set_concern(Concern::Stranger, None);
+    Ok(())
+}
+
+/// Does nothing once the source takes no writes.
+pub(super) async fn defragment(shared: &Shared, state: &State) -> Result<(), Failed> {
+    if state.moved_at > 0 {
+        return Ok(());
+    }
+    let members = shared.connect_source(state).await?.members().await?;
+    let found = Endpoints::all(&*shared.config.dialer, shared.source_urls(state)).await.usable;
+    let mut missed = Vec::new();
+    for member in members {
+        match found.iter().find(|it| (it.etcd.cluster_id, it.member_id) == (state.source_cluster_id, member.id)) {
+            Some(usable) => {
+                let (path, request) = ("/etcdserverpb.Maintenance/Defragment", pb::DefragmentRequest {});
+                usable.etcd.call_within::<pb::DefragmentResponse>(LONG_TIMEOUT, path, &request).await?;
+                shared.jobs.say(format!("Defragmented the etcd at {}.", usable.etcd.url));
+            }
+            None => missed.push(format!("Its member {:x} answers at no URL of --follow-etcd.", member.id)),
+        }
+    }
+    if missed.is_empty() { Ok(()) } else { Err(Failed::Blocked(missed)) }
+}

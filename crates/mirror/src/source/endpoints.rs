@@ -1,0 +1,84 @@
+//! Finds the source among the URLs that it may have, and reports other clusters there.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tailwater_api::mirror::{Phase, State};
+use tokio::time::{Instant, sleep};
+
+use crate::etcd::connect::{Endpoints, Known, Usable};
+use crate::mirror::Shared;
+use crate::report::Concern;
+use crate::{Etcd, Trouble};
+
+/// Time between two looks at all endpoints: while the source is missing, while any endpoint isn't the source's, and
+/// otherwise. With auth, each look costs the etcd a login.
+const INTERVAL: Duration = Duration::from_secs(2);
+const DOUBTFUL_INTERVAL: Duration = Duration::from_secs(8);
+const CALM_INTERVAL: Duration = Duration::from_secs(60);
+
+impl Shared {
+    /// Returns the source's URLs. The configured ones win, so that operators can change etcd's members. After a return
+    /// they are probably still those of the fenced etcd, and count only if one of them is known to be the new source's.
+    pub(crate) fn source_urls<'a>(&'a self, state: &'a State) -> &'a [String] {
+        let (configured, reached) = (&self.config.source_urls, self.reached.lock().clone());
+        let was_reached = |url| reached.as_ref().is_some_and(|(id, at)| (*id, at) == (state.source_cluster_id, url));
+        let is_current = |url| !state.has_returned || state.source_urls.contains(url) || was_reached(url);
+        if configured.iter().any(is_current) { configured } else { &state.source_urls }
+    }
+
+    /// Connects to the source, which is known by its cluster ID after the first copy.
+    pub(crate) async fn connect_source(&self, state: &State) -> Result<Etcd, Trouble> {
+        let (dialer, configured, mut urls) =
+            (&*self.config.dialer, &self.config.source_urls, self.source_urls(state).to_vec());
+        if state.awaits_first_copy() {
+            return Endpoints::all(dialer, &urls).await.only_cluster();
+        }
+        if urls != *configured {
+            urls.extend_from_slice(configured);
+        }
+        let accepted = self.accepted.lock().filter(|_| state.phase() == Phase::Copying);
+        let revision = if state.moved_at > 0 { state.moved_at } else { self.revision() };
+        let known = Known { cluster_id: accepted.unwrap_or(state.source_cluster_id), revision };
+        let etcd = Etcd::reconnect(dialer, &urls, known).await?;
+        *self.reached.lock() = Some((etcd.cluster_id, etcd.url.clone()));
+        Ok(etcd)
+    }
+}
+
+/// Keeps the report of other clusters current.
+pub(crate) async fn run(shared: &Shared) -> Infallible {
+    let mut calm_until = Instant::now();
+    loop {
+        sleep(INTERVAL).await;
+        let state = shared.state();
+        let is_missing = shared.session.borrow().is_none() && state.moved_at == 0;
+        if state.awaits_first_copy() || !state.involves_etcd() || !is_missing && Instant::now() < calm_until {
+            continue;
+        }
+        let urls = shared.source_urls(&state);
+        let found = Endpoints::all(&*shared.config.dialer, urls).await.usable;
+        let strangers = describe_strangers(shared, &state, &found).filter(|_| shared.state().epoch == state.epoch);
+        let is_calm = strangers.is_none() && found.len() == urls.len();
+        calm_until = Instant::now() + if is_calm { CALM_INTERVAL } else { DOUBTFUL_INTERVAL };
+        shared.set_concern(Concern::Stranger, strangers);
+    }
+}
+
+fn describe_strangers(shared: &Shared, state: &State, found: &[Usable]) -> Option<String> {
+    // After a move, this cluster or its standby may have got the old etcd's address.
+    let standby = shared.fed.borrow().as_ref().map(|fed| fed.etcd.cluster_id);
+    let expected = [Some(state.source_cluster_id), Some(shared.config.cluster_id), standby, *shared.accepted.lock()];
+    let others = found.iter().map(|member| &member.etcd).filter(|etcd| !expected.contains(&Some(etcd.cluster_id)));
+    let others: Vec<String> = others.map(|etcd| format!("{} (cluster {:x})", etcd.url, etcd.cluster_id)).collect();
+    let remedy = match (state.moved_at, others.len() == found.len()) {
+        (1.., _) => "It has no fence, so forgotten clients can write to it. Stop it.",
+        (_, false) => "Repair that member, or take it out of --follow-etcd.",
+        (_, true) => {
+            "Bring the right etcd back. To replace the mirror's data instead, run `tailwater move --accept-new-etcd`."
+        }
+    };
+    let (list, known) = (others.join(", "), state.source_cluster_id);
+    (!others.is_empty())
+        .then(|| format!("Another etcd than cluster {known:x} answers at {list}, and is ignored. {remedy}"))
+}

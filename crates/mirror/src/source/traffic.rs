@@ -1,0 +1,172 @@
+//! Tells the writes and renewals that this leader has passed on from those of clients that use the source directly.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tailwater_api::etcdserverpb::{self as pb, response_op::Response};
+use tailwater_api::mirror::Lease;
+use tailwater_api::mvccpb::{Event, event::EventType};
+use tailwater_consensus::{Answer, Applied, ProposeError};
+use tokio::time::Instant;
+
+use crate::etcd::revision_of;
+use crate::{CallError, Etcd};
+
+/// How far a plan looks back.
+const WINDOW: Duration = Duration::from_secs(600);
+/// Maximum number of revisions, and of unanswered writes, that are remembered.
+const REMEMBERED_MAX: usize = 10_000;
+/// A longer key is remembered by its beginning.
+const KEY_BYTES_MAX: usize = 512;
+/// How long a renewal of ours may take to arrive.
+const RENEWAL_TIME: Duration = Duration::from_secs(1);
+/// An election renews every lease, and adds the election timeout.
+const ELECTION_TIME: Duration = Duration::from_secs(2);
+
+/// The first key of a revision.
+#[derive(Clone)]
+pub(crate) struct Written {
+    pub(crate) key: Bytes,
+    pub(crate) revision: i64,
+    pub(crate) seen: Instant,
+    only_deletes: bool,
+}
+
+/// What one session has seen.
+pub(crate) struct Traffic {
+    begun: Instant,
+    /// An earlier session may have passed on the writes up to this revision.
+    after: i64,
+    /// The revisions that no answer has named.
+    unexplained: BTreeMap<i64, Written>,
+    /// For each write without an answer, the revision before it was sent.
+    unanswered: BTreeMap<u64, i64>,
+    sent: u64,
+    /// When each lease was first listed, or last renewed by this session.
+    renewed: BTreeMap<i64, Instant>,
+    /// The source's term, and since when it is known.
+    term: (u64, Instant),
+}
+
+impl Written {
+    pub(crate) fn of(record: &[Event]) -> Self {
+        let key = record[0].kv.as_ref().map_or(&[][..], |kv| &kv.key);
+        Self {
+            key: Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]),
+            revision: record[0].revision(),
+            seen: Instant::now(),
+            only_deletes: record.iter().all(|event| event.r#type() == EventType::Delete),
+        }
+    }
+
+    /// Whether the revision is the end of a lease, which needs no client. Fails if the revision before is compacted.
+    pub(crate) async fn is_expiry(&self, etcd: &Etcd) -> Result<bool, CallError> {
+        if !self.only_deletes {
+            return Ok(false);
+        }
+        let before = pb::RangeRequest { key: self.key.clone(), revision: self.revision - 1, ..Default::default() };
+        match etcd.range(&before).await?.kvs.first().map_or(0, |kv| kv.lease) {
+            0 => Ok(false),
+            lease => Ok(etcd.time_to_live(lease, false).await?.is_none()),
+        }
+    }
+}
+
+impl Traffic {
+    pub(super) fn new() -> Self {
+        Self {
+            begun: Instant::now(),
+            after: 0,
+            unexplained: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            sent: 0,
+            renewed: BTreeMap::new(),
+            term: (0, Instant::now()),
+        }
+    }
+
+    pub(super) fn begin_after(&mut self, revision: i64) {
+        self.after = revision;
+    }
+
+    pub(super) fn on_events(&mut self, events: &[Event]) {
+        let records = events.chunk_by(|one, other| one.revision() == other.revision());
+        for record in records.filter(|record| record[0].revision() > self.after) {
+            remember(&mut self.unexplained, record[0].revision(), Written::of(record));
+        }
+    }
+
+    /// Notes a write that is sent after `revision`. Returns its number.
+    pub(crate) fn on_send(&mut self, revision: i64) -> u64 {
+        self.sent += 1;
+        remember(&mut self.unanswered, self.sent, revision);
+        self.sent
+    }
+
+    /// Notes how a write has ended. Its events come first.
+    pub(crate) fn on_result(&mut self, number: u64, result: &Result<Option<Applied>, ProposeError>) {
+        let answer = match result {
+            Ok(applied) => applied.as_ref().map(|applied| &applied.answer),
+            Err(ProposeError::Timeout) => return,
+            Err(ProposeError::Mirror { code, .. }) if *code == tonic::Code::Unavailable as i32 => return,
+            Err(_) => None,
+        };
+        self.unanswered.remove(&number);
+        self.unexplained.remove(&revision_of(match answer {
+            Some(Answer::Put(put)) => put.header,
+            Some(Answer::DeleteRange(delete)) if delete.deleted > 0 => delete.header,
+            Some(Answer::Txn(txn)) if has_changed(txn) => txn.header,
+            _ => None,
+        }));
+    }
+
+    pub(super) fn on_leases(&mut self, leases: &[Lease]) {
+        let now = Instant::now();
+        self.renewed = leases.iter().map(|lease| (lease.id, *self.renewed.get(&lease.id).unwrap_or(&now))).collect();
+    }
+
+    pub(crate) fn on_renewal(&mut self, ids: &[i64]) {
+        let arrived = Instant::now() + RENEWAL_TIME;
+        self.renewed.extend(ids.iter().map(|id| (*id, arrived)));
+    }
+
+    pub(super) fn on_term(&mut self, term: u64) {
+        if term != self.term.0 {
+            self.term = (term, Instant::now());
+        }
+    }
+
+    /// Returns the time that the other methods cover.
+    pub(crate) fn window(&self) -> Duration {
+        self.begun.elapsed().min(WINDOW)
+    }
+
+    /// Returns the revisions that this session didn't cause, oldest first. Each unanswered write may have caused one.
+    pub(crate) fn direct_writes(&self) -> Vec<Written> {
+        let mut unanswered = self.unanswered.values().peekable();
+        let direct = self.unexplained.values().filter(|it| unanswered.next_if(|after| **after < it.revision).is_none());
+        direct.filter(|written| written.seen.elapsed() <= WINDOW).cloned().collect()
+    }
+
+    /// Whether a client of the source must have renewed a lease, if that was renewed at `at` or later.
+    pub(crate) fn is_direct_renewal(&self, id: i64, at: Instant) -> bool {
+        at.elapsed() <= WINDOW && at > self.term.1 + ELECTION_TIME && self.renewed.get(&id).is_some_and(|own| at > *own)
+    }
+}
+
+fn remember<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) {
+    map.insert(key, value);
+    if map.len() > REMEMBERED_MAX {
+        map.pop_first();
+    }
+}
+
+fn has_changed(txn: &pb::TxnResponse) -> bool {
+    txn.responses.iter().any(|op| match &op.response {
+        Some(Response::ResponsePut(_)) => true,
+        Some(Response::ResponseDeleteRange(delete)) => delete.deleted > 0,
+        Some(Response::ResponseTxn(inner)) => has_changed(inner),
+        Some(Response::ResponseRange(_)) | None => false,
+    })
+}
