@@ -6,6 +6,8 @@ use crate::{Archive, ArchiveError, format_time};
 
 /// The clocks of two machines may differ by this much without a warning.
 const SKEW_MAX_MS: u64 = 1000;
+/// A clock that goes back this far may have been wrong for any time before.
+const WRONG_MIN_MS: u64 = 60_000;
 /// Beyond this many jumps, the oldest are merged.
 const JUMPS_MAX: usize = 8;
 
@@ -29,13 +31,14 @@ pub(crate) fn jumps(head: &Segment, next: &Segment) -> Vec<ClockJump> {
 }
 
 impl Archive {
-    /// Returns a warning if the clocks of a life have passed `time` more than once.
+    /// Returns a warning if the clocks of a life have passed `time` more than once, or may have been ahead at that time.
     pub(crate) async fn doubt_about(&self, life: u64, time: u64) -> Result<Option<String>, ArchiveError> {
         let jumps = match self.head(life).await {
             Err(ArchiveError::Object { .. }) => Vec::new(),
             head => head?.unwrap_or_default().clock_jumps,
         };
-        Ok(jumps.iter().find(|jump| (jump.to_ms..=jump.from_ms).contains(&time)).map(|jump| {
+        let since = |jump: &ClockJump| if jump.from_ms.abs_diff(jump.to_ms) >= WRONG_MIN_MS { 0 } else { jump.to_ms };
+        Ok(jumps.iter().find(|jump| (since(jump)..=jump.from_ms).contains(&time)).map(|jump| {
             format!(
                 "a clock went back from {} to {} at revision {}, so this time may mean another revision; find the \
                  right one with `tailwater archive history`, and use --revision",

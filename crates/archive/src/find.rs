@@ -84,7 +84,12 @@ impl Archive {
     /// Returns the last number of the unbroken run after `known`, by doubling and halving the distance.
     pub(crate) async fn probe(&self, folder: &str, known: u64) -> Result<u64, StoreError> {
         let (mut found, mut step) = (known, 1_u64);
-        while step < 1 << 40 && self.exists(&numbered(folder, found.saturating_add(step))).await? {
+        while self.exists(&numbered(folder, found.saturating_add(step))).await? {
+            if step >= 1 << 40 {
+                return Err(StoreError(
+                    "it claims to have every object; check --archive-endpoint and any proxy".into(),
+                ));
+            }
             (found, step) = (found.saturating_add(step), step * 2);
         }
         while step > 1 {

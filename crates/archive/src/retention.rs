@@ -143,6 +143,8 @@ impl Archive {
             }
             Ok::<_, ArchiveError>(())
         };
+        // No segment has the number 0. Without the right to delete, the history must stay restorable.
+        self.delete(&[segment_name(life, 0)]).await?;
         // This comes first, so that no reader takes the expiry for damage. But a full store has room only afterwards.
         let is_recorded = record(&Self { retry: Retry::default(), ..self.clone() }).await.is_ok();
         for folder in (1..life).flat_map(|earlier| [folder(earlier, "parts"), folder(earlier, "segments")]) {

@@ -50,7 +50,7 @@ impl Archive {
             };
             metrics::counter!(crate::metrics::FAILURES).increment(1);
             if tries >= TRIES_MIN {
-                let may_pass = error.is_busy() || has_answered.load(Ordering::Relaxed) && !error.is_denied();
+                let may_pass = error.is_busy() || has_answered.load(Ordering::Relaxed) && !error.is_lasting();
                 if !(*is_patient && may_pass && begun.elapsed() < PATIENCE) {
                     return Err(error);
                 }

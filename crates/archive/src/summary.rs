@@ -93,7 +93,9 @@ impl Archive {
             }
             let stretch = stretches.last_mut().expect("no chain ends at segment 0");
             (stretch.bases, stretch.bytes) = (stretch.bases + 1, stretch.bytes.saturating_add(base.bytes));
-            (stretch.last.clock_ms, reached) = (stretch.last.clock_ms.max(base.made_ms), end);
+            // The base may be from a time when the clock was ahead.
+            let made_ms = if end.message.clock_jumps.is_empty() { base.made_ms } else { 0 };
+            (stretch.last.clock_ms, reached) = (stretch.last.clock_ms.max(made_ms), end);
         }
         Ok(stretches)
     }

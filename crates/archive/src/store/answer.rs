@@ -3,6 +3,7 @@
 //! The rest of a page may repeat the request with its token or signature, and has IDs that differ each time.
 
 use http::response::Parts;
+use http::{Method, header};
 
 const MESSAGE_CHARS_MAX: usize = 200;
 /// A longer word is probably a token.
@@ -23,6 +24,14 @@ pub(super) fn summary(head: &Parts, body: &[u8]) -> String {
     let region = region.map(|region| format!("the bucket is in {region}"));
     let parts = [code, region.as_deref().or(message).filter(|message| Some(*message) != code)];
     parts.into_iter().flatten().fold(head.status.to_string(), |line, part| format!("{line}: {}", without_secrets(part)))
+}
+
+/// Whether an answer is a proxy's page, such as one for a login or for maintenance. Every object would seem to exist.
+pub(super) fn is_web_page(method: &Method, head: &Parts, body: &[u8]) -> bool {
+    let is_html = head.headers.get(header::CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/html"));
+    // Some stores give their own answers that type too. After a HEAD, the caller finds out with a GET.
+    let begins = |tag: &[u8]| body.trim_ascii_start().get(..tag.len()).is_some_and(|it| it.eq_ignore_ascii_case(tag));
+    is_html && (method == Method::HEAD || begins(b"<html") || begins(b"<!doctype"))
 }
 
 fn without_secrets(text: &str) -> String {

@@ -130,7 +130,11 @@ impl Objects for Bucket {
         match found(self.client().head(&self.path(name)).await) {
             Ok(Some(_)) => Ok(true),
             Ok(None) if self.is_found.load(Relaxed) => Ok(false),
-            Err(error) if !error.is_denied() && !error.0.contains("400 Bad Request") => Err(error),
+            Err(error)
+                if !error.is_denied() && !["400 Bad Request", "web page"].iter().any(|it| error.0.contains(it)) =>
+            {
+                Err(error)
+            }
             // The answer to a HEAD has no body, so only a GET shows what is missing, or why the store refuses.
             _ => Ok(self.get(name).await?.is_some()),
         }

@@ -52,6 +52,7 @@ const CAUSES: &[(Cause, &[&str], &str)] = &[
         &["301 Moved Permanently", "AuthorizationHeaderMalformed", "IllegalLocationConstraint"],
         "check AWS_REGION and --archive-endpoint",
     ),
+    (Cause::Setting, &["404 Not Found"], "check --archive-endpoint, which must not include the bucket"),
     (Cause::Setting, &["signed by unknown authority"], "name the authority with --archive-ca-file"),
     (Cause::Denied, &["407 Proxy Authentication"], "check the user and password in the proxy's URL"),
     (Cause::Denied, &["RequestTimeTooSkewed"], "correct this machine's clock"),
@@ -108,6 +109,11 @@ impl StoreError {
     #[must_use]
     pub fn is_busy(&self) -> bool {
         matches!(diagnose(&self.0), Some((Cause::Busy, _)))
+    }
+
+    /// Whether only other flags or variables can help.
+    pub(crate) fn is_lasting(&self) -> bool {
+        matches!(diagnose(&self.0), Some((Cause::Denied | Cause::Setting | Cause::NoBucket, _)))
     }
 
     pub(crate) fn is_full(&self) -> bool {

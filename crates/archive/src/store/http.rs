@@ -19,7 +19,7 @@ use tailwater_tls::{ClientTls, Protocol, Stream, TlsConfig, dial};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::answer::summary;
+use super::answer::{is_web_page, summary};
 use super::error::OWN_TEXT;
 use super::proxy::Proxy;
 use super::variables::Variables;
@@ -134,6 +134,9 @@ impl HttpService for Client {
             && ["x-goog-generation", "x-guploader-uploadid"].iter().any(|it| head.headers.contains_key(*it))
         {
             return Err(failed("Google's S3 interface ignores conditional puts; use --archive=gs://BUCKET/PREFIX"));
+        }
+        if head.status.is_success() && is_web_page(&method, &head, &body) {
+            return Err(failed("the answer is a web page; check --archive-endpoint and any proxy"));
         }
         let body = match head.status {
             status if status.is_success() || status == StatusCode::NOT_MODIFIED => body,

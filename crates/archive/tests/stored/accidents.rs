@@ -11,6 +11,8 @@ use super::*;
 
 const ONLY_LATEST: Retention = Retention { age: Some(Duration::ZERO), bytes: None };
 
+const NO_DELETES: &str = "(code: AccessDenied)";
+
 /// Refuses puts until something is deleted, and refuses gets until some time.
 struct Faulty {
     inner: Arc<dyn Objects>,
@@ -20,7 +22,7 @@ struct Faulty {
 
 fn faulty(folder: &Path, seconds: u64, status: &'static str) -> Archive {
     let refusal = (Instant::now() + Duration::from_secs(seconds), status);
-    let store = Faulty { inner: store(folder), is_full: true.into(), refusal };
+    let store = Faulty { inner: store(folder), is_full: (status != NO_DELETES).into(), refusal };
     Archive::new(Arc::new(store), Keys::parse(&"5a".repeat(32)).unwrap()).patient()
 }
 
@@ -55,7 +57,10 @@ impl Objects for Faulty {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
-        self.is_full.store(false, Ordering::Relaxed);
+        if self.refusal.1 == NO_DELETES {
+            return Err(StoreError(NO_DELETES.into()));
+        }
+        self.is_full.fetch_and(!self.inner.exists(&names[0]).await?, Ordering::Relaxed);
         self.inner.delete(names).await
     }
 }
@@ -135,4 +140,13 @@ async fn a_restore_waits_for_a_busy_store_but_not_for_rights() {
     assert_eq!(restore(&busy, Target::Latest).await.unwrap().0, LATEST);
     let denied = faulty(folder.path(), 10, "403 Forbidden");
     assert!(matches!(restore(&denied, Target::Latest).await, Err(ArchiveError::Store(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_stays_restorable_without_the_right_to_delete() {
+    let (_, folder, _) = copy().await;
+    let archive = faulty(folder.path(), 0, NO_DELETES);
+    let before = archive.summary().await.unwrap();
+    archive.expire(&archive.plan_expiry(ONLY_LATEST).await.unwrap().unwrap()).await.unwrap_err();
+    assert_eq!(archive.summary().await.unwrap(), before);
 }

@@ -150,7 +150,7 @@ impl Leader {
         if flags.action() == Action::Move && !flags.yes && question::is_terminal() {
             let (_, found) = self.follow(Action::FindClients, &[], false).await?;
             let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with("Warning: ")).collect();
-            warnings.iter().for_each(|line| print(line));
+            warnings.iter().try_for_each(|line| question::show(&format!("{line}\n")))?;
             ensure!(warnings.is_empty() || question::confirm("Move anyway?").await?, "cancelled; nothing was changed");
         }
         for tries in 1.. {

@@ -77,3 +77,40 @@ fn variables_give_a_script_a_login_but_never_another_cluster() {
     let (code, errors) = run(&format!("--endpoints={}", address(&other)), &[]);
     assert!(code == Some(0) && errors.contains("warning: the archive belongs to cluster"), "{errors}");
 }
+
+#[test]
+fn a_terminal_asks_although_the_output_goes_to_a_pipe() {
+    let (server, restore, _folder) = archived();
+    let line = format!(
+        "{} {} --endpoints={} 2>&1 | cat",
+        tailwater(&[]).get_program().display(),
+        restore.join(" "),
+        address(&server)
+    );
+    let mut terminal = Terminal::start(Path::new("/bin/sh"), &["-c".to_owned(), line], &[]);
+    terminal.answer("[y/N]", "n\n");
+    terminal.end();
+    assert_eq!(ask(&server, "get /b"), "/b\n2\n");
+}
+
+#[test]
+fn a_lagging_archive_an_unused_prefix_and_missing_rights_are_named() {
+    let ((server, _, folder), copy) = (archived(), tempfile::tempdir().unwrap());
+    server.signal("STOP");
+    std::process::Command::new("cp").arg("-aT").args([folder.path(), copy.path()]).status().unwrap();
+    server.signal("CONT");
+    let users =
+        "user add root:x,user grant-role root root,role add r,role grant-permission r read / --prefix,user add u:x";
+    users
+        .split(',')
+        .chain(["user grant-role u r", "put /new 1", "auth enable"])
+        .for_each(|words| drop(ask(&server, words)));
+    let (archive, address) = (format!("--archive=file://{}", copy.path().display()), address(&server));
+    let run = |prefix| {
+        outcome(tailwater(&["archive", "restore", "--latest", &archive, "--endpoints", &address, "--user=u:x", prefix]))
+            .1
+    };
+    assert!(run("--prefix=/typo").contains("no key has this prefix"));
+    let errors = run("--prefix=/new");
+    assert!(errors.contains("get --rev=4") && errors.contains("cannot write /new, so nothing was written"), "{errors}");
+}

@@ -174,3 +174,14 @@ async fn googles_s3_interface_is_refused() {
     let (store, _server) = store_that("s3", |_| answer(200, "x-goog-generation: 7\r\n", "")).await;
     assert!(store.create("a", "x".into()).await.is_err_and(|error| error.0.contains("gs://")));
 }
+
+#[tokio::test]
+async fn a_maintenance_page_is_no_object() {
+    for scheme in SCHEMES {
+        let (store, _server) =
+            store_that(scheme, |_| answer(200, "Content-Type: text/html\r\n", "<html>Back soon")).await;
+        for error in errors_of_all_methods(&store).await {
+            assert!(error.0.contains("the answer is a web page"), "{scheme}: {error}");
+        }
+    }
+}

@@ -6,8 +6,9 @@
 mod cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tailwater_archive::{Archive, Difference, Target};
@@ -15,6 +16,7 @@ use tailwater_client::{Client, Error, api};
 use tailwater_consensus::StoredLease;
 use tailwater_ctl::complain;
 use tailwater_model::{Event, KeyRange};
+use tokio::time::{Instant, sleep};
 
 use self::cluster::Cluster;
 use super::restore::describe;
@@ -26,6 +28,9 @@ use crate::flags::PointFlags;
 const PAGE_KEYS: i64 = 500;
 /// Number of writes in flight.
 const WRITES_MAX: usize = 64;
+
+/// How long a working archive may take to store a write.
+const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// What must happen to one key.
 struct Repair {
@@ -55,15 +60,22 @@ pub(super) async fn run(
     let Cluster { client, endpoints, id } = Cluster::connect(flags, &range, is_terminal).await?;
     let replayed = archive.replay(point, &range, || Ok(BTreeMap::new())).await?;
     let (restored, leases) = (describe(&replayed), replayed.state()?.leases);
-    let archived_id = archive.cluster_id(replayed.life).await?;
+    let (archived_id, was_empty) = (archive.cluster_id(replayed.life).await?, replayed.sink.is_empty());
     let repairs = compare(&client, &range, replayed.sink).await.context("cannot read the cluster")?;
     repairs.iter().try_for_each(|(key, repair)| say_difference(key, repair.difference()))?;
     if is_terminal {
         let (prefix, counts) = (escaped(prefix.as_bytes()), counts(&repairs));
-        complain(&format!("Cluster: {id:x} at {endpoints}\nPrefix:  {prefix}\nBack to: {restored}\nKeys:    {counts}"));
+        question::show(&format!(
+            "Cluster: {id:x} at {endpoints}\nPrefix:  {prefix}\nBack to: {restored}\nKeys:    {counts}\n"
+        ))?;
     }
     if let Some(other) = archived_id.filter(|archived| *archived != id) {
         complain(&format!("warning: the archive belongs to cluster {other:x}, but {endpoints} is cluster {id:x}"));
+    } else {
+        warn_of_unarchived(archive, &repairs).await?;
+    }
+    if was_empty && repairs.is_empty() {
+        complain("warning: no key has this prefix, neither now nor at that point");
     }
     if flags.running.dry_run {
         return say(&format!("Keys that differ from {restored}: {}. Nothing was written.", repairs.len()));
@@ -71,10 +83,7 @@ pub(super) async fn run(
     if is_terminal && !flags.running.yes && !repairs.is_empty() {
         ensure!(question::confirm("Write these changes?").await?, "cancelled; nothing was written");
     }
-    let failed = "the prefix may be partly restored; run the command again";
-    grant(&client, &leases, &repairs).await.context(failed)?;
-    let writes = stream::iter(&repairs).map(|(key, repair)| write(&client, key, repair)).buffer_unordered(WRITES_MAX);
-    let overtaken: Vec<&Bytes> = writes.try_filter_map(async |key| Ok(key)).try_collect().await.context(failed)?;
+    let overtaken = apply(&client, &leases, &repairs).await?;
     say(&format!("Keys restored to {restored}: {}.", repairs.len() - overtaken.len()))?;
     let first = overtaken.first().map(|key| escaped(key)).unwrap_or_default();
     ensure!(
@@ -91,7 +100,52 @@ fn counts(repairs: &BTreeMap<Bytes, Repair>) -> String {
     format!("{added} to add, {changed} to change, {deleted} to delete")
 }
 
-/// Asks on the terminal, and returns whether the user agrees.
+/// Warns if the repairs replace values that the archive lacks, so that it can't undo them.
+async fn warn_of_unarchived(archive: &Archive, repairs: &BTreeMap<Bytes, Repair>) -> anyhow::Result<()> {
+    let newest = repairs.values().map(|repair| repair.mod_revision).max().unwrap_or(0);
+    let deadline = Instant::now() + LAG_MAX;
+    while let end = archive.highest_revision().await?
+        && end.0 < newest
+    {
+        if Instant::now() >= deadline {
+            complain(&format!(
+                "warning: the archive ends at revision {end}, so it lacks some of the values that this replaces. Until \
+                 the next compaction, `tailwater get --rev={newest}` reads them; `tailwater status` says why it lags"
+            ));
+            break;
+        }
+        sleep(LAG_MAX / 10).await;
+    }
+    Ok(())
+}
+
+/// Makes the repairs, and returns the keys that clients have written meanwhile.
+async fn apply<'a>(
+    client: &Client,
+    leases: &[StoredLease],
+    repairs: &'a BTreeMap<Bytes, Repair>,
+) -> anyhow::Result<Vec<&'a Bytes>> {
+    let unwritable = |key: &Bytes| format!("cannot write {}", escaped(key));
+    if let Some(key) = repairs.keys().next() {
+        // No key has this revision, so this only checks the user's rights.
+        client
+            .compare_and_delete(key.clone(), i64::MAX)
+            .await
+            .with_context(|| unwritable(key) + ", so nothing was written")?;
+    }
+    let writing = async {
+        grant(client, leases, repairs).await?;
+        let writes = stream::iter(repairs)
+            .map(|(key, repair)| async move { write(client, key, repair).await.with_context(|| unwritable(key)) });
+        writes.buffer_unordered(WRITES_MAX).try_filter_map(async |key| Ok(key)).try_collect().await
+    };
+    let written = tokio::select! {
+        written = writing => written,
+        Ok(()) = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+    };
+    written.context("the prefix may be partly restored; run the command again")
+}
+
 /// Returns the writes that turn the cluster's keys into `wanted`.
 async fn compare(
     client: &Client,

@@ -46,7 +46,9 @@ impl Cluster {
     async fn read(client: Client, endpoints: String, range: &KeyRange) -> anyhow::Result<Self> {
         let (key, range_end) = range.to_etcd();
         let answer = client.range(api::RangeRequest { key, range_end, count_only: true, ..Default::default() }).await;
-        let header = answer.with_context(|| format!("cannot read the cluster at {endpoints}"))?.header;
+        let is_garbled = answer.as_ref().is_err_and(|error| error.to_string().contains("h2 protocol error"));
+        let hint = if is_garbled { " (if it uses TLS, add https:// and --cacert)" } else { "" };
+        let header = answer.with_context(|| format!("cannot read the cluster at {endpoints}{hint}"))?.header;
         Ok(Self { client, endpoints, id: header.unwrap_or_default().cluster_id })
     }
 }
