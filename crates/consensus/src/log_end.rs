@@ -19,6 +19,20 @@ use crate::{ConsensusConfig, StartError};
 /// Maximum bytes of entries per read.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
+/// Refuses to start if the log has committed another entry than the state has applied. No loss explains that: the two
+/// come from different clusters or histories. Changes nothing on disk.
+pub(crate) fn refuse_foreign(view: &RaftLogView, state: LogState) -> Result<(), StartError> {
+    let (applied, term) = (state.applied.0, state.applied_term.0);
+    let is_committed = (view.first_index().max(1)..=view.hard_state().commit).contains(&applied);
+    if is_committed && view.term(applied).is_ok_and(|found| found != term) {
+        return Err(raft_log_error(format!(
+            "it doesn't belong to this member's state, which has applied another entry {applied}. Nothing was changed: \
+             put this member's own log back, or replace the member"
+        )));
+    }
+    Ok(())
+}
+
 /// Refuses to start if the log has lost acknowledged entries, no other voter can have them, and the operator hasn't
 /// accepted the loss. Changes nothing on disk.
 pub(crate) fn refuse_loss(

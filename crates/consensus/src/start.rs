@@ -15,7 +15,7 @@ use tailwater_model::{Member, MemberId, Tail, Term};
 use tokio::sync::watch;
 
 use crate::alone::{finish, go_on_alone};
-use crate::log_end::{follow_state, refuse_loss, settle_install};
+use crate::log_end::{follow_state, refuse_foreign, refuse_loss, settle_install};
 use crate::machine::{Cell, Machine, conf_state_of, member_message};
 use crate::parts::Parts;
 use crate::raft_log::{Disk, FoundLog, RaftLog, RaftLogConfig, RealDisk};
@@ -140,6 +140,9 @@ pub fn assemble_at(
         ..Default::default()
     };
     let found = FoundLog::read(Arc::clone(&disk), log_config).map_err(raft_log_error)?;
+    if events.installed().is_none() {
+        refuse_foreign(&found.view(), machine.state())?;
+    }
     refuse_loss(&found, &events, &machine, &config)?;
     if config.force_new_cluster {
         check_nobody_leads(&config, &machine.cell().members, &*peers)?;

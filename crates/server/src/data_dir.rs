@@ -25,6 +25,7 @@ use crate::data_dir::lock_file::{LOCK_FILE, LockFile};
 mod access;
 pub(crate) mod kept;
 pub(crate) mod lock_file;
+pub(crate) mod log_label;
 mod log_owner;
 mod log_place;
 pub(crate) mod set_aside;
@@ -246,6 +247,24 @@ impl EmptyDir {
         let Beginning { identity, founds, members } = beginning;
         Ok(DataDir { identity, founds, members, is_existing: false, told, _lock: lock })
     }
+}
+
+/// Checks that a directory that is only read holds a member's data, and that its raft log is its own.
+///
+/// # Errors
+/// Fails if not. The message says why.
+pub(crate) fn check_readable(path: &Path) -> anyhow::Result<()> {
+    let lacks = |what| format!("{} is not a member's data directory: it has {what}", path.display());
+    let is_state = |entry: fs::DirEntry| {
+        entry.file_name().to_str().is_some_and(is_written_here) && entry.path().join("CURRENT").exists()
+    };
+    anyhow::ensure!(DataDir::is_founded(path), lacks("no file IDENTITY"));
+    anyhow::ensure!(has_raft_log(path) || fs::read_dir(path)?.flatten().any(is_state), lacks("no state or raft log"));
+    // A damaged identity must not prevent a recovery.
+    if let Ok(Beginning { identity, .. }) = read(&path.join(IDENTITY_FILE)) {
+        log_label::check(path, identity)?;
+    }
+    log_owner::check(path)
 }
 
 /// Moves everything in the folder `from` into the data directory. The move is durable on return.

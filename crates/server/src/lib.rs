@@ -28,7 +28,7 @@ use std::process::ExitCode;
 use crate::commands::{bench, cells, completion, dev, moving, snapshot};
 use crate::config::Config;
 use crate::config::roles::Roles;
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, Locked, log_label};
 use crate::flags::Parsed;
 use crate::node::fanout_node::FanoutNode;
 use crate::node::gateway_node::GatewayNode;
@@ -120,6 +120,9 @@ fn serve(config: Config) -> anyhow::Result<Ending> {
         return outcome;
     }
     let locked = DataDir::lock(&config.data_dir)?;
+    if let Locked::Begun(data_dir) = &locked {
+        log_label::check(&config.data_dir, data_dir.identity)?;
+    }
     if let Some(place) = &config.wal_dir {
         data_dir::move_log_to(&config.data_dir, place)?;
     }

@@ -9,3 +9,4 @@ pub(crate) mod open_files;
 pub(crate) mod removed;
 pub(crate) mod threads;
 pub(crate) mod welcome;
+pub(crate) mod wrong_disk;

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::flags::{StatusFlags, refuse};
 use crate::status::{self, Away, CellStatus, MemberStatus, Node, Status};
 
+mod answers;
 mod apart;
 mod table;
 
@@ -53,6 +54,9 @@ pub(crate) struct Survey {
     pub(crate) errors: Vec<Unanswered>,
     /// Nodes that are excluded because their data differs or is missing.
     pub(crate) turned_away: Vec<Away>,
+    /// Problems that only show when the nodes' answers are compared.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// A node and its position in the tree.
@@ -107,7 +111,8 @@ impl Survey {
                 names.entry((&problem.summary, detail)).or_default().push(&node.name);
             }
         }
-        names.iter().map(|((summary, detail), names)| format!("{}: {summary}: {detail}", names.join(", "))).collect()
+        let lines = names.iter().map(|((summary, detail), names)| format!("{}: {summary}: {detail}", names.join(", ")));
+        self.warnings.iter().cloned().chain(lines).collect()
     }
 
     /// Returns the slowest watch streams across all nodes, largest backlog first.
@@ -245,12 +250,12 @@ async fn survey(endpoints: &[String], link: LinkConfig) -> Result<Survey, String
 /// a response or in `own`, which is the status of the calling node.
 pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<Node>, asking: &Asking) -> Survey {
     let until = Instant::now() + asking.patience_in_all;
-    let mut answers = BTreeMap::<String, Status>::new();
+    let mut answers = answers::Answers::default();
     let mut errors = Vec::new();
     let mut asked = BTreeSet::<Doors>::new();
     let mut waiting = VecDeque::from(doors);
     if let Some(own) = own {
-        answers.insert(own.node.id.clone(), own.clone());
+        answers.add(&own);
         waiting.extend(named(&own, asking).filter(|(id, _)| *id != own.node.id).map(|(_, doors)| doors));
     }
     waiting.extend(lately.iter().map(|node| doors_of(&node.client_urls, &node.peer_urls, asking)));
@@ -263,9 +268,11 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
         }
         match timeout_at(until, under_way.join_next()).await {
             Ok(Some(Ok(Ok(status)))) => {
-                waiting
-                    .extend(named(&status, asking).filter(|(id, _)| !answers.contains_key(id)).map(|(_, doors)| doors));
-                answers.insert(status.node.id.clone(), status);
+                // This includes the node itself: another one may answer at the URLs that are listed for its ID.
+                let new: Vec<_> = named(&status, asking).filter(|(id, _)| !answers.by_id.contains_key(id)).collect();
+                if answers.add(&status) {
+                    waiting.extend(new.into_iter().map(|(_, doors)| doors));
+                }
             }
             Ok(Some(Ok(Err(unanswered)))) => errors.push(unanswered),
             Ok(Some(Err(_))) => {}
@@ -274,7 +281,9 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
         }
     }
     errors.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
-    compose(&answers, lately, errors)
+    let mut survey = compose(&answers.by_id, lately, errors);
+    survey.warnings.extend(answers.warnings);
+    survey
 }
 
 /// Returns the ID and URLs of each node listed in a response.
@@ -376,6 +385,7 @@ fn compose(answers: &BTreeMap<String, Status>, lately: Vec<Node>, errors: Vec<Un
         cells,
         nodes: in_tree_order(nodes),
         errors,
+        warnings: apart::left_behind(answers).into_iter().collect(),
         turned_away,
     }
 }

@@ -30,6 +30,9 @@ const OTHER_HISTORY: &str = "other_history";
 /// All reasons for turning a node away. Each is a value of the metric's `kind` label.
 pub(crate) const KINDS: [&str; 4] = [OTHER_DATA, LOST_ENTRIES, EMPTY_DIRECTORY, OTHER_HISTORY];
 
+/// The reason that a member gives about those it has left behind. Surveys recognize this text, also from other releases.
+pub(crate) const LEFT_BEHIND: &str = "one side was started with --force-new-cluster, without the other";
+
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The current list of turned-away nodes. Clones share it.
@@ -145,9 +148,7 @@ fn of_member(misfit: Misfit) -> (&'static str, &'static str) {
         Misfit::Differs(Difference::Entries) => {
             (OTHER_DATA, "it has other entries than the others at the same positions")
         }
-        Misfit::Differs(Difference::LeftBehind) => {
-            (OTHER_DATA, "one side was started with --force-new-cluster, without the other")
-        }
+        Misfit::Differs(Difference::LeftBehind) => (OTHER_DATA, LEFT_BEHIND),
         Misfit::Ahead => (OTHER_DATA, "it has committed entries that its leader lacks"),
         Misfit::Doubtful => (LOST_ENTRIES, "its log may lack entries that it had acknowledged, so it doesn't vote yet"),
     }

@@ -27,23 +27,32 @@ pub(crate) fn claim(data_dir: &Path) -> anyhow::Result<()> {
     if !log.is_symlink() || !log.is_dir() {
         return Ok(());
     }
-    let owner = fs::read(log.join(OWNER)).ok().map(|path| PathBuf::from(OsString::from_vec(path)));
-    match owner {
-        Some(owner) if is_same(&owner, &data_dir) => return Ok(()),
-        Some(owner) if is_same(&owner.join(LOG), &log) => {
-            let (link, owner, data_dir) = (owner.join(LOG), owner.display(), data_dir.display());
-            bail!(
-                "data directory {data_dir} shares its raft log with {owner}; to work on a copy, make it with `cp -aL`. \
-                 If {owner} is no longer used, remove the link {}",
-                link.display()
-            );
-        }
-        _ => {}
+    if owner(&log).is_some_and(|owner| is_same(&owner, &data_dir)) {
+        return Ok(());
     }
+    check(&data_dir)?;
     if let Err(error) = fs::write(log.join(OWNER), data_dir.as_os_str().as_encoded_bytes()) {
         tracing::warn!(path = %log.display(), %error, "can't record which data directory uses the raft log");
     }
     Ok(())
+}
+
+/// Fails if another data directory uses the raft log that this one links to.
+pub(super) fn check(data_dir: &Path) -> anyhow::Result<()> {
+    let log = data_dir.join(LOG);
+    let is_other_user = |owner: &PathBuf| !is_same(owner, data_dir) && is_same(&owner.join(LOG), &log);
+    let Some(owner) = owner(&log).filter(is_other_user) else { return Ok(()) };
+    let (link, owner, data_dir) = (owner.join(LOG), owner.display(), data_dir.display());
+    bail!(
+        "data directory {data_dir} shares its raft log with {owner}; to work on a copy, make it with `cp -aL`. \
+         If its own log is elsewhere, run `ln -sfn LOG-DIRECTORY {}`. If {owner} is no longer used, remove the link {}",
+        log.display(),
+        link.display()
+    )
+}
+
+fn owner(log: &Path) -> Option<PathBuf> {
+    fs::read(log.join(OWNER)).ok().map(|path| OsString::from_vec(path).into())
 }
 
 /// Whether both paths lead to the same directory, even through different mounts.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-use super::{ETCD_LOG, access, belongs_to_volume, is_segment};
+use super::{DataDir, ETCD_LOG, access, belongs_to_volume, is_segment};
 
 /// The raft log in the data directory.
 pub(super) const LOG: &str = "raft";
@@ -57,7 +57,15 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     let found = files(&place).with_context(unusable)?;
     let was_interrupted = fs::read_to_string(&mark).is_ok_and(|named| named == owner);
     if let Some(other) = found.iter().find(|file| !was_interrupted || !is_left_by_move(file, &log)) {
+        let has_log = found.iter().filter_map(|file| file.file_name()?.to_str()).any(is_segment);
         let (place, other) = (place.display(), other.display());
+        if has_log && !DataDir::is_founded(&data_dir) {
+            bail!(
+                "--wal-dir: {place} holds a raft log, but the data directory {owner} is empty. Mount its disk, or \
+                 correct the flags. If that disk is lost, move the files in {place} to another directory and start \
+                 again. See \"An empty data directory\" in docs/operating/runbook.md"
+            );
+        }
         bail!("--wal-dir: {place} holds {other}, which is not this member's raft log; name an empty directory");
     }
     found.iter().filter(|file| **file != mark).try_for_each(|file| remove(file))?;

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::clients::front::Front;
 use crate::config::Config;
-use crate::data_dir::{DataDir, Identity, Locked, kept, set_aside};
+use crate::data_dir::{DataDir, Identity, Locked, kept, log_label, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
 use crate::node::{archiving, member_readiness, mirroring};
@@ -28,7 +28,7 @@ use crate::peers::logins;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
 use crate::peers::{address, cells, healing};
-use crate::startup::first_start;
+use crate::startup::{first_start, wrong_disk};
 use crate::telemetry;
 
 /// Delay between attempts to publish this member's name and client URLs while there is no leader.
@@ -40,9 +40,19 @@ const UNREAD_VALUE_BYTES_MIN: usize = 128;
 
 /// Explains why the write plane can't start, and suggests a fix if one is known.
 fn unstartable(error: &StartError) -> anyhow::Error {
-    let text = format!("cannot start the write plane: {error}");
-    // Storage errors are only available as text.
-    let remedy = if text.contains("No space left on device") { "; free some space or change --data-dir" } else { "" };
+    with_remedy(&format!("cannot start the write plane: {error}"))
+}
+
+/// Adds the next step to a storage error. These errors are only available as text.
+fn with_remedy(text: &str) -> anyhow::Error {
+    let remedy = if text.contains("No space left on device") {
+        "; free some space or change --data-dir"
+    } else if ["Corruption", "corrupt at", "checksum", "is damaged"].iter().any(|word| text.contains(word)) {
+        "; keep these files. If the other members have a leader, start this one on an empty disk. Otherwise see \
+         \"Damaged files\" in docs/operating/runbook.md"
+    } else {
+        ""
+    };
     anyhow!("{text}{remedy}")
 }
 
@@ -59,12 +69,20 @@ fn tell_waiting(host: &Host, consensus: &Consensus, peer: &PeerSide, others: &st
     AbortOnDropHandle::new(host.control.spawn(async move {
         loop {
             tokio::time::sleep(TELL_INTERVAL).await;
-            if consensus.status().leader.0 != 0 || consensus.rival().is_some() {
+            let status = consensus.status();
+            if status.leader.0 != 0 || consensus.rival().is_some() {
                 continue;
             }
+            // `endpoint status` gets no answer yet, and operators need these to choose among survivors.
+            let (raft_term, raft_index) = (status.term.0, status.committed.max(status.applied.0));
             match unreached() {
-                Some(remedy) => tracing::warn!("waiting for a leader: {remedy}"),
-                None => tracing::warn!(others, "waiting for a leader: most members must run and reach each other"),
+                Some(remedy) => tracing::warn!(raft_term, raft_index, "waiting for a leader: {remedy}"),
+                None => tracing::warn!(
+                    others,
+                    raft_term,
+                    raft_index,
+                    "waiting for a leader: most members must run and reach each other"
+                ),
             }
         }
     }))
@@ -133,6 +151,13 @@ impl MemberNode {
                 started => started.map_err(|error| unstartable(&error))?,
             }
         };
+        // The replica gets no messages yet, so it hasn't voted or acknowledged anything.
+        let mut members = peer.directory().members();
+        if members.iter().all(|member| member.id.0 != identity.member_id) {
+            members.clone_from(&data_dir.members);
+        }
+        wrong_disk::check(config, identity, &members).inspect_err(|_| consensus.stop())?;
+        log_label::write(&config.data_dir, identity);
         if let Some(port) = waiting_port {
             port.close();
         }
@@ -247,7 +272,7 @@ impl MemberNode {
                 outcome = serving => outcome,
                 reason = self.consensus.stopped() => match reason {
                     Some(_) if self.consensus.has_left() => Ok(Ending::Removed),
-                    Some(reason) => bail!("the write plane stopped: {reason}"),
+                    Some(reason) => Err(with_remedy(&format!("the write plane stopped: {reason}"))),
                     None => Ok(Ending::Own),
                 },
                 () = self.keep_cells() => bail!("routing to cells stopped unexpectedly"),
@@ -331,10 +356,13 @@ impl MemberNode {
         self.propose(Command::PublishMember(publish)).await.context("cannot publish this member")?;
         tracing::info!(name = self.config.name, "published local member to cluster through raft");
         let (own, members) = (MemberId(self.identity.member_id), self.peer.directory().members());
-        let urls = self.config.peer_urls.clone();
+        let (config, identity) = (self.config.clone(), self.identity);
         // This may block on DNS lookups.
-        let outdated = move || address::outdated(own, &members, &urls);
-        if let Some(remedy) = tokio::task::spawn_blocking(outdated).await? {
+        let outdated = move || {
+            // The list on the disk may have lacked the newest members.
+            wrong_disk::check(&config, identity, &members).map(|()| address::outdated(own, &members, &config.peer_urls))
+        };
+        if let Some(remedy) = tokio::task::spawn_blocking(outdated).await?? {
             tracing::warn!("{remedy}");
         }
         if self.consensus.catch_up_wanted().borrow().is_none() {

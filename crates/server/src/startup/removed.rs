@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use tailwater_model::Member;
 use tailwater_transport::describe;
@@ -20,15 +20,21 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Like etcd, a member that stays removed exits with code 0. Otherwise a supervisor would restart it forever.
 ///
 /// # Errors
-/// Fails if the data directory can't be changed.
+/// Fails if the data directory can't be changed, or an operator must empty it.
 pub(crate) fn go_on(config: &Config) -> anyhow::Result<Ending> {
-    // A raft log on another disk can't be moved by renaming it.
-    let may_start_over = config.healing.is_on && !config.data_dir.join("raft").is_symlink();
+    let (path, log) = (config.data_dir.display(), std::fs::read_link(config.data_dir.join("raft")).ok());
+    let and_log = log.as_ref().map(|log| format!(" and {}", log.display())).unwrap_or_default();
+    let steps = format!("save its data with `tailwater snapshot export {path} FILE`, empty {path}{and_log}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if may_start_over
+    if config.healing.is_on
         && let Locked::Begun(data_dir) = DataDir::lock(&config.data_dir)?
         && runtime.block_on(is_wanted(config, &data_dir))
     {
+        // A raft log on another disk can't be moved by renaming it.
+        ensure!(
+            log.is_none(),
+            "this member was removed, and can't start over by itself because of --wal-dir: {steps}, and start it again"
+        );
         set_aside::begin(&config.data_dir).context("the data of the removed member can't be set aside")?;
         tracing::warn!(
             "this member was removed, but its place is still wanted: it sets its data aside and starts over"
@@ -36,8 +42,8 @@ pub(crate) fn go_on(config: &Config) -> anyhow::Result<Ending> {
         return Ok(Ending::Again);
     }
     tracing::warn!(
-        "this member was removed from the cluster and ends; its data directory can't rejoin, but \
-         `tailwater snapshot export` reads it"
+        "this member was removed from the cluster and ends; its data directory can't rejoin. To use this machine \
+         again, {steps}, and see \"Replace a member\" in docs/operating/runbook.md"
     );
     Ok(Ending::Own)
 }

@@ -1,6 +1,6 @@
 //! Collects and describes the nodes that are excluded because their data differs or is missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::status::{Away, Status};
 use crate::turned_away;
@@ -19,9 +19,29 @@ pub(super) fn gather(answers: &BTreeMap<String, Status>) -> Vec<Away> {
     all.sort_by_key(|away| (away.other_name.is_empty(), away.since, &away.reason, &away.other_name));
     let mut nodes = BTreeMap::<(&str, &str), Away>::new();
     for away in all {
-        nodes.entry((&away.id, &away.name)).or_insert_with(|| away.clone());
+        // Only some reports have the name of a node that is no longer a member.
+        let name = if away.id.is_empty() { away.name.as_str() } else { "" };
+        let first = nodes.entry((&away.id, name)).or_insert_with(|| away.clone());
+        if first.name.is_empty() {
+            first.name.clone_from(&away.name);
+        }
     }
     nodes.into_values().collect()
+}
+
+/// Returns a warning if members still run although `--force-new-cluster` has left them behind.
+pub(super) fn left_behind(answers: &BTreeMap<String, Status>) -> Option<String> {
+    let reports = answers.values().filter(|status| !stands_aside(status)).flat_map(|status| &status.turned_away);
+    let left = reports.filter(|away| away.reason == turned_away::LEFT_BEHIND);
+    let names: BTreeSet<&str> =
+        left.map(|away| answers.get(&away.id).map_or(away.named(), |own| own.node.name.as_str())).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "{}: left behind by --force-new-cluster, but running. Stop and replace such members now: a majority of \
+             the old cluster takes over with its old data as soon as it can't reach the new one.",
+            Vec::from_iter(names).join(", ")
+        )
+    })
 }
 
 impl Away {

@@ -9,17 +9,17 @@ use tailwater_testkit::wait_until;
 use crate::cluster::kill;
 use crate::support::{Server, get, outcome, tailwater};
 
-fn put(server: &Server, key: &str) {
+pub(crate) fn put(server: &Server, key: &str) {
     let (code, errors) = outcome(tailwater(&["put", key, "v", &format!("--endpoints=127.0.0.1:{}", server.port)]));
     assert_eq!(code, Some(0), "{errors}");
 }
 
-fn stop(mut server: Server) {
+pub(crate) fn stop(mut server: Server) {
     server.signal("TERM");
     server.wait();
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
@@ -36,7 +36,7 @@ fn damage(data: &Path, key: &str) {
     panic!("the raft log lacks {key}");
 }
 
-fn export(data: &Path, file: &Path) -> (Option<i32>, String) {
+pub(crate) fn export(data: &Path, file: &Path) -> (Option<i32>, String) {
     outcome(tailwater(&["snapshot", "export", data.to_str().unwrap(), file.to_str().unwrap()]))
 }
 
@@ -113,8 +113,28 @@ fn an_export_refuses_mistakes_and_reports_damage() {
     fails(&data, "is used by another process");
     fails(home.path(), "is not a member's data directory");
     kill(&mut server);
+    fails(&data.join("state"), "is not a member's data directory");
     damage(&data, "at-damage");
+    server.again(home.path().join("log2")).wait_for("Damaged files");
     fails(&data, "later writes may be missing");
     assert!(holds(&file, "before-damage"));
     fails(&data, "name a new file");
+}
+
+#[test]
+fn an_interrupted_export_leaves_nothing_behind() {
+    let (home, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    stop(Server::start_in(home.path(), &[]));
+    let (data, file) = (home.path().join("data"), out.path().join("export.db"));
+    // Copying a pipe lasts for as long as it is open.
+    let pipe = data.join("state.9");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let mut export =
+        tailwater(&["snapshot", "export", data.to_str().unwrap(), file.to_str().unwrap()]).spawn().unwrap();
+    let _open = fs::File::options().read(true).write(true).open(pipe).unwrap();
+    let left = || fs::read_dir(out.path()).unwrap().flatten();
+    wait_until("the pipe is being copied", || left().any(|scratch| scratch.path().join("state.9").exists()));
+    rustix::process::kill_process(rustix::process::Pid::from_child(&export), rustix::process::Signal::INT).unwrap();
+    assert!(!export.wait().unwrap().success());
+    assert_eq!(left().count(), 0);
 }

@@ -31,3 +31,4 @@ mod tier;
 mod tls;
 mod ui;
 mod version;
+mod wrong_disk;

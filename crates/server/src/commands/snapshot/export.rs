@@ -3,13 +3,20 @@
 use std::fs::{self, File, TryLockError};
 use std::path::Path;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use tailwater_consensus::{Salvaged, salvage};
+use tailwater_model::Revision;
 
 use crate::data_dir::lock_file::LOCK_FILE;
-use crate::data_dir::{DataDir, is_written_here};
+use crate::data_dir::{check_readable, is_written_here};
 use crate::flags::ExportFlags;
+use crate::node::host::{Ending, end_at_once, end_by, told_to_end};
 use crate::peers::snapshots;
+
+/// Name of the snapshot in the scratch directory, until it is complete.
+const STAGED: &str = "snapshot.db";
+/// Deleting the scratch directory fails if the export adds a file at that moment.
+const DELETE_TRIES: usize = 10;
 
 /// Writes the snapshot, which includes the entries that the member hadn't applied yet.
 ///
@@ -19,33 +26,60 @@ use crate::peers::snapshots;
 #[expect(clippy::print_stdout, reason = "a command for a terminal")]
 pub(super) fn run(ExportFlags { directory, file }: &ExportFlags) -> anyhow::Result<()> {
     let (from, to) = (directory.display(), file.display());
-    let entries = fs::read_dir(directory).with_context(|| from.to_string())?;
-    ensure!(DataDir::is_founded(directory), "{from} is not a member's data directory: it has no file IDENTITY");
+    fs::read_dir(directory).with_context(|| from.to_string())?;
+    check_readable(directory)?;
     ensure!(!file.exists(), "{to} exists; name a new file");
     let lock = File::open(directory.join(LOCK_FILE));
     if lock.as_ref().is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock))) {
         bail!("{from} is used by another process; stop that one, or use `tailwater snapshot save`");
     }
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let scratch = tempfile::Builder::new().prefix("exporting-").tempdir_in(parent).with_context(|| to.to_string())?;
-    for entry in entries {
-        let name = entry?.file_name();
-        if name.to_str().is_some_and(is_written_here) {
-            let path = directory.join(&name);
-            copy(&path, &scratch.path().join(name)).with_context(|| format!("cannot copy {}", path.display()))?;
-        }
-    }
-    let Salvaged { events, damage } = salvage(scratch.path()).with_context(|| format!("cannot read {from}"))?;
-    let revision = events.state().revision;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        anyhow::Ok(tailwater_client::store_snapshot(snapshots::of_store(events.clone())?, file).await?)
+    let scratch = tempfile::Builder::new().prefix("exporting-").tempdir_in(parent).with_context(|| to.to_string())?;
+    let (revision, damage) = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            Ok(Ending::Signal(signal)) = told_to_end() => abandon(scratch.path(), signal),
+            staged = stage(directory, scratch.path()) => staged,
+        }
     })?;
+    fs::rename(scratch.path().join(STAGED), file)
+        .and_then(|()| File::open(parent)?.sync_all())
+        .with_context(|| to.to_string())?;
     if let Some(damage) = damage {
         bail!("{to} has the data up to revision {revision}, but later writes may be missing: {damage}");
     }
     println!("Snapshot of revision {revision} saved at {to}");
     Ok(())
+}
+
+/// Writes the snapshot into `scratch`. Returns its revision, and why later writes may be missing.
+async fn stage(directory: &Path, scratch: &Path) -> anyhow::Result<(Revision, Option<String>)> {
+    let (from, to) = (directory.to_owned(), scratch.to_owned());
+    let Salvaged { events, damage } = tokio::task::spawn_blocking(move || salvage_copy(&from, &to)).await??;
+    tailwater_client::store_snapshot(snapshots::of_store(events.clone())?, &scratch.join(STAGED)).await?;
+    Ok((events.state().revision, damage))
+}
+
+fn salvage_copy(directory: &Path, scratch: &Path) -> anyhow::Result<Salvaged> {
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        if name.to_str().is_some_and(is_written_here) {
+            let path = directory.join(&name);
+            copy(&path, &scratch.join(name)).with_context(|| format!("cannot copy {}", path.display()))?;
+        }
+    }
+    let remedy = "if it is damaged, use another member's directory or a backup";
+    salvage(scratch).map_err(|error| anyhow!("cannot read {}: {error}; {remedy}", directory.display()))
+}
+
+/// Deletes the copy and ends the process, without waiting for the threads that still use it.
+fn abandon(scratch: &Path, signal: i32) -> ! {
+    if !(0..DELETE_TRIES).any(|_| fs::remove_dir_all(scratch).is_ok()) {
+        tailwater_ctl::complain(&format!("Error: interrupted; delete {}", scratch.display()));
+    }
+    end_by(signal);
+    end_at_once(1)
 }
 
 /// Copies a file, or the files in a directory. Follows symlinks. The copies are writable even if the originals aren't.

@@ -1,0 +1,32 @@
+//! Refuses a member that was started on another member's disk, or on a copy of it. It would vote under that member's ID,
+//! and the writes that it acknowledged would be missing when the real one returns.
+
+use anyhow::bail;
+use tailwater_model::Member;
+
+use crate::config::{Config, lead_to_same};
+use crate::data_dir::Identity;
+
+/// Compares the flags with the member list. A member may change its name or its address, and members may swap
+/// addresses, so only both together identify another member. May block on DNS lookups if another member has this name.
+///
+/// # Errors
+/// Fails if the flags are another member's.
+pub(crate) fn check(config: &Config, identity: Identity, members: &[Member]) -> anyhow::Result<()> {
+    let has_url = |member: &Member| member.peer_urls.iter().any(|url| config.peer_urls.contains(url));
+    // A list from before this member joined may still have its predecessor.
+    let own = members.iter().find(|member| member.id.0 == identity.member_id);
+    let Some(own) = own.filter(|own| !has_url(own)) else { return Ok(()) };
+    let mut namesakes = members.iter().filter(|member| member.id != own.id && member.name == config.name);
+    let Some(other) = namesakes.find(|other| has_url(other) || lead_to_same(&other.peer_urls, &config.peer_urls))
+    else {
+        return Ok(());
+    };
+    let [own, other] = [own, other].map(|it| format!("{} ({:x}) at {}", it.name, it.id.0, it.peer_urls.join(",")));
+    bail!(
+        "data directory {} belongs to member {own}, but the flags are those of member {other}. Mount the right disk, or \
+         start with an empty directory. If the former member has moved here for good, give it its own --name. See \
+         \"The wrong disk\" in docs/operating/runbook.md",
+        config.data_dir.display()
+    )
+}

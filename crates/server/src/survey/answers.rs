@@ -1,0 +1,48 @@
+//! Collects the answers of a survey, and leaves out nodes of other clusters and second nodes with the same ID.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::status::{Node, Status};
+
+const MANUAL: &str = "See \"The wrong disk\" in docs/operating/runbook.md";
+
+/// The answers so far.
+#[derive(Default)]
+pub(super) struct Answers {
+    pub(super) by_id: BTreeMap<String, Status>,
+    /// A line for each answer that was left out.
+    pub(super) warnings: BTreeSet<String>,
+    /// The cluster of the first node that named one. The endpoints are asked first.
+    cluster_id: Option<String>,
+}
+
+impl Answers {
+    /// Adds an answer, and returns whether it counts.
+    pub(super) fn add(&mut self, status: &Status) -> bool {
+        let node = &status.node;
+        if !node.is_only_gateway() && node.cluster_id != "0" {
+            let cluster_id = &*self.cluster_id.get_or_insert_with(|| node.cluster_id.clone());
+            if node.cluster_id != *cluster_id && status.cells.iter().all(|cell| cell.cluster_id != *cluster_id) {
+                let (node, other) = (describe(node), &node.cluster_id);
+                self.warnings.insert(format!("{node} belongs to another cluster, {other}, and is left out. {MANUAL}"));
+                return false;
+            }
+        }
+        if let Some(twin) = self.by_id.get(&node.id).filter(|twin| twin.node.peer_urls != node.peer_urls) {
+            let is_listed = |url| status.members.iter().any(|it| it.id == node.id && it.peer_urls.contains(url));
+            let is_real = node.peer_urls.iter().any(is_listed);
+            let [real, copy] = if is_real { [node, &twin.node] } else { [&twin.node, node] }.map(describe);
+            self.warnings.insert(format!("{copy} runs on a copy of the disk of {real}: stop it. {MANUAL}"));
+            if !is_real {
+                return false;
+            }
+        }
+        self.by_id.insert(node.id.clone(), status.clone());
+        true
+    }
+}
+
+fn describe(node: &Node) -> String {
+    let urls = if node.peer_urls.is_empty() { &node.client_urls } else { &node.peer_urls };
+    format!("{} ({}) at {}", node.name, node.id, urls.join(","))
+}
