@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod advisories;
-mod client;
+pub(crate) mod client;
 mod table;
 mod tokens;
 mod watches;

@@ -8,7 +8,7 @@
 //! * `DIFF_SEEDS`: number of runs (default 3, or 50 with `ACCEPTANCE=1`).
 //! * `DIFF_OPS`: operations per run (default 300, or 2000 with `ACCEPTANCE=1`).
 //! * `SEED=n`: replays one run.
-//! * `MIRROR=PATH`: the subject is a mirror of the etcd program at PATH. Auth is left out.
+//! * `MIRROR=PATH`: the subject is a mirror of the etcd program at PATH.
 //! * `CELLS=1`: the subject is three cells, whose revisions are compared by rank. Writes that they refuse because they
 //!   touch two cells are skipped, and a lease only gets keys of one cell, since its end is a write too.
 //! * `DIFF_ETCD=1`: uses a second etcd as the subject, which validates the tests themselves.
@@ -38,6 +38,9 @@ use tailwater_tests::cells::{self, ThreeCells};
 use tailwater_tests::cluster::Mirrored;
 use tailwater_tests::{Kind, Options, Server, program};
 
+use crate::mirror::secured::{Secured, Site};
+
+const MIRRORED_RIGHTS: &str = "access_rights_through_a_mirror";
 /// Number of concurrent runs.
 const LANES: usize = 3;
 
@@ -54,6 +57,7 @@ fn operations() -> usize {
 enum Started {
     Server(Server),
     Mirror(Box<Mirrored>),
+    SecuredMirror { nodes: Vec<Secured>, _site: Site },
     Cells(ThreeCells),
 }
 
@@ -61,6 +65,7 @@ impl Started {
     fn log(&self) -> String {
         match self {
             Self::Server(server) => server.log(),
+            Self::SecuredMirror { nodes, .. } => nodes[0].process.log(),
             Self::Cells(three) => three.cells[0].log(),
             Self::Mirror(mirrored) => mirrored.cluster.log(Mirrored::FANOUTS[0]),
         }
@@ -79,6 +84,15 @@ async fn mirror(flags: &[String], is_for_maintenance: bool) -> anyhow::Result<(S
     Ok((mirrored.cluster.url(slot).to_owned(), Some(Started::Mirror(Box::new(mirrored)))))
 }
 
+/// Starts a mirror that follows with root's certificate, which stays valid when a step changes root's password.
+async fn secured_mirror(flags: &[String]) -> (String, Option<Started>) {
+    let site = Site::new();
+    let etcd = site.etcd("etcd", "").await;
+    let mut nodes = site.mirror(1, &etcd.followed_by_certificate(), &flags.join(" ")).await;
+    nodes.push(etcd);
+    (nodes[0].url.clone(), Some(Started::SecuredMirror { nodes, _site: site }))
+}
+
 /// Returns the URL in `variable`, or else starts a server for `test`.
 async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(String, Option<Started>)> {
     if let Ok(url) = std::env::var(variable) {
@@ -89,6 +103,9 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
     if kind == Kind::Tailwater {
         // Report the same release line as the reference, because versions are compared too.
         flags.push("--reported-version=3.6.16".into());
+        if test == MIRRORED_RIGHTS {
+            return Ok(secured_mirror(&flags).await);
+        }
         if Mirrored::chosen_etcd().is_some() {
             return mirror(&flags, ["maintenance", "json"].contains(&test)).await;
         }
@@ -203,6 +220,11 @@ async fn access_rights_match_etcd() {
     if Mirrored::chosen_etcd().is_none() {
         compare("access_rights", auth::run).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn access_rights_through_a_mirror_match_etcd() {
+    compare(MIRRORED_RIGHTS, auth::run).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

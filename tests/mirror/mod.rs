@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod accidents;
+mod auth;
 mod following;
 mod kept;
 mod load;
@@ -15,4 +16,5 @@ mod obstacles;
 mod online;
 mod proxies;
 mod rounds;
+pub(crate) mod secured;
 mod support;

@@ -1,11 +1,10 @@
 //! What a mirror refuses, and how it says so.
 
-use prost::Message as _;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_client::Client;
 use tailwater_testkit::until;
 use tailwater_tests::cluster::{Cluster, Mirrored, Setup, printed};
-use tailwater_tests::{Kind, Node, RawClient, program};
+use tailwater_tests::{Kind, Node, program};
 
 use crate::mirror::support::*;
 
@@ -71,22 +70,6 @@ async fn each_obstacle_to_a_move_is_named() {
     let finished = mirrored.steer(&["--finish"]).await.unwrap();
     assert!(finished.contains("such as to \"stray key\"") && finished.contains("Stop the old etcd"), "{finished}");
     other.finish();
-    mirrored.finish();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn auth_is_refused_on_both_sides() {
-    let Some(_turn) = turn("auth and mirrors").await else { return };
-    let mirrored = start_mirror(start_etcd(1, QUICK).await).await;
-    let front = client(mirrored.fanout_urls());
-    let refused = front.role_add(pb::AuthRoleAddRequest { name: "r".into() }).await.unwrap_err().to_string();
-    assert!(refused.contains("a mirror of an etcd doesn't support auth"), "{refused}");
-    enable_auth(&client(mirrored.etcd.urls())).await;
-    until_problem(&mirrored, "has auth enabled").await;
-    // Every read fails. One that waits behind another read runs out of time before it learns the reason.
-    let fanout = RawClient::new(mirrored.cluster.url(3)).unwrap();
-    let read = async || fanout.unary("/etcdserverpb.KV/Range", everything().encode_to_vec().into()).await;
-    until("a read names the reason", async || read().await.unwrap_err().message.contains("has auth enabled")).await;
     mirrored.finish();
 }
 

@@ -50,7 +50,7 @@ use encode::PREFIXES;
 pub(crate) use encode::{ARCHIVED, NOTE, note_key};
 pub(crate) use lease::{LeaseChange, LeaseRecord};
 pub use level::{CELLS_LEVEL, FORMAT_LEVEL};
-pub(crate) use level::{HEALING_LEVEL, NOTES_LEVEL, USUAL_LEVEL};
+pub(crate) use level::{HEALING_LEVEL, MIRROR_AUTH_LEVEL, NOTES_LEVEL, USUAL_LEVEL};
 pub(crate) use members::{Cell, conf_state_of, member_message};
 pub(crate) use notes::archived;
 
@@ -352,6 +352,8 @@ impl Machine {
             Command::MemberUpdate(request) => Ok(self.member_update(request)?),
             Command::ForceNewCluster(request) => Ok(self.force_new_cluster(&request)),
             command if !changes_auth(&command) => Err(MachineError::Unknown),
+            // A mirror issues its own tokens.
+            command @ Command::AuthTokenSecret(_) if self.mirrors_auth() => Ok(self.auth(command)?),
             _ if !self.takes_writes() => Err(ApplyError::WrongPhase.into()),
             command => Ok(self.auth(command)?),
         }

@@ -371,6 +371,7 @@ fn shared(
         committed: AtomicU64::new(state.applied.0),
         leader_report: Mutex::default(),
         upstream_lag: Mutex::new(if machine.takes_writes() { UpstreamLag::NONE } else { UpstreamLag::default() }),
+        mirror_auth: Mutex::new((state.applied, Arc::new(machine.auth_state().1.clone()))),
         replicated: AtomicU64::new(0),
         bootstrapped: AtomicBool::new(machine.bootstrapped()),
         level: AtomicU32::new(0),

@@ -4,6 +4,7 @@
 mod alarms;
 pub(crate) mod connect;
 pub(crate) mod grpc;
+pub(crate) mod login;
 pub(crate) mod watch;
 
 use std::collections::BTreeMap;
@@ -43,7 +44,7 @@ pub trait Dialer: Send + Sync {
 
 /// A gRPC connection that carries encoded messages. Once it has broken, every call fails.
 pub trait Connection: Send + Sync {
-    /// Calls the method at `path`, and never repeats the call.
+    /// Calls the method at `path`, and never repeats a call that may have had an effect.
     fn unary(&self, path: &'static str, request: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
     /// Sends all `requests` on a new stream, and returns the responses.
@@ -52,6 +53,16 @@ pub trait Connection: Send + Sync {
     /// Returns how many bytes watches have read, including those of incomplete messages; 0 if they aren't counted.
     fn watched_bytes(&self) -> u64 {
         0
+    }
+
+    /// Returns `true` if a call that adds nothing to the etcd's raft log shows that auth is disabled.
+    fn proves_auth_off(&self) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(false))
+    }
+
+    /// Whether the etcd certainly takes our calls for those of no user.
+    fn is_anonymous(&self) -> bool {
+        false
     }
 }
 

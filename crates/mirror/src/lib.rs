@@ -5,9 +5,10 @@
 //! decide which side takes writes are in the apply machine. This crate does the IO around them.
 //!
 //! Start at [`Mirror`]. It stands in for the replica as the member's write plane, and passes writes, leases and barriers
-//! on to the source. [`Mirror::run`] does the leader's work, in three loops side by side:
+//! on to the source. [`Mirror::run`] does the leader's work, in loops side by side:
 //!
 //! * `source` copies the source, follows it, and after a move keeps it fenced;
+//! * `auth` keeps the cell's users and roles equal to the source's;
 //! * `standby` feeds the cell's revisions to a second etcd, which is the way back;
 //! * `job` plans, moves, undoes or finishes when an operator asks.
 //!
@@ -22,6 +23,7 @@
 //! * An etcd with another cluster ID is copied only at an operator's request.
 //! * A connection to an etcd is used only after its newest common revision has been compared with ours.
 
+mod auth;
 mod compare;
 mod etcd;
 mod fence;
@@ -36,6 +38,7 @@ mod standby;
 mod trouble;
 
 pub use etcd::grpc::GrpcDialer;
+pub use etcd::login::{Login, Password};
 pub use etcd::{CallError, Connection, Dialer, Etcd, Responses};
 pub use mirror::{Mirror, MirrorConfig};
 pub use online::OnlineCopy;

@@ -15,6 +15,7 @@ use tailwater_model::{Position, Term};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::auth::{self, Confirmations};
 use crate::job::Jobs;
 use crate::report::Problems;
 use crate::source::lag::{self, Lag};
@@ -70,6 +71,7 @@ pub(crate) struct Shared {
     pub(crate) saw_foreign_fence: Mutex<Option<Instant>>,
     /// The checked connection to the source, while this member leads and follows.
     pub(crate) session: watch::Sender<Option<Arc<Session>>>,
+    pub(crate) auth: Confirmations,
     pub(crate) lag: Mutex<Lag>,
     /// How far the standby is, while this member feeds it.
     pub(crate) fed: watch::Sender<Option<Fed>>,
@@ -92,6 +94,7 @@ impl Mirror {
             accepted: Mutex::default(),
             saw_foreign_fence: Mutex::default(),
             session: watch::Sender::new(None),
+            auth: Confirmations::default(),
             lag: Mutex::new(Lag::new()),
             fed: watch::Sender::new(None),
             problems: Mutex::default(),
@@ -151,6 +154,7 @@ async fn lead(shared: &Shared) -> Infallible {
         biased;
         never = source::run(shared) => never,
         never = source::endpoints::run(shared) => never,
+        never = auth::run(shared) => never,
         never = standby::run(shared) => never,
         never = job::run(shared) => never,
     }

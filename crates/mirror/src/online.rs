@@ -50,8 +50,7 @@ impl OnlineCopy {
         let spool = Arc::new(tempfile::tempfile_in(directory)?);
         let (written, spooled) = watch::channel(0);
         let spooling = AbortOnDropHandle::new(tokio::spawn(fill(watch, spool.clone(), written)));
-        let file = download(etcd, directory).await?;
-        let snapshot = Arc::new(blocking(|| open(file)).await??);
+        let snapshot = Arc::new(download(etcd, directory).await?);
         Ok(Self { snapshot, spool, taken: 0, spooled, spooling })
     }
 
@@ -100,13 +99,14 @@ async fn fill(mut watch: Watch, spool: Arc<File>, written: watch::Sender<u64>) -
     }
 }
 
-async fn download(etcd: &Etcd, directory: &Path) -> Result<File, Trouble> {
+/// Downloads a snapshot, and verifies it.
+pub(crate) async fn download(etcd: &Etcd, directory: &Path) -> Result<SnapshotReader<File>, Trouble> {
     let mut file = tempfile::tempfile_in(directory)?;
     let mut pieces = etcd.open("/etcdserverpb.Maintenance/Snapshot", &[pb::SnapshotRequest {}]).await?;
     while let Some(piece) = within(SILENCE_MAX, pieces.try_next()).await? {
         file.write_all(&decode::<pb::SnapshotResponse>(piece)?.blob)?;
     }
-    Ok(file)
+    Ok(blocking(|| open(file)).await??)
 }
 
 fn open(file: File) -> Result<SnapshotReader<File>, SnapshotError> {

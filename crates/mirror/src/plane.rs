@@ -34,7 +34,7 @@ enum Server {
 }
 
 /// The result of one try. `Ok(None)` means that the try had no effect, or is safe to repeat.
-type Tried<T> = Result<Option<T>, ProposeError>;
+pub(crate) type Tried<T> = Result<Option<T>, ProposeError>;
 
 impl Mirror {
     fn is_ordinary(&self) -> bool {
@@ -149,7 +149,8 @@ impl Shared {
                 },
                 Server::Source(session) => {
                     let number = session.traffic.lock().on_send(self.revision());
-                    let passed = timeout_at(deadline, Box::pin(self.pass_on(&session, &command))).await;
+                    let passed =
+                        timeout_at(deadline, Box::pin(self.pass_on(&session, caller.as_ref(), &command))).await;
                     let passed = passed.unwrap_or(Err(ProposeError::Timeout));
                     session.traffic.lock().on_result(number, &passed);
                     passed?

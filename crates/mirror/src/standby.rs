@@ -28,6 +28,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a confirmation of leadership lets us write to the standby. A paused leader must not resume feeding an etcd
 /// that clients use by now.
 const CONFIRMED_FOR: Duration = Duration::from_millis(500);
+const OTHER_USERS: &str =
+    "The standby has other users or roles, which prevents an undo. Restore it from a new snapshot.";
 
 /// A standby that follows the cell.
 #[derive(Clone)]
@@ -45,6 +47,8 @@ struct Feeder<'a> {
     revision: i64,
     /// The revision that the standby is known to be compacted at.
     compacted: i64,
+    /// The standby's auth status when it was last asked.
+    auth: pb::AuthStatusResponse,
     confirmed_until: Instant,
 }
 
@@ -93,7 +97,6 @@ pub(crate) async fn check(shared: &Shared, state: &State, urls: &[String]) -> Re
             etcd.url
         )));
     }
-    etcd.refuse_auth().await?;
     let revision = etcd.revision().await?;
     if revision > shared.revision() {
         return Err(Trouble::OtherHistory(format!("it is ahead of us, at revision {revision}")));
@@ -110,11 +113,12 @@ pub(crate) async fn check(shared: &Shared, state: &State, urls: &[String]) -> Re
 
 async fn feed(shared: &Shared, state: &State) -> Result<Infallible, Trouble> {
     let Fed { etcd, revision } = check(shared, state, &state.standby_urls).await?;
+    let auth = etcd.auth().await?;
     let leases = Leases::of(&etcd).await?;
     tracing::info!(url = etcd.url, revision, "feeding the standby");
     let _published = Published::new(&shared.fed, Fed { etcd: etcd.clone(), revision });
     let feeder =
-        Feeder { shared, etcd: &etcd, leases: &leases, revision, compacted: 0, confirmed_until: Instant::now() };
+        Feeder { shared, etcd: &etcd, leases: &leases, revision, compacted: 0, auth, confirmed_until: Instant::now() };
     tokio::select! {
         biased;
         Err(error) = leases.keep_alive() => Err(error.into()),
@@ -135,6 +139,7 @@ impl Feeder<'_> {
                 self.catch_up(view.log.revision.0).await?;
             }
             if is_returning {
+                self.shared.check_users_unchanged(self.etcd).await?;
                 // Clients count on a whole TTL from their last renewal here.
                 self.leases.renew_all().await?;
                 let end = EndReturn { revision: self.revision, standby_cluster_id: self.etcd.cluster_id };
@@ -162,7 +167,10 @@ impl Feeder<'_> {
             }
         }
         self.expect(self.etcd.revision().await?, self.revision)?;
-        self.shared.set_problem(Side::Standby, None);
+        if !self.shared.is_at_auth(&self.auth) {
+            self.auth = self.etcd.auth().await?;
+        }
+        self.shared.set_problem(Side::Standby, (!self.shared.is_at_auth(&self.auth)).then(|| OTHER_USERS.to_owned()));
         Ok(())
     }
 

@@ -7,6 +7,9 @@ use tailwater_model::{Freshness, FreshnessReport, MemberId, Position};
 use super::Consensus;
 use crate::replica::leader_report::LeaderReport;
 
+/// The stall of a member whose mirrored rights weren't confirmed since it started. It is stuck at once.
+const NEVER_CONFIRMED: Duration = Duration::from_secs(7 * 24 * 3600);
+
 /// The freshness of a member's state, or of the fanout in its process. The replica reads no clock for it, so the
 /// owner must call [`MemberFreshness::update`] about once per heartbeat.
 #[derive(Debug)]
@@ -16,13 +19,21 @@ pub struct MemberFreshness {
     report_number: u64,
     received_bytes: u64,
     updated: Instant,
+    /// When a leader was last known not to be stalled.
+    confirmed: Option<Instant>,
 }
 
 impl MemberFreshness {
     /// See [`Freshness::new`].
     #[must_use]
     pub fn new(stuck_timeout: Duration, now: Instant) -> Self {
-        Self { freshness: Freshness::new(stuck_timeout, now), report_number: 0, received_bytes: 0, updated: now }
+        Self {
+            freshness: Freshness::new(stuck_timeout, now),
+            report_number: 0,
+            received_bytes: 0,
+            updated: now,
+            confirmed: None,
+        }
     }
 
     /// Notes how far another member is that follows a leader, while this one knows none.
@@ -55,11 +66,19 @@ impl MemberFreshness {
         let LeaderReport { committed, upstream, .. } = if is_current { report } else { LeaderReport::default() };
         // A new report may have come just after the last update.
         let waited = now - std::mem::replace(&mut self.updated, now);
+        if is_new && upstream.age.is_some() {
+            self.confirmed = self.confirmed.max(now.checked_sub(upstream.stalled + waited));
+        }
+        // An etcd can revoke rights while its mirror has no leader, so that time counts as a stall there.
+        let stalled = match consensus.has_mirrored_rights() {
+            true => self.confirmed.map_or(NEVER_CONFIRMED, |at| now - at),
+            false => upstream.stalled,
+        };
         let report = FreshnessReport {
             position: committed,
             age: upstream.age.filter(|_| is_new).map(|age| age + waited),
             committed: committed.max(Position(status.committed)),
-            stalled: upstream.stalled,
+            stalled,
             // A leader that has committed nothing yet can confirm nothing.
             is_leaderless: status.leader == MemberId(0) || is_new && upstream.age.is_none() || upstream.is_unreachable,
         };

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tailwater_api::mirror::{Lease, State};
+use tailwater_api::mirror::{Lease, Phase, State};
 use tailwater_eventlog::LogState;
 use tailwater_model::Revision;
 use tokio::sync::watch;
 
 use super::Consensus;
+use crate::machine::MIRROR_AUTH_LEVEL;
 use crate::replica::question::Question;
-use crate::{ProposeError, UpstreamLag};
+use crate::{Auth, ProposeError, UpstreamLag};
 
 /// The mirror's state on this member.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +28,26 @@ impl Consensus {
     #[must_use]
     pub fn mirror(&self) -> watch::Receiver<MirrorView> {
         self.shared.mirror.subscribe()
+    }
+
+    /// Returns a mirror's users and roles. They are at least as new as [`Consensus::mirror`].
+    #[must_use]
+    pub fn mirror_auth(&self) -> Arc<Auth> {
+        self.shared.mirror_auth.lock().1.clone()
+    }
+
+    /// Asks this leader for the format level of mirrors with auth.
+    ///
+    /// # Errors
+    /// Fails until the level is reached. The error names the members that aren't known to support it.
+    pub fn want_mirror_auth(&self) -> Result<(), Vec<String>> {
+        self.want_level(MIRROR_AUTH_LEVEL, None)
+    }
+
+    /// Whether clients' rights come from an etcd, where they can change without this cell.
+    pub(super) fn has_mirrored_rights(&self) -> bool {
+        let phase = self.shared.mirror.borrow().state.phase();
+        matches!(phase, Phase::Copying | Phase::Following | Phase::Closing) && self.mirror_auth().is_enabled()
     }
 
     /// Sets the lag that this member reports while it leads. A mirror must keep it current.

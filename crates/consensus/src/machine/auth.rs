@@ -242,12 +242,12 @@ impl Machine {
         self.auth.role(name).cloned().ok_or(AuthError::RoleNotFound)
     }
 
-    fn put_user(&mut self, user: authpb::User) {
+    pub(super) fn put_user(&mut self, user: authpb::User) {
         self.store(encode::user_key(&user.name), Some(encode::sealed(user.encode_to_vec())));
         self.auth.insert_user(user);
     }
 
-    fn put_role(&mut self, role: authpb::Role) {
+    pub(super) fn put_role(&mut self, role: authpb::Role) {
         self.store(encode::role_key(&role.name), Some(encode::sealed(role.encode_to_vec())));
         self.auth.insert_role(role);
     }
@@ -258,7 +258,7 @@ impl Machine {
         self.store_auth();
     }
 
-    fn store_auth(&mut self) {
+    pub(super) fn store_auth(&mut self) {
         self.store(encode::AUTH.to_vec(), Some(encode::auth(&self.auth)));
         self.auth_fact = true;
         self.news.auth = self.state.applied;

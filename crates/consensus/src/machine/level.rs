@@ -8,6 +8,7 @@
 //! | 3 | the state and the steps of a mirror |
 //! | 4 | the table of cells, floors, and revisions that jump |
 //! | 5 | the command that replaces a member, the successors that wait for their promotion, the leader's clock, and notes |
+//! | 6 | auth in a mirror: the step that replaces users and roles, and copies, token secrets and returns with auth enabled |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
 //! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
@@ -25,7 +26,9 @@ use crate::Answer;
 use crate::term_table::TermTable;
 
 /// The highest format level that this program supports.
-pub const FORMAT_LEVEL: u32 = 5;
+pub const FORMAT_LEVEL: u32 = 6;
+/// The level that introduced mirrors with auth.
+pub(crate) const MIRROR_AUTH_LEVEL: u32 = 6;
 /// The level that introduced members that replace themselves.
 pub(crate) const HEALING_LEVEL: u32 = 5;
 /// The level that introduced the notes that an archive needs.

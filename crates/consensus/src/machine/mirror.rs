@@ -11,6 +11,7 @@
 
 mod copy;
 mod records;
+mod users;
 
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
@@ -51,6 +52,7 @@ impl Machine {
             Change::Compact(revision) => self.compact_as_source(revision),
             Change::Leases(changes) => self.change_leases(&changes.granted, &changes.gone),
             Change::Alarms(alarms) => self.mirror_alarms(alarms.alarms),
+            Change::Users(users) => self.replace_users(users),
             Change::Close(_) => self.begin_attempt(Phase::Closing),
             Change::Open(open) => self.take_over(&open),
             Change::Abandon(_) if self.mirror.phase() == Phase::Closing => self.enter(Phase::Following),
@@ -79,11 +81,13 @@ impl Machine {
             Change::Piece(piece) => state.phase() == Phase::Copying && piece.number == state.pieces,
             Change::EndCopy(end) => state.phase() == Phase::Copying && end.pieces == state.pieces,
             Change::Records(_) | Change::Compact(_) | Change::Leases(_) | Change::Alarms(_) => state.follows(),
+            Change::Users(users) => state.phase() == Phase::Following && self.may_replace_users(users),
             Change::Close(_) => is_in(Phase::Following),
             Change::Open(open) => is_in(Phase::Closing) && open.revision == revision,
             Change::Abandon(_) => is_in(Phase::Closing) || is_in(Phase::Returning),
             Change::Standby(_) => matches!(state.phase(), Phase::Following | Phase::Moved),
-            Change::BeginReturn(_) => is_in(Phase::Moved) && !state.standby_urls.is_empty() && !self.auth.is_enabled(),
+            Change::BeginReturn(_) if self.auth.is_enabled() && !self.mirrors_auth() => false,
+            Change::BeginReturn(_) => is_in(Phase::Moved) && !state.standby_urls.is_empty(),
             Change::EndReturn(end) => is_in(Phase::Returning) && end.revision == revision,
             Change::Finish(_) => is_in(Phase::Moved),
         }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tailwater_api::archive::{Mark, WriterReport};
 use tailwater_api::mirror::Phase;
-use tailwater_model::{Fact, MemberId};
+use tailwater_model::{Fact, MemberId, Position};
 use tokio::sync::{oneshot, watch};
 
 use super::core::{BarrierWaiter, CatchUp, Health, Install, Known, Pending};
@@ -24,7 +24,7 @@ use crate::handle::cells::CellsState;
 use crate::machine::{Cell, Machine};
 use crate::past::Heard;
 use crate::turned_away::Misfits;
-use crate::{Applied, ConsensusConfig, ConsensusStatus, MirrorView, ProposeError};
+use crate::{Applied, Auth, ConsensusConfig, ConsensusStatus, MirrorView, ProposeError};
 
 /// Maximum number of barriers, and of peer messages, in the inbox.
 pub(crate) const INBOX_ITEMS_MAX: usize = 1 << 17;
@@ -96,6 +96,8 @@ pub(crate) struct Shared {
     pub(crate) leader_report: Mutex<LeaderReport>,
     /// The lag that this member reports while it leads.
     pub(crate) upstream_lag: Mutex<UpstreamLag>,
+    /// A mirror's auth state, and the position at which it last changed.
+    pub(crate) mirror_auth: Mutex<(Position, Arc<Auth>)>,
     /// The index up to which all recently active members have the log.
     pub(crate) replicated: AtomicU64,
     pub(crate) bootstrapped: AtomicBool,
@@ -180,6 +182,10 @@ impl Shared {
         self.lessor.lock().set_resting(!state.takes_writes(), self.config.election_ticks as u64);
         if state.takes_writes() {
             *self.upstream_lag.lock() = UpstreamLag::NONE;
+        }
+        let (changed, auth) = machine.auth_state();
+        if self.mirror_auth.lock().0 != changed {
+            *self.mirror_auth.lock() = (changed, Arc::new(auth.clone()));
         }
         self.mirror.send_if_modified(|view| {
             let has_changed = *view.state != *state;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tailwater_api::errors;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Dialer, Etcd, within};
@@ -112,11 +111,10 @@ impl Etcd {
     }
 
     async fn try_url(dialer: &dyn Dialer, url: &str) -> Result<Usable, Trouble> {
-        let mut etcd = Self { connection: dialer.dial(url).await?, url: url.to_owned(), cluster_id: 0 };
-        match within(ANSWER_MAX, etcd.revision()).await {
-            Err(error) if error.says(errors::USER_EMPTY) => return Err(etcd.has_auth()),
-            read => read?,
-        };
+        let explain = |error: super::CallError| error.explain_auth(url);
+        let connection = dialer.dial(url).await.map_err(explain)?;
+        let mut etcd = Self { connection, url: url.to_owned(), cluster_id: 0 };
+        within(ANSWER_MAX, etcd.revision()).await.map_err(explain)?;
         let status = within(ANSWER_MAX, etcd.status()).await?;
         if !is_supported(&status.version) {
             let [major, minor, patch] = VERSION_MIN;
@@ -133,23 +131,6 @@ impl Etcd {
             revision: header.revision,
             leads: status.leader == header.member_id,
         })
-    }
-
-    /// Fails if auth is enabled. Our clients would otherwise get the rights of our own certificate.
-    pub(crate) async fn refuse_auth(&self) -> Result<(), Trouble> {
-        match self.auth_status().await {
-            Ok(status) if !status.enabled => Ok(()),
-            Err(error) if !error.says(errors::USER_EMPTY) => Err(error.into()),
-            _ => Err(self.has_auth()),
-        }
-    }
-
-    fn has_auth(&self) -> Trouble {
-        Trouble::Unsuitable(format!(
-            "{} has auth enabled, which a mirror doesn't support; disable it, or copy the data with `tailwater \
-             snapshot restore --from=URL --user=root`",
-            self.url
-        ))
     }
 }
 

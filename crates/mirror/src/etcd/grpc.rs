@@ -11,9 +11,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::uri::{PathAndQuery, Uri};
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
-use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::{Encoded, counted};
+use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_tls::{ClientTls, Protocol, Target};
+use tokio::sync::RwLock;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -22,7 +23,8 @@ use tonic::{Request, Status};
 use tower::ServiceExt as _;
 
 use super::connect::ANSWER_MAX;
-use super::{CallError, Connection, Dialer, Responses, WATCH, decode, within};
+use super::login::{Login, Password, WRONG_PASSWORD};
+use super::{ANY_KEY, CallError, Connection, Dialer, Responses, WATCH, decode, within};
 
 /// How long an endpoint may take for each of TCP, TLS and its first byte.
 const STEP_MAX: Duration = Duration::from_secs(2);
@@ -30,18 +32,25 @@ const STEP_MAX: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Bytes that etcd may send on a stream before we read them. A watch that runs out of room costs etcd extra work.
 const WINDOW_BYTES: u32 = 16 << 20;
+/// Delay after a refused password, because each try costs etcd a tenth of a second of CPU time.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+
+type Token = Option<MetadataValue<Ascii>>;
 
 /// Connects over TCP or a Unix socket, with TLS if the URL asks for it.
 #[derive(Clone)]
 pub struct GrpcDialer {
     tls: ClientTls,
-    login: Option<pb::AuthenticateRequest>,
+    login: Option<Arc<Login>>,
 }
 
 #[derive(Clone)]
 struct GrpcConnection {
     channel: Channel,
-    token: Option<MetadataValue<Ascii>>,
+    is_secure: bool,
+    login: Option<Arc<Login>>,
+    /// Locked during a login, so that calls share one.
+    token: Arc<RwLock<Token>>,
     watched_bytes: Arc<AtomicU64>,
 }
 
@@ -60,7 +69,13 @@ impl GrpcDialer {
     /// Logs in on each connection.
     #[must_use]
     pub fn with_login(self, login: Option<pb::AuthenticateRequest>) -> Self {
-        Self { login, ..self }
+        self.with_user(login.map(|login| Login { name: login.name, password: Password::Text(login.password) }))
+    }
+
+    /// Logs in on each connection while auth is enabled, and again whenever a unary call finds the token invalid.
+    #[must_use]
+    pub fn with_user(self, login: Option<Login>) -> Self {
+        Self { login: login.map(Arc::new), ..self }
     }
 
     async fn open(self, url: String) -> Result<Arc<dyn Connection>, CallError> {
@@ -81,12 +96,14 @@ impl GrpcDialer {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(4 * WINDOW_BYTES);
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| unsent(&error))?;
-        let mut connection = GrpcConnection { channel, token: None, watched_bytes: Arc::default() };
-        if let Some(login) = self.login {
-            let answer = connection.unary("/etcdserverpb.Auth/Authenticate", login.encode_to_vec().into());
-            let token = decode::<pb::AuthenticateResponse>(within(ANSWER_MAX, answer).await?)?.token;
-            connection.token = Some(token.parse().map_err(|error| unsent(&error))?);
-        }
+        let connection = GrpcConnection {
+            channel,
+            is_secure: target.is_secure(),
+            login: self.login,
+            token: Arc::default(),
+            watched_bytes: Arc::default(),
+        };
+        connection.replace_token(None).await?;
         Ok(Arc::new(connection))
     }
 }
@@ -98,32 +115,86 @@ impl Dialer for GrpcDialer {
 }
 
 impl GrpcConnection {
-    async fn prepare<T>(self, message: T) -> Result<(Channel, Request<T>), CallError> {
-        let channel = self.channel.ready_oneshot().await.map_err(|error| CallError::Unsent(root_cause(&error)))?;
+    async fn prepare<T>(&self, token: Token, message: T) -> Result<(Channel, Request<T>), CallError> {
+        let ready = self.channel.clone().ready_oneshot().await;
+        let channel = ready.map_err(|error| CallError::Unsent(root_cause(&error)))?;
         let mut request = Request::new(message);
-        if let Some(token) = self.token {
+        if let Some(token) = token {
             request.metadata_mut().insert("token", token);
         }
         Ok((channel, request))
+    }
+
+    async fn call(&self, token: Token, path: &'static str, request: Bytes) -> Result<Bytes, CallError> {
+        let (channel, request) = self.prepare(token, request).await?;
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+        let answer = grpc.unary(request, PathAndQuery::from_static(path), Encoded).await;
+        answer.map(tonic::Response::into_inner).map_err(|status| call_error(&status))
+    }
+
+    /// Logs in, unless another call has replaced the `refused` token already. Returns the current token.
+    async fn replace_token(&self, refused: Token) -> Result<Token, CallError> {
+        let mut token = self.token.write().await;
+        if let Some(login) = self.login.as_ref().filter(|_| *token == refused) {
+            *token = self.log_in(login).await?;
+        }
+        Ok(token.clone())
+    }
+
+    async fn log_in(&self, login: &Login) -> Result<Token, CallError> {
+        let unreadable = |error| CallError::Unsent(format!("the password file can't be read: {error}"));
+        let request =
+            pb::AuthenticateRequest { name: login.name.clone(), password: login.password.read().map_err(unreadable)? };
+        let answer = self.call(None, "/etcdserverpb.Auth/Authenticate", request.encode_to_vec().into());
+        match within(ANSWER_MAX, answer).await {
+            Err(error) if error.says(errors::AUTH_NOT_ENABLED) => Ok(None),
+            Err(error) if error.says(WRONG_PASSWORD) => {
+                tokio::time::sleep(REFUSAL_PAUSE).await;
+                Err(error)
+            }
+            answer => {
+                let token = decode::<pb::AuthenticateResponse>(answer?)?.token.parse();
+                token.map(Some).map_err(|_| CallError::Unsent("the token is malformed".into()))
+            }
+        }
     }
 }
 
 impl Connection for GrpcConnection {
     fn unary(&self, path: &'static str, request: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
-        let prepared = self.clone().prepare(request);
+        let this = self.clone();
         Box::pin(async move {
-            let (channel, request) = prepared.await?;
-            let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-            let answer = grpc.unary(request, PathAndQuery::from_static(path), Encoded).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| call_error(&status))
+            let token = this.token.read().await.clone();
+            match this.call(token.clone(), path, request.clone()).await {
+                Err(error) if error.wants_login() && this.login.is_some() => {
+                    let token =
+                        this.replace_token(token).await.map_err(|error| CallError::Unsent(error.to_string()))?;
+                    this.call(token, path, request).await
+                }
+                answer => answer,
+            }
         })
     }
 
+    /// etcd ignores a token only while auth is disabled, and never falls back to the certificate.
+    fn proves_auth_off(&self) -> BoxFuture<'static, bool> {
+        let (this, invalid) = (self.clone(), Some(MetadataValue::from_static("none")));
+        let count = pb::RangeRequest { key: ANY_KEY, count_only: true, ..Default::default() };
+        Box::pin(
+            async move { this.call(invalid, "/etcdserverpb.KV/Range", count.encode_to_vec().into()).await.is_ok() },
+        )
+    }
+
+    fn is_anonymous(&self) -> bool {
+        self.login.is_none() && !self.is_secure
+    }
+
     fn stream(&self, path: &'static str, requests: Vec<Bytes>) -> BoxFuture<'static, Result<Responses, CallError>> {
-        let prepared = self.clone().prepare(stream::iter(requests));
+        let this = self.clone();
         let bytes = if path == WATCH { self.watched_bytes.clone() } else { Arc::default() };
         Box::pin(async move {
-            let (channel, request) = prepared.await?;
+            let token = this.token.read().await.clone();
+            let (channel, request) = this.prepare(token, stream::iter(requests)).await?;
             let count = move |response: http::Response<Body>| response.map(|body| counted(body, bytes));
             let mut grpc = Grpc::new(channel.map_response(count)).max_decoding_message_size(usize::MAX);
             let answer = grpc.streaming(request, PathAndQuery::from_static(path), Encoded).await;

@@ -61,6 +61,7 @@ async fn close(shared: &Shared, session: &Session, state: &State) -> Result<Open
         return Err(Failed::Interrupted("someone has disarmed the fence".into()));
     }
     shared.until(|view| view.log.revision.0 >= revision).await;
+    shared.check_users_unchanged(etcd).await?;
     Ok(Open { revision, compacted, leases })
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb::{self as pb, AlarmType};
 use tailwater_api::mirror::Lease;
-use tailwater_model::{AlarmKind, AuthFacts, Fact};
+use tailwater_model::{AlarmKind, Fact};
 use tokio::time::{Instant, timeout};
 
 use super::{Failed, clients};
@@ -46,9 +46,7 @@ pub(super) async fn for_move(shared: &Shared) -> Result<Arc<Session>, Failed> {
     if status.db_size_quota == 0 {
         say(format!("This etcd doesn't report its quota. At least {} of it must be free.", mebibytes(ROOM_BYTES_MIN)));
     }
-    if etcd.auth_status().await?.auth_revision.max(1) != auth(shared).revision {
-        say("Users or roles have changed in the etcd since it was copied. These changes don't move.".into());
-    }
+    shared.match_users_for_move(&session).await?;
     clients::find(shared, &session).await?;
     let (revision, lag) = catch_up(shared, &session).await?;
     say(format!("The data is equal: {}.", shared.compare_all(etcd, revision).await?));
@@ -78,17 +76,11 @@ pub(super) async fn for_return(shared: &Shared) -> Result<(), Failed> {
             "There is no standby. Restore a snapshot into a new etcd, and name it with --standby.",
         ));
     }
-    let own_auth = auth(shared);
-    if own_auth.enabled {
-        return Err(Failed::blocked("Auth is enabled, which a mirror doesn't support. Disable it first."));
-    }
     let fed = standby(shared).await?;
     if let Some(alarm) = fed.etcd.alarms().await?.first() {
         return Err(Failed::blocked(format!("The standby has a {} alarm.", alarm.alarm().as_str_name())));
     }
-    if fed.etcd.auth_status().await?.auth_revision.max(1) != own_auth.revision {
-        shared.jobs.say("Users or roles have changed since the standby's snapshot. These changes don't return.".into());
-    }
+    shared.check_users_for_return(&fed.etcd).await?;
     shared.jobs.say(format!("The standby's data is equal: {}.", shared.compare_all(&fed.etcd, fed.revision).await?));
     measure_standby(shared, &fed).await
 }
@@ -161,11 +153,6 @@ async fn writes_per_second(etcd: &Etcd) -> Result<u32, CallError> {
 
 fn problem(shared: &Shared, side: Side) -> Failed {
     shared.problem(side).map_or_else(|| Failed::Interrupted("the etcd is not connected yet".into()), Failed::blocked)
-}
-
-fn auth(shared: &Shared) -> AuthFacts {
-    let facts = shared.history().tail.snapshot().1.into_iter();
-    facts.filter_map(|fact| if let Fact::Auth(auth) = fact { Some(auth) } else { None }).last().unwrap_or_default()
 }
 
 fn mebibytes(bytes: i64) -> String {

@@ -4,7 +4,7 @@ use prost::Message;
 use tailwater_api::errors;
 use tailwater_api::etcdserverpb::{AlarmType, ResponseHeader};
 use tailwater_api::mirror::{Lease, LeaseChanges, step::Change};
-use tailwater_api::write::command::Command;
+use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, refuse_for_alarms};
 use tailwater_model::{AlarmKind, Position};
 use tonic::Code;
@@ -16,14 +16,11 @@ use crate::mirror::Shared;
 use crate::source::poll::{self, session_state};
 use crate::source::session::Session;
 
-const NO_AUTH: &str =
-    "tailwater: a mirror of an etcd doesn't support auth; change users and roles after `tailwater move`";
-
 /// What a command is about.
 pub(super) enum Kind {
     /// Keys, history, leases or alarms. The side that takes writes serves these commands.
     Data,
-    /// Users and roles. These commands are refused while the source takes writes.
+    /// Users and roles. The side that takes writes serves these commands too.
     Auth,
     /// The cell itself.
     Cell,
@@ -57,7 +54,18 @@ impl Kind {
 }
 
 impl Shared {
-    pub(super) async fn pass_on(&self, session: &Session, command: &Command) -> Tried<Applied> {
+    pub(super) async fn pass_on(
+        &self,
+        session: &Session,
+        caller: Option<&Caller>,
+        command: &Command,
+    ) -> Tried<Applied> {
+        if self.authorize(session, caller, command).await?.is_none() {
+            return Ok(None);
+        }
+        if matches!(Kind::of(command, true), Kind::Auth) {
+            return Box::pin(self.pass_on_auth(session, command)).await;
+        }
         if let Command::Alarm(request) = command
             && self.is_own_alarm(request)
         {
@@ -95,7 +103,7 @@ impl Shared {
     }
 
     /// Waits until the cell has applied a revision of the session's source, and returns a position that has it.
-    pub(super) async fn reach(&self, session: &Session, revision: i64) -> Result<Position, ProposeError> {
+    pub(crate) async fn reach(&self, session: &Session, revision: i64) -> Result<Position, ProposeError> {
         session.learn(revision);
         let view = self.until(|view| view.state.epoch != session.epoch || view.log.revision.0 >= revision).await;
         // After a new copy, the revision may belong to another history. So does one after the move, which the source
@@ -120,11 +128,13 @@ impl Shared {
         self.step(&session_state(session), change).await.ok()
     }
 
-    fn judge(&self, session: &Session, error: Option<CallError>) -> Tried<Applied> {
-        let Some(error) = error else {
-            return Err(ProposeError::Mirror { code: Code::FailedPrecondition as i32, text: NO_AUTH.to_owned() });
-        };
+    pub(crate) fn judge(&self, session: &Session, error: CallError) -> Tried<Applied> {
         match error {
+            // This is about our credentials, not the client's. The next session logs in, or reports why it can't.
+            _ if error.wants_login() => {
+                session.ended.cancel();
+                Ok(None)
+            }
             CallError::Unsent(_) => {
                 session.ended.cancel();
                 Ok(None)
@@ -141,8 +151,8 @@ impl Shared {
     }
 }
 
-/// Sends the command, and returns the answer and its header. Fails with `None` if it is not a command to pass on.
-async fn send(session: &Session, command: &Command) -> Result<(Answer, Option<ResponseHeader>), Option<CallError>> {
+/// Sends the command, and returns the answer and its header.
+async fn send(session: &Session, command: &Command) -> Result<(Answer, Option<ResponseHeader>), CallError> {
     async fn call<A: Message + Default>(
         session: &Session,
         path: &'static str,
@@ -172,7 +182,7 @@ async fn send(session: &Session, command: &Command) -> Result<(Answer, Option<Re
             send!(LeaseRevoke(LeaseRevokeResponse), "/etcdserverpb.Lease/LeaseRevoke", request)
         }
         Command::Alarm(request) => send!(Alarm(AlarmResponse), "/etcdserverpb.Maintenance/Alarm", request),
-        _ => Err(None),
+        _ => unreachable!("the command is of the kind Data"),
     }
 }
 
@@ -180,6 +190,8 @@ async fn send(session: &Session, command: &Command) -> Result<(Answer, Option<Re
 pub(super) fn repeatable<T>(result: Result<T, CallError>) -> Tried<T> {
     match result {
         Ok(answer) => Ok(Some(answer)),
+        // The next read of the source's revision replaces our token.
+        Err(error) if error.wants_login() => Ok(None),
         Err(CallError::Status { code, text }) if code != Code::Unavailable as i32 => {
             Err(ProposeError::Mirror { code, text })
         }

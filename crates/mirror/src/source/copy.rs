@@ -23,14 +23,16 @@ pub(super) async fn run(shared: &Shared) -> Result<(), Trouble> {
     let before = shared.state();
     keep_own_data(shared).await;
     let etcd = shared.connect_source(&before).await?;
-    etcd.refuse_auth().await?;
     fence::refuse_foreign(shared, &etcd, &etcd.poll_alarms().await?.0).await?;
+    shared.prepare_for_auth(&etcd, etcd.auth().await?.enabled).await?;
     shared.set_problem(Side::Source, None);
     tracing::info!(url = etcd.url, "copying etcd");
     ::metrics::counter!(metrics::COPIES).increment(1);
     let mut copy = OnlineCopy::take(&etcd, &shared.config.directory).await?;
     let snapshot = copy.snapshot.clone();
     let end = blocking(move || describe(&snapshot)).await??;
+    // Auth may have been enabled just before the snapshot.
+    shared.prepare_for_auth(&etcd, end.auth_enabled).await?;
     shared.step(&before, Change::BeginCopy(Empty {})).await?;
     let state = State { epoch: before.epoch + 1, ..State::default() };
     let (mut history, mut pieces) = (copy.snapshot.history()?, 0);
@@ -71,8 +73,18 @@ fn describe(snapshot: &SnapshotReader<File>) -> Result<EndCopy, SnapshotError> {
     while let Some(lease) = stored.next()? {
         leases.push(Lease { id: lease.id, ttl: lease.ttl });
     }
-    let snapshot::Auth { revision: auth_revision, users, roles, .. } = facts.auth;
-    Ok(EndCopy { revision, compacted, fold_point, leases, auth_revision, users, roles, ..EndCopy::default() })
+    let snapshot::Auth { revision: auth_revision, is_enabled: auth_enabled, users, roles } = facts.auth;
+    Ok(EndCopy {
+        revision,
+        compacted,
+        fold_point,
+        leases,
+        auth_revision,
+        auth_enabled,
+        users,
+        roles,
+        ..EndCopy::default()
+    })
 }
 
 /// Reads the rows of the next piece. Returns `None` after the last row.

@@ -26,7 +26,6 @@ const PATIENCE_MAX: Duration = Duration::from_secs(64);
 /// Opens a session and follows the source until something goes wrong.
 pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration) -> Result<Infallible, Trouble> {
     let etcd = shared.connect_source(state).await?;
-    etcd.refuse_auth().await?;
     let session = Arc::new(Session::new(etcd, state.epoch));
     let own = shared.revision();
     // The revision of an etcd that another move has fenced must not count as current.
@@ -37,6 +36,7 @@ pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration)
         Some(watch) => watch,
         None => session.etcd.watch(own + 1).await?,
     };
+    shared.confirm_auth(&session).await?;
     tracing::info!(url = session.etcd.url, revision = own, "following etcd");
     // A new connection doesn't show that changes arrive again.
     let is_stalled = session.known() > own && shared.lag.lock().is_stalled();
@@ -85,6 +85,7 @@ async fn repeat(
         }
         session.learn(last);
         session.traffic.lock().on_events(&events);
+        shared.auth.until_current().await;
         shared.set_problem(Side::Source, None);
         shared.lag.lock().on_progress();
         match shared.step(state, Change::Records(Records { events })).await {

@@ -71,8 +71,10 @@ pub(crate) fn publish(shared: &Shared) {
     let (view, is_leader) = (shared.view(), shared.term_as_leader().is_some());
     let has_source = view.state.follows() || view.state.phase() == Phase::Copying;
     let lag = if has_source && is_leader && !view.state.awaits_first_copy() {
-        shared.lag.lock().measure(view.log.revision.0)
+        let lag = shared.lag.lock().measure(view.log.revision.0);
+        shared.with_auth_lag(lag)
     } else {
+        shared.auth.forget();
         *shared.lag.lock() = Lag::new();
         if has_source { UpstreamLag::default() } else { UpstreamLag::NONE }
     };

@@ -1,4 +1,4 @@
-//! Asks the source for what no event announces: alarms, leases, compactions, and whether auth was enabled.
+//! Asks the source for what no event announces: alarms, leases and compactions.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -30,7 +30,6 @@ pub(crate) async fn once(shared: &Shared, session: &Session) -> Result<(), Troub
     let (etcd, state) = (&session.etcd, session_state(session));
     // Alarms come first, because writes may be waiting for an old fence to go.
     alarms(shared, session).await?;
-    etcd.refuse_auth().await?;
     // Read our leases before theirs. A lease that is granted in between must not look as if it were gone.
     let (_, known) = shared.consensus.lease_table().await?;
     current_revision(shared, session).await?;

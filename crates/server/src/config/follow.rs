@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use tailwater_consensus::ROOT;
+use tailwater_mirror::{Login, Password};
 use tailwater_tls::{ClientTls, TlsConfig};
 
 use super::roles::Roles;
@@ -15,6 +17,8 @@ pub(crate) struct Follow {
     pub(crate) urls: Vec<String>,
     /// Connects to the source and the standby.
     pub(crate) tls: ClientTls,
+    /// `None` without a password.
+    pub(crate) login: Option<Login>,
 }
 
 impl Follow {
@@ -44,6 +48,18 @@ impl Follow {
         if has_files && !urls.is_empty() {
             tls.check().map_err(|error| format!("the TLS files of --follow-etcd: {error}"))?;
         }
-        Ok(Self { urls, tls })
+        Ok(Self { urls, tls, login: login(flags)? })
     }
+}
+
+fn login(flags: &FollowFlags) -> Result<Option<Login>, String> {
+    let password = match (flags.follow_etcd_password.as_str(), flags.follow_etcd_password_file.as_str()) {
+        ("", "") if flags.follow_etcd_user == ROOT => return Ok(None),
+        ("", "") => return Err("--follow-etcd-user takes only a name, and needs --follow-etcd-password-file".into()),
+        (text, "") => Password::Text(text.to_owned()),
+        ("", file) => Password::File(file.into()),
+        _ => return Err("give only one of --follow-etcd-password and --follow-etcd-password-file".into()),
+    };
+    password.read().map_err(|error| format!("--follow-etcd-password-file: {error}"))?;
+    Ok(Some(Login { name: flags.follow_etcd_user.clone(), password }))
 }

@@ -17,6 +17,15 @@ pub(crate) struct FollowFlags {
     /// Key of --follow-etcd-cert-file
     #[arg(long, default_value = "")]
     pub(crate) follow_etcd_key_file: String,
+    /// User with the root role at that etcd and the standby. Without a password, the client certificate names the user
+    #[arg(long, default_value = "root")]
+    pub(crate) follow_etcd_user: String,
+    /// File with the password of --follow-etcd-user; read again for each login
+    #[arg(long, default_value = "")]
+    pub(crate) follow_etcd_password_file: String,
+    /// Password of --follow-etcd-user. Other processes can read flags, so prefer the file or the environment variable
+    #[arg(long, default_value = "")]
+    pub(crate) follow_etcd_password: String,
     /// Accept any certificate from that etcd and the standby; for tests only
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) follow_etcd_insecure_skip_tls_verify: bool,

@@ -25,7 +25,7 @@ pub(super) const QUICK_COPY: Duration = Duration::from_secs(2);
 pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Consensus) -> Mirror {
     let config = MirrorConfig {
         source_urls: config.follow.urls.clone(),
-        dialer: Arc::new(GrpcDialer::new(config.follow.tls.clone())),
+        dialer: Arc::new(GrpcDialer::new(config.follow.tls.clone()).with_user(config.follow.login.clone())),
         directory: config.data_dir.clone(),
         request_timeout: config.request_timeout(),
         cluster_id: identity.cluster_id,

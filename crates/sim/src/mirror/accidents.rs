@@ -26,7 +26,7 @@ pub(super) fn has_rival_moved(world: &World) -> bool {
 
 /// Asks the second mirror to move, at about the time at which the first one is asked.
 pub(super) async fn move_rival(world: Arc<World>) {
-    sleep(world.millis(90, 180)).await;
+    sleep(world.millis(90, 200)).await;
     let Some(mirror) = rival(&world).filter(|_| world.oracle.lock().newest.state.source_cluster_id != 0) else {
         return;
     };

@@ -77,6 +77,7 @@ fn kept_rows(events: &EventLog, unwritten: &Unwritten) -> Result<Vec<rows_of::Ro
 /// Returns the rows of the source's leases, users and roles.
 fn copied_rows(end: &EndCopy) -> Vec<rows_of::Row> {
     let auth = AuthFacts {
+        enabled: end.auth_enabled,
         // etcd's auth revision starts at 1.
         revision: end.auth_revision.max(1),
         users: end.users.iter().map(|user| user.encode_to_vec().into()).collect(),

@@ -180,3 +180,21 @@ fn a_move_takes_the_final_leases_and_compaction() {
     world.step(Change::Open(proto::Open { revision: 3, compacted: 2, leases: vec![lease(2), lease(3)] })).unwrap();
     assert_eq!((world.lease_ids(), world.machine.state().compacted), (vec![2, 3], Revision(2)));
 }
+
+#[test]
+fn users_are_replaced_only_in_order_at_their_level_and_before_a_move() {
+    let users = |replaced_revision, auth_revision, name: &str| {
+        let users = vec![tailwater_api::authpb::User { name: name.into(), ..Default::default() }];
+        Change::Users(proto::Users { replaced_revision, auth_revision, auth_enabled: true, users, roles: Vec::new() })
+    };
+    let mut world = World::following();
+    world.machine.level = 5;
+    assert_eq!(world.step(users(1, 4, "old")), Err(ApplyError::WrongPhase));
+    world.machine.level = 6;
+    world.step(users(1, 4, "old")).unwrap();
+    world.step(users(4, 6, "new")).unwrap();
+    assert_eq!(world.step(users(1, 4, "old")), Err(ApplyError::WrongPhase));
+    assert_eq!(world.machine.auth.user_names().collect::<Vec<_>>(), ["new"]);
+    world.step(CLOSE).unwrap();
+    assert_eq!(world.step(users(6, 7, "late")), Err(ApplyError::WrongPhase));
+}

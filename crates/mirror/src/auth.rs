@@ -1,0 +1,185 @@
+//! Keeps the cell's users and roles equal to the source's. The cell checks every client itself, and calls the source
+//! as root. `docs/design/0022-mirror-auth.md` gives the reasons.
+//!
+//! A *confirmation* reads the source's auth revision, and takes users and roles from a snapshot if it differs from ours.
+//! While confirmations are overdue, the leader reports a stall, so all nodes become stuck and serve nobody.
+
+mod sides;
+mod writes;
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::mirror::{Users, step::Change};
+use tailwater_consensus::UpstreamLag;
+use tailwater_snapshot as snapshot;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::etcd::{login, revision_of};
+use crate::mirror::Shared;
+use crate::report::Side;
+use crate::source::poll::session_state;
+use crate::source::session::Session;
+use crate::trouble::blocking;
+use crate::{Etcd, Trouble, online};
+
+/// Time between two confirmations that no write has asked for.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A confirmation is overdue when the last one is this old.
+const OVERDUE: Duration = Duration::from_secs(2);
+/// How long to wait for the format level, and how often to look.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(4);
+const LEVEL_INTERVAL: Duration = Duration::from_millis(20);
+/// Delay after a failed download, which costs the etcd much.
+const DOWNLOAD_PAUSE: Duration = Duration::from_secs(3);
+
+/// The leader's confirmations.
+#[derive(Default)]
+pub(crate) struct Confirmations {
+    /// Number of callers that have asked for one.
+    asked: AtomicU64,
+    wanted: Notify,
+    /// How many callers had asked before the last one began, and the source's revision then.
+    answered: watch::Sender<(u64, i64)>,
+    times: Mutex<Times>,
+    /// Held while users and roles are replaced.
+    replacing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Times {
+    /// When the last confirmation began.
+    confirmed: Option<Instant>,
+    /// When the source was found to have auth that the cell may lack.
+    found_enabled: Option<Instant>,
+}
+
+impl Confirmations {
+    /// Waits for a confirmation that begins after this call, and returns the source's revision at it. Callers share
+    /// confirmations. Returns `None` if the session ends first.
+    async fn next(&self, session: &Session) -> Option<i64> {
+        let (turn, mut answered) = (self.asked.fetch_add(1, Ordering::SeqCst) + 1, self.answered.subscribe());
+        self.wanted.notify_one();
+        let revision = session.ended.run_until_cancelled(answered.wait_for(|(asked, _)| *asked >= turn)).await?.ok()?.1;
+        // The answer may be that of a later session.
+        (!session.ended.is_cancelled()).then_some(revision)
+    }
+
+    /// Waits while users and roles are replaced, so that watchers get no events under rights known to be outdated.
+    pub(crate) async fn until_current(&self) {
+        drop(self.replacing.lock().await);
+    }
+
+    /// Forgets the confirmations of an earlier leadership or source.
+    pub(crate) fn forget(&self) {
+        *self.times.lock() = Times::default();
+    }
+
+    fn note_enabled(&self) {
+        self.times.lock().found_enabled.get_or_insert_with(Instant::now);
+    }
+}
+
+pub(crate) async fn run(shared: &Shared) -> Infallible {
+    loop {
+        timeout(INTERVAL, shared.auth.wanted.notified()).await.ok();
+        let Some(session) = shared.session.borrow().clone() else { continue };
+        if let Some(Err(trouble)) = session.ended.run_until_cancelled(shared.confirm_auth(&session)).await {
+            // The next session begins with a confirmation, and reports the trouble if it lasts.
+            tracing::warn!(%trouble, "etcd's users and roles can't be confirmed");
+            session.ended.cancel();
+        }
+    }
+}
+
+impl Shared {
+    /// Makes a confirmation. The session's etcd must be known to continue our history.
+    pub(crate) async fn confirm_auth(&self, session: &Session) -> Result<(), Trouble> {
+        let (asked, begun) = (self.auth.asked.load(Ordering::SeqCst), Instant::now());
+        // Users and roles mean nothing while auth is disabled, so they are then compared only on request.
+        let matters = asked > self.auth.answered.borrow().0 || self.consensus.mirror_auth().is_enabled();
+        if matters || !session.etcd.proves_auth_off().await {
+            let status = session.etcd.auth().await?;
+            if (matters || status.enabled) && !self.is_at_auth(&status) {
+                self.replace_users(session, status.enabled).await?;
+            }
+            self.auth.answered.send_replace((asked, revision_of(status.header)));
+        }
+        *self.auth.times.lock() = Times { confirmed: Some(begun), found_enabled: None };
+        Ok(())
+    }
+
+    /// Whether the cell has the auth revision of `status`. Enabling auth doesn't change that revision.
+    pub(crate) fn is_at_auth(&self, status: &pb::AuthStatusResponse) -> bool {
+        let own = self.consensus.mirror_auth();
+        (status.enabled, status.auth_revision.max(1)) == (own.is_enabled(), own.revision())
+    }
+
+    async fn replace_users(&self, session: &Session, is_enabled: bool) -> Result<(), Trouble> {
+        let _replacing = self.auth.replacing.lock().await;
+        if is_enabled {
+            self.auth.note_enabled();
+            session.etcd.check_version_for_auth().await?;
+        }
+        self.reach_auth_level().await?;
+        let replaced_revision = self.consensus.mirror_auth().revision();
+        let snapshot::Auth { is_enabled, revision, users, roles } = self.download_users(&session.etcd).await?;
+        let users = Users { replaced_revision, auth_revision: revision.max(1), auth_enabled: is_enabled, users, roles };
+        self.step(&session_state(session), Change::Users(users)).await?;
+        tracing::info!(auth_revision = revision, is_enabled, "copied etcd's users and roles");
+        Ok(())
+    }
+
+    /// Only a snapshot has the password hashes.
+    async fn download_users(&self, etcd: &Etcd) -> Result<snapshot::Auth, Trouble> {
+        let downloaded = online::download(etcd, &self.config.directory).await;
+        if downloaded.is_err() {
+            sleep(DOWNLOAD_PAUSE).await;
+        }
+        let snapshot = downloaded?;
+        Ok(blocking(move || snapshot.facts()).await??.auth)
+    }
+
+    /// If `is_enabled`, checks that `etcd` can be followed with auth, and raises the format level.
+    pub(crate) async fn prepare_for_auth(&self, etcd: &Etcd, is_enabled: bool) -> Result<(), Trouble> {
+        if is_enabled {
+            etcd.check_version_for_auth().await?;
+            self.reach_auth_level().await?;
+        }
+        Ok(())
+    }
+
+    async fn reach_auth_level(&self) -> Result<(), Trouble> {
+        let deadline = Instant::now() + LEVEL_PATIENCE;
+        while let Err(members) = self.consensus.want_mirror_auth() {
+            if Instant::now() >= deadline {
+                let missing = if members.is_empty() { String::new() } else { format!(" ({})", members.join(", ")) };
+                return Err(Trouble::Unsuitable(format!(
+                    "before a mirror uses auth, all of its members must be up with a release that has format level \
+                     6{missing}"
+                )));
+            }
+            sleep(LEVEL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Adds the time by which a confirmation is overdue to the leader's lag, if either side has auth enabled.
+    pub(crate) fn with_auth_lag(&self, lag: UpstreamLag) -> UpstreamLag {
+        if self.problem(Side::Source).is_some_and(|problem| login::is_about_auth(&problem)) {
+            self.auth.note_enabled();
+        }
+        let Times { confirmed, found_enabled } = *self.auth.times.lock();
+        let overdue = match (self.consensus.mirror_auth().is_enabled(), confirmed, found_enabled) {
+            (true, Some(confirmed), _) => confirmed.elapsed().saturating_sub(OVERDUE),
+            // The members keep counting from the last leader's confirmation.
+            (true, None, _) => return UpstreamLag { age: None, ..lag },
+            (false, _, found) => found.map_or(Duration::ZERO, |found| found.elapsed()),
+        };
+        UpstreamLag { age: lag.age.map(|age| age.max(overdue)), stalled: lag.stalled.max(overdue), ..lag }
+    }
+}

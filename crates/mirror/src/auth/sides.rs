@@ -1,0 +1,61 @@
+//! Writes change sides only if both sides have the same users, passwords and roles.
+
+use prost::Message as _;
+use tailwater_api::authpb;
+use tailwater_consensus::Auth;
+use tailwater_model::AuthFacts;
+
+use crate::mirror::Shared;
+use crate::source::session::Session;
+use crate::{CallError, Etcd, Trouble};
+
+impl Shared {
+    /// Brings the cell's users and roles up to date before a move.
+    pub(crate) async fn match_users_for_move(&self, session: &Session) -> Result<(), Trouble> {
+        // A restored source can have other users at the same auth revision, so a confirmation is not enough.
+        if !self.has_users_of(&session.etcd).await? {
+            self.replace_users(session, session.etcd.auth().await?.enabled).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the cell can follow the standby without a change of anyone's rights.
+    pub(crate) async fn check_users_for_return(&self, standby: &Etcd) -> Result<(), Trouble> {
+        if !self.has_users_of(standby).await? {
+            return Err(Trouble::Unsuitable(format!(
+                "{} has other users, passwords or roles than this cluster; restore the standby from a new snapshot",
+                standby.url
+            )));
+        }
+        self.prepare_for_auth(standby, self.consensus.mirror_auth().is_enabled()).await
+    }
+
+    /// Checks again while writes wait. This takes one call.
+    pub(crate) async fn check_users_unchanged(&self, etcd: &Etcd) -> Result<(), Trouble> {
+        match self.is_at_auth(&etcd.auth().await?) {
+            true => Ok(()),
+            false => Err(CallError::Unsent("users or roles have changed since the plan".into()).into()),
+        }
+    }
+
+    async fn has_users_of(&self, etcd: &Etcd) -> Result<bool, Trouble> {
+        let (is_same_revision, own) = (self.is_at_auth(&etcd.auth().await?), self.consensus.mirror_auth());
+        // At revision 1, there has never been a user or a role.
+        if !is_same_revision || own.revision() == 1 {
+            return Ok(is_same_revision);
+        }
+        let theirs = self.download_users(etcd).await?;
+        let theirs = Auth::from_facts(&AuthFacts {
+            users: theirs.users.iter().map(|user| user.encode_to_vec().into()).collect(),
+            roles: theirs.roles.iter().map(|role| role.encode_to_vec().into()).collect(),
+            ..AuthFacts::default()
+        });
+        Ok(users(&own).eq(users(&theirs)) && own.to_facts().roles == theirs.to_facts().roles)
+    }
+}
+
+/// Returns the users without the field that etcd lacks.
+fn users(auth: &Auth) -> impl Iterator<Item = authpb::User> {
+    let users = auth.user_names().filter_map(|name| auth.user(name));
+    users.map(|user| authpb::User { password_revision: 0, ..user.clone() })
+}

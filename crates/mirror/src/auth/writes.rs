@@ -1,0 +1,113 @@
+//! Checks the rights for a write before it goes to the source, and passes changes of users and roles on.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use prost::Message;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::{Answer, Applied, ApplyError, Auth, ProposeError, Right};
+use tailwater_model::{LeaseId, Revision};
+use tonic::Code;
+
+use crate::etcd::revision_of;
+use crate::mirror::Shared;
+use crate::plane::Tried;
+use crate::source::session::Session;
+use crate::{CallError, Etcd, Trouble};
+
+/// bcrypt takes at most this many bytes.
+const PASSWORD_BYTES_MAX: usize = 72;
+
+impl Shared {
+    /// Checks a client's command against the rights that the source has now.
+    pub(crate) async fn authorize(&self, session: &Session, caller: Option<&Caller>, command: &Command) -> Tried<()> {
+        // The source may just have enabled auth.
+        self.auth.until_current().await;
+        let Some(caller) = caller.filter(|_| self.consensus.mirror_auth().is_enabled()) else { return Ok(Some(())) };
+        let Some(revision) = self.auth.next(session).await else { return Ok(None) };
+        for lease in check(&self.consensus.mirror_auth(), caller, command)? {
+            // The rights to a lease follow from its keys, so the cell must have all of them.
+            self.reach(session, revision).await?;
+            self.consensus.check_lease(caller.clone(), Right::Write, Some(lease)).await?;
+        }
+        Ok(Some(()))
+    }
+
+    /// Sends a change of users or roles to the source, and answers once the cell has it.
+    pub(crate) async fn pass_on_auth(&self, session: &Session, command: &Command) -> Tried<Applied> {
+        if let Err(trouble) = self.check_followable(&session.etcd, command).await {
+            let (code, text) = (Code::FailedPrecondition as i32, format!("tailwater: {trouble}"));
+            return Err(ProposeError::Mirror { code, text });
+        }
+        let revision = match send(&session.etcd, command).await {
+            Ok(revision) => revision,
+            Err(error) => return self.judge(session, error),
+        };
+        // The fence lets these changes pass, so one that came too late for a move must not be acknowledged.
+        self.auth.next(session).await.ok_or(ProposeError::Timeout)?;
+        let position = self.reach(session, revision).await?;
+        Ok(Some(Applied { position, answer: Answer::AuthChanged(Revision(revision)) }))
+    }
+
+    /// Fails if it is certain that the cell couldn't follow the source after `command`.
+    async fn check_followable(&self, etcd: &Etcd, command: &Command) -> Result<(), Trouble> {
+        match command {
+            Command::AuthEnable(_) if etcd.is_anonymous() => Err(Trouble::Unsuitable(
+                "this mirror couldn't log in to its etcd; first restart its members with --follow-etcd-password-file"
+                    .into(),
+            )),
+            Command::AuthEnable(_) => self.prepare_for_auth(etcd, true).await,
+            _ => self.reach_auth_level().await,
+        }
+    }
+}
+
+/// Checks everything but the keys of leases, and returns the leases whose keys the caller must be allowed to write.
+fn check(auth: &Auth, caller: &Caller, command: &Command) -> Result<BTreeSet<LeaseId>, ApplyError> {
+    let leases = RefCell::new(BTreeSet::new());
+    auth.check_command(caller, command, &|lease| {
+        leases.borrow_mut().extend((lease != LeaseId(0)).then_some(lease));
+        None
+    })?;
+    Ok(leases.into_inner())
+}
+
+/// Returns the source's revision.
+async fn send(etcd: &Etcd, command: &Command) -> Result<i64, CallError> {
+    macro_rules! send {
+        ($method:literal, $request:expr) => {
+            call(etcd, concat!("/etcdserverpb.Auth/", $method), $request).await
+        };
+    }
+    match command {
+        Command::AuthEnable(_) => send!("AuthEnable", &pb::AuthEnableRequest {}),
+        Command::AuthDisable(request) => send!("AuthDisable", request),
+        Command::AuthUserAdd(request) if request.options.is_some_and(|options| options.no_password) => {
+            send!("UserAdd", request)
+        }
+        // We have only the hash, which etcd takes only in a change of password. Until that change, a part of the hash
+        // is the password. Nobody knows its random salt.
+        Command::AuthUserAdd(request) => {
+            let (name, hashed_password) = (request.name.clone(), request.hashed_password.clone());
+            let password = hashed_password.chars().take(PASSWORD_BYTES_MAX).collect();
+            send!("UserAdd", &pb::AuthUserAddRequest { password, ..request.clone() })?;
+            let change = pb::AuthUserChangePasswordRequest { name, hashed_password, password: String::new() };
+            send!("UserChangePassword", &change).map_err(|error| CallError::Unanswered(error.to_string()))
+        }
+        Command::AuthUserDelete(request) => send!("UserDelete", request),
+        Command::AuthUserChangePassword(request) => send!("UserChangePassword", request),
+        Command::AuthUserGrantRole(request) => send!("UserGrantRole", request),
+        Command::AuthUserRevokeRole(request) => send!("UserRevokeRole", request),
+        Command::AuthRoleAdd(request) => send!("RoleAdd", request),
+        Command::AuthRoleDelete(request) => send!("RoleDelete", request),
+        Command::AuthRoleGrantPermission(request) => send!("RoleGrantPermission", request),
+        Command::AuthRoleRevokePermission(request) => send!("RoleRevokePermission", request),
+        _ => unreachable!("the command is of the kind Auth"),
+    }
+}
+
+async fn call(etcd: &Etcd, path: &'static str, request: &impl Message) -> Result<i64, CallError> {
+    // Each of these responses has only a header.
+    Ok(revision_of(etcd.call::<pb::AuthEnableResponse>(path, request).await?.header))
+}

@@ -1,0 +1,102 @@
+//! Our own credentials at an etcd, and what its auth errors mean for them.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use tailwater_api::{errors, etcdserverpb as pb};
+
+use super::{CALL_TIMEOUT, CallError, Etcd};
+use crate::Trouble;
+
+/// Part of every message about an etcd whose auth keeps us from following it.
+const HAS_AUTH: &str = "has auth enabled";
+pub(super) const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
+const UNKNOWN_USER: &str = "etcdserver: user name not found";
+
+/// A user of an etcd.
+#[derive(Clone, Debug)]
+pub struct Login {
+    /// The user's name.
+    pub name: String,
+    /// The user's password.
+    pub password: Password,
+}
+
+/// Where a password comes from. Debug output leaves it out.
+#[derive(Clone)]
+pub enum Password {
+    /// The password itself.
+    Text(String),
+    /// A file that is read for each login. Line breaks at its end don't count.
+    File(PathBuf),
+}
+
+impl Password {
+    /// Returns the current password.
+    ///
+    /// # Errors
+    /// Fails if the file can't be read.
+    pub fn read(&self) -> io::Result<String> {
+        match self {
+            Self::Text(text) => Ok(text.clone()),
+            Self::File(path) => Ok(std::fs::read_to_string(path)?.trim_end_matches(['\r', '\n']).to_owned()),
+        }
+    }
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Password")
+    }
+}
+
+impl CallError {
+    /// Whether the call had no effect because its token was missing or is no longer valid.
+    pub(crate) fn wants_login(&self) -> bool {
+        [errors::INVALID_AUTH_TOKEN, errors::AUTH_OLD_REVISION, errors::USER_EMPTY].iter().any(|text| self.says(text))
+    }
+
+    /// Adds the remedy if the etcd at `url` has refused our credentials.
+    pub(crate) fn explain_auth(self, url: &str) -> Trouble {
+        let refusals = [errors::USER_EMPTY, errors::PERMISSION_DENIED, UNKNOWN_USER, WRONG_PASSWORD];
+        if !refusals.iter().any(|text| self.says(text)) {
+            return self.into();
+        }
+        Trouble::Unsuitable(format!(
+            "{url} {HAS_AUTH}, and says \"{self}\"; name a user with the root role, by --follow-etcd-password-file or \
+             --follow-etcd-cert-file for a mirror, or by --user for `tailwater snapshot restore`"
+        ))
+    }
+}
+
+/// Whether the text of a problem says that auth keeps us from following an etcd.
+pub(crate) fn is_about_auth(problem: &str) -> bool {
+    problem.contains(HAS_AUTH)
+}
+
+impl Etcd {
+    /// See [`super::Connection::proves_auth_off`].
+    pub(crate) async fn proves_auth_off(&self) -> bool {
+        tokio::time::timeout(CALL_TIMEOUT, self.connection.proves_auth_off()).await.unwrap_or(false)
+    }
+
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.connection.is_anonymous()
+    }
+
+    /// Like [`Etcd::auth_status`], but names the remedy for a refusal.
+    pub(crate) async fn auth(&self) -> Result<pb::AuthStatusResponse, Trouble> {
+        self.auth_status().await.map_err(|error| error.explain_auth(&self.url))
+    }
+
+    /// Fails for etcd 3.5, which checks no rights under the fence. Anyone could become root there after a move.
+    pub(crate) async fn check_version_for_auth(&self) -> Result<(), Trouble> {
+        match self.status().await?.version.starts_with("3.5.") {
+            false => Ok(()),
+            true => Err(Trouble::Unsuitable(format!(
+                "{} runs etcd 3.5, but an etcd that {HAS_AUTH} must run 3.6 or later; upgrade it",
+                self.url
+            ))),
+        }
+    }
+}
