@@ -220,3 +220,29 @@ async fn a_large_delete_needs_one_watch_and_an_idle_etcd_gets_no_entries() {
     assert_eq!(etcd.status(0).await.unwrap().raft_index, before);
     etcd.finish();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_last_write_hides_neither_a_wrong_standby_nor_a_restore() {
+    let Some(_turn) = turn("the same last write").await else { return };
+    let (mut etcd, other, home) =
+        (start_etcd(1, QUICK).await, start_etcd(1, QUICK).await, tempfile::tempdir().unwrap());
+    let ((mut node, front), stranger) = (mirror_of(etcd.url(0)).await, client(other.urls()));
+    let plan = ["--plan", "--standby", other.url(0)];
+    grant(&stranger, 600).await;
+    assert!(refusal(steer(&node, &plan).await).contains("leases of its own"));
+    for (side, value) in [(&front, "ours"), (&stranger, "theirs")] {
+        put(side, "setting", value).await;
+        put(side, "heartbeat", "ok").await;
+    }
+    let theirs = contents(&stranger).await.unwrap();
+    assert!(refusal(steer(&node, &plan).await).contains("its keys differ"));
+
+    node.kill().unwrap();
+    other.save(&home.path().join("other.db")).await.unwrap();
+    etcd.restore_etcd(&home.path().join("other.db"), None).await.unwrap();
+    node.start(Vec::new()).await.unwrap();
+    until("the etcd is copied", async || contents(&front).await.is_ok_and(|found| found == theirs)).await;
+    assert!(steer(&node, &["--plan"]).await.unwrap().contains("Warning: A new copy of the etcd was needed"));
+    other.finish();
+    etcd.finish();
+}

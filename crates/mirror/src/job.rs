@@ -212,7 +212,10 @@ async fn perform(shared: &Shared, request: MoveRequest) -> Result<(), Failed> {
         (Action::Move, Phase::Moved) => attempt::prove_move(shared).await,
         (Action::Undo, Phase::Moved) => attempt::hand_back(shared).await,
         (Action::FindClients, Phase::Following) => clients::find(shared, &*plan::session(shared).await?).await,
-        (Action::FindClients, _) => Ok(()),
+        (Action::FindClients, _) => {
+            clients::warn_of_problems(shared);
+            Ok(())
+        }
         (Action::DropStandby, _) => upkeep::drop_standby(shared, &state).await,
         (Action::Finish, Phase::Moved) => upkeep::finish(shared, &state).await,
         (Action::Finish, _) => Err(Failed::blocked("The etcd still takes the writes. Run `tailwater move` first.")),

@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     pub(crate) reached: Mutex<Option<(u64, String)>>,
     /// The ID of another etcd that an operator has told this leader to copy.
     pub(crate) accepted: Mutex<Option<u64>>,
+    /// The earliest time at which all data may be compared with the source again.
+    pub(crate) next_comparison: Mutex<Instant>,
     /// When the source last had the fence of another move.
     pub(crate) saw_foreign_fence: Mutex<Option<Instant>>,
     /// The checked connection to the source, while this member leads and follows.
@@ -92,6 +94,7 @@ impl Mirror {
             fetch_metrics: OnceLock::new(),
             reached: Mutex::default(),
             accepted: Mutex::default(),
+            next_comparison: Mutex::new(Instant::now()),
             saw_foreign_fence: Mutex::default(),
             session: watch::Sender::new(None),
             auth: Confirmations::default(),

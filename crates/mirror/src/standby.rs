@@ -88,8 +88,31 @@ pub(crate) fn describe(trouble: &Trouble) -> String {
     format!("The standby can't follow this cluster: {reason}. Restore it from a new snapshot.")
 }
 
-/// Connects to an etcd, and checks that it can be the standby. Changes nothing.
-pub(crate) async fn check(shared: &Shared, state: &State, urls: &[String]) -> Result<Fed, Trouble> {
+/// Checks an etcd that an operator has named, before anything is written to it.
+pub(crate) async fn check_new(shared: &Shared, state: &State, urls: &[String]) -> Result<(), Trouble> {
+    let Fed { etcd, revision } = check(shared, state, urls).await?;
+    // An etcd without a history matches every cluster, so only its leases can show that it is someone else's.
+    let (_, own) = shared.consensus.lease_table().await?;
+    if revision == 1 && etcd.lease_ids().await?.iter().any(|id| own.iter().all(|lease| lease.id != *id)) {
+        return Err(Trouble::OtherHistory("it has leases of its own".into()));
+    }
+    let leases = Leases::of(&etcd).await?;
+    tokio::select! {
+        biased;
+        Err(error) = leases.keep_alive() => Err(error.into()),
+        compared = shared.compare_all(&etcd, revision) => compared.map(drop),
+    }
+}
+
+/// Returns the standby's revision, unless it has an alarm.
+async fn healthy_revision(etcd: &Etcd) -> Result<i64, Trouble> {
+    let (alarms, header) = etcd.poll_alarms().await?;
+    let Some(kind) = alarms.first().map(|alarm| alarm.alarm().as_str_name()) else { return Ok(header.revision) };
+    Err(Trouble::Unsuitable(format!("{} has a {kind} alarm; remove its cause, or restore a new standby", etcd.url)))
+}
+
+/// Connects to the standby, and compares its newest revision with ours.
+async fn check(shared: &Shared, state: &State, urls: &[String]) -> Result<Fed, Trouble> {
     let etcd = Etcd::connect(&*shared.config.dialer, urls).await?;
     if [state.source_cluster_id, shared.config.cluster_id].contains(&etcd.cluster_id) {
         return Err(Trouble::Unsuitable(format!(
@@ -97,16 +120,13 @@ pub(crate) async fn check(shared: &Shared, state: &State, urls: &[String]) -> Re
             etcd.url
         )));
     }
-    let revision = etcd.revision().await?;
+    let revision = healthy_revision(&etcd).await?;
     if revision > shared.revision() {
         return Err(Trouble::OtherHistory(format!("it is ahead of us, at revision {revision}")));
     }
     // The number alone proves nothing: an expired lease may have used it up.
     if shared.compare_record(&etcd, revision).await?.is_none() {
         shared.compare_all(&etcd, revision).await?;
-    }
-    if let Some(alarm) = etcd.poll_alarms().await?.0.first() {
-        return Err(Trouble::Unsuitable(format!("{} has a {} alarm", etcd.url, alarm.alarm().as_str_name())));
     }
     Ok(Fed { etcd, revision })
 }
@@ -166,7 +186,7 @@ impl Feeder<'_> {
                 _ => self.compacted = compacted,
             }
         }
-        self.expect(self.etcd.revision().await?, self.revision)?;
+        self.expect(healthy_revision(self.etcd).await?, self.revision)?;
         if !self.shared.is_at_auth(&self.auth) {
             self.auth = self.etcd.auth().await?;
         }

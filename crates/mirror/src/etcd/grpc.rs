@@ -213,6 +213,9 @@ fn call_error(status: &Status) -> CallError {
     match causes(status).skip(1).last() {
         None => CallError::Status { code: status.code() as i32, text: status.message().to_owned() },
         Some(cause) if cause.is::<Ended>() => CallError::Unsent(cause.to_string()),
+        Some(cause) if cause.to_string().contains("frame with invalid size") => {
+            CallError::Unanswered("the answer isn't gRPC; check the port, and whether it needs https://".into())
+        }
         Some(cause) => CallError::Unanswered(cause.to_string()),
     }
 }

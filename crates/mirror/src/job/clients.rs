@@ -12,12 +12,18 @@ use super::{Failed, plan};
 use crate::CallError;
 use crate::etcd::LEASE_CALLS_MAX;
 use crate::mirror::Shared;
-use crate::report::{NAMED_MAX, quoted, some_of};
+use crate::report::{NAMED_MAX, Side, quoted, some_of};
 use crate::source::session::Session;
 use crate::source::traffic::Written;
 
+/// Repeats the source's problems as warnings. A change of sides can make them permanent.
+pub(super) fn warn_of_problems(shared: &Shared) {
+    shared.problems_of(Side::Source).iter().for_each(|problem| shared.jobs.say(format!("Warning: {problem}")));
+}
+
 /// Adds what it finds to the job's report.
 pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Failed> {
+    warn_of_problems(shared);
     plan::catch_up(shared, session).await?;
     let (keys, leases) = (written_keys(session).await?, renewed_leases(session).await?);
     let (say, window) = (|line| shared.jobs.say(line), session.traffic.lock().window().as_secs());

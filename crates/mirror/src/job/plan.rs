@@ -6,7 +6,7 @@ use std::time::Duration;
 use tailwater_api::etcdserverpb::{self as pb, AlarmType};
 use tailwater_api::mirror::Lease;
 use tailwater_model::{AlarmKind, Fact};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Failed, clients};
 use crate::mirror::Shared;
@@ -14,7 +14,7 @@ use crate::report::Side;
 use crate::source::poll;
 use crate::source::session::Session;
 use crate::standby::Fed;
-use crate::{CallError, Etcd};
+use crate::{CallError, Etcd, Trouble, standby};
 
 /// How long a job waits for a connection to an etcd, or for a follower to catch up.
 pub(super) const PATIENCE: Duration = Duration::from_secs(15);
@@ -49,7 +49,14 @@ pub(super) async fn for_move(shared: &Shared) -> Result<Arc<Session>, Failed> {
     shared.match_users_for_move(&session).await?;
     clients::find(shared, &session).await?;
     let (revision, lag) = catch_up(shared, &session).await?;
-    say(format!("The data is equal: {}.", shared.compare_all(etcd, revision).await?));
+    match shared.compare_all(etcd, revision).await {
+        Err(Trouble::OtherHistory(reason)) => {
+            // The next session compares too.
+            session.ended.cancel();
+            return Err(Failed::blocked(format!("The etcd will be copied again, because {reason}.")));
+        }
+        proof => say(format!("The data is equal: {}.", proof?)),
+    }
     let pause = lag + expected_work(shared, etcd, &leases).await?;
     say(format!(
         "The move fences the etcd with a CORRUPT alarm. Writes should wait about {} ms.",
@@ -77,11 +84,12 @@ pub(super) async fn for_return(shared: &Shared) -> Result<(), Failed> {
         ));
     }
     let fed = standby(shared).await?;
-    if let Some(alarm) = fed.etcd.alarms().await?.first() {
-        return Err(Failed::blocked(format!("The standby has a {} alarm.", alarm.alarm().as_str_name())));
-    }
+    clients::warn_of_problems(shared);
     shared.check_users_for_return(&fed.etcd).await?;
-    shared.jobs.say(format!("The standby's data is equal: {}.", shared.compare_all(&fed.etcd, fed.revision).await?));
+    match shared.compare_all(&fed.etcd, fed.revision).await {
+        Err(trouble @ Trouble::OtherHistory(_)) => return Err(Failed::blocked(standby::describe(&trouble))),
+        proof => shared.jobs.say(format!("The standby's data is equal: {}.", proof?)),
+    }
     measure_standby(shared, &fed).await
 }
 
@@ -138,6 +146,14 @@ async fn standby(shared: &Shared) -> Result<Fed, Failed> {
 
 async fn measure_standby(shared: &Shared, fed: &Fed) -> Result<(), Failed> {
     let rate = writes_per_second(&fed.etcd).await? / PROMISED_PART;
+    // A problem lasts until the standby has caught up.
+    let deadline = Instant::now() + PATIENCE;
+    while let Some(problem) = shared.problem(Side::Standby) {
+        if Instant::now() >= deadline {
+            return Err(Failed::blocked(problem));
+        }
+        sleep(MEASURED_FOR / 10).await;
+    }
     shared.jobs.say(format!("The standby at {} can follow {rate} writes a second.", fed.etcd.url));
     Ok(())
 }

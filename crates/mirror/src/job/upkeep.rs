@@ -6,8 +6,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mirror::{Empty, Standby, State, step::Change};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Failed;
 use super::plan::PATIENCE;
+use super::{Failed, clients};
 use crate::etcd::LONG_TIMEOUT;
 use crate::etcd::connect::Endpoints;
 use crate::mirror::Shared;
@@ -20,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn set_standby(shared: &Shared, state: &State, urls: Vec<String>) -> Result<(), Failed> {
     let deadline = Instant::now() + PATIENCE;
-    while let Err(trouble) = standby::check(shared, state, &urls).await {
+    while let Err(trouble) = standby::check_new(shared, state, &urls).await {
         if Instant::now() >= deadline || matches!(trouble, Trouble::Unsuitable(_) | Trouble::OtherHistory(_)) {
             return Err(Failed::blocked(standby::describe(&trouble) + " Nothing was changed."));
         }
@@ -51,8 +51,7 @@ pub(super) async fn finish(shared: &Shared, state: &State) -> Result<(), Failed>
         Ok(Some(keys)) => format!("Warning: clients have written to the old etcd since the move, such as to {keys}."),
         Err(trouble) => format!("The old etcd can't be asked whether it has taken writes since the move: {trouble}."),
     });
-    // Nothing reports these afterwards.
-    shared.problems_of(Side::Source).iter().for_each(|problem| shared.jobs.say(format!("Warning: {problem}")));
+    clients::warn_of_problems(shared);
     shared.jobs.commit()?;
     shared.step(state, Change::Finish(Empty {})).await?;
     shared.jobs.say(

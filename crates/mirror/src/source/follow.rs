@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tailwater_api::mirror::{Records, State, step::Change};
 use tailwater_consensus::ProposeError;
+use tokio::time::{Instant, sleep_until};
 
 use super::session::Session;
 use super::{lag, poll};
@@ -22,6 +23,11 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(4);
 const LOOK: Duration = Duration::from_millis(500);
 /// The patience doubles up to this limit, because an etcd can take seconds to start a watch that is far behind.
 const PATIENCE_MAX: Duration = Duration::from_secs(64);
+
+/// All data is compared this long after a session began, so that waiting writes go first.
+const COMPARISON_DELAY: Duration = Duration::from_secs(2);
+/// Comparisons read the whole source, so they begin at least this many times their duration apart.
+const COMPARISON_SPACING: u32 = 50;
 
 /// Opens a session and follows the source until something goes wrong.
 pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration) -> Result<Infallible, Trouble> {
@@ -49,7 +55,27 @@ pub(super) async fn run(shared: &Shared, state: &State, patience: &mut Duration)
         () = session.ended.cancelled() => Err(CallError::Unanswered("the connection has failed".into()).into()),
         ended = repeat(shared, state, &session, watch, patience) => ended,
         ended = poll::run(shared, &session) => ended,
+        trouble = verify(shared, &session) => Err(trouble),
         never = lag::probe(shared, &session) => match never {},
+    }
+}
+
+/// Compares all data once, and returns only if it differs. A restored source can have the same newest record by chance,
+/// such as a heartbeat.
+async fn verify(shared: &Shared, session: &Session) -> Trouble {
+    loop {
+        let allowed = *shared.next_comparison.lock();
+        sleep_until(allowed.max(Instant::now() + COMPARISON_DELAY)).await;
+        let begun = Instant::now();
+        // The session may end before the comparison does.
+        *shared.next_comparison.lock() = begun + PATIENCE_MAX;
+        let compared = shared.compare_all(&session.etcd, shared.revision()).await;
+        *shared.next_comparison.lock() = begun + begun.elapsed() * COMPARISON_SPACING;
+        match compared {
+            Ok(_) => return std::future::pending().await,
+            Err(trouble @ Trouble::OtherHistory(_)) => return trouble,
+            Err(_) => {}
+        }
     }
 }
 

@@ -48,11 +48,17 @@ pub(super) async fn run(shared: &Shared, etcd: &Etcd, term: u64) -> Result<Infal
         }
         let ids: Vec<_> =
             leases.iter().filter(|(_, lease)| lease.is_renewed).map(|(id, _)| format!("{id:016x}")).collect();
-        shared.set_concern(Concern::Renewals, (!ids.is_empty()).then(|| format!(
-            "Clients still renew leases at the old etcd: {}. This cluster keeps them alive, unless they have ended here. \
+        shared.set_concern(
+            Concern::Renewals,
+            (!ids.is_empty()).then(|| {
+                format!(
+                    "Clients still renew leases at the old etcd: {}. This cluster keeps them alive until an undo or \
+             --finish; then their locks can get a second holder. \
              `etcdctl lease timetolive --keys ID` shows whose they are; point those clients at this cluster.",
-            some_of(&ids)
-        )));
+                    some_of(&ids)
+                )
+            }),
+        );
         if !renewed.is_empty() {
             shared.consensus.lease_keep_alive_all(renewed).await?;
         }

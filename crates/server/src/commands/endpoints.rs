@@ -55,7 +55,7 @@ impl Endpoints {
             let url = &self.urls[0];
             match error {
                 CallError::Status { code, .. } if code == tonic::Code::Unimplemented as i32 => {
-                    bail!("{url} is an etcd or an older Tailwater; {}", self.remedy)
+                    bail!("{url} is an etcd or an older Tailwater, or a peer URL; {}", self.remedy)
                 }
                 CallError::Status { code, .. } if code != tonic::Code::Unavailable as i32 => bail!("{url}: {error}"),
                 // The cluster is there, but has no leader.

@@ -31,7 +31,7 @@ const INTERRUPTED: u8 = 130;
 /// Flags of `tailwater move`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MoveFlags {
-    /// Only check the next move or undo: obstacles, clients of the etcd, sizes, the expected pause and the standby's rate
+    /// Only check the move, or after a move the undo: obstacles, clients of the etcd, sizes, the expected pause and the standby's rate
     #[arg(long, group = "action")]
     plan: bool,
     /// Hand the writes to the standby, and mirror it
@@ -52,7 +52,7 @@ pub(crate) struct MoveFlags {
     /// Copy the etcd at --follow-etcd although it is another cluster; the mirror keeps a snapshot of its old data
     #[arg(long, group = "action")]
     accept_new_etcd: bool,
-    /// On a terminal, move without asking even if clients still use the etcd directly
+    /// On a terminal, go on without asking even if there are warnings
     #[arg(long, short)]
     yes: bool,
     /// Client URLs of an etcd that was restored from a recent snapshot; from now on it repeats every write, as the way back
@@ -111,7 +111,8 @@ async fn steer(flags: &MoveFlags) -> anyhow::Result<ExitCode> {
         && let Some(text) = ask_status_pages(flags).await
     {
         print(&text);
-        bail!("the mirror doesn't take this command now ({error:#})");
+        // Until it is ready, a mirror closes connections without a reason.
+        ensure!(error.to_string().contains("etcdserver: "), "the mirror isn't ready for this command");
     }
     ended.map(|()| ExitCode::SUCCESS)
 }
@@ -147,11 +148,14 @@ impl Leader {
     }
 
     async fn perform(&mut self, flags: &MoveFlags, standby_urls: Vec<String>) -> anyhow::Result<()> {
-        if flags.action() == Action::Move && !flags.yes && question::is_terminal() {
+        if [Action::Move, Action::Undo, Action::Finish].contains(&flags.action())
+            && !flags.yes
+            && question::is_terminal()
+        {
             let (_, found) = self.follow(Action::FindClients, &[], false).await?;
             let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with("Warning: ")).collect();
             warnings.iter().try_for_each(|line| question::show(&format!("{line}\n")))?;
-            ensure!(warnings.is_empty() || question::confirm("Move anyway?").await?, "cancelled; nothing was changed");
+            ensure!(warnings.is_empty() || question::confirm("Go on anyway?").await?, "cancelled; nothing was changed");
         }
         for tries in 1.. {
             let (report, job) = self.follow(flags.action(), &standby_urls, true).await?;
