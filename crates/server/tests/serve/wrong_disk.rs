@@ -1,6 +1,7 @@
 //! Tests members that start on the wrong disk, or with only one of their two disks.
 
 use std::fs;
+use std::process::Stdio;
 
 use tailwater_testkit::wait_until;
 
@@ -22,7 +23,10 @@ fn refused(mut server: Server, reason: &str) {
 }
 
 fn status(server: &Server) -> String {
-    let output = tailwater(&["status", &format!("--endpoints=127.0.0.1:{}", server.port)]).output().unwrap();
+    let output = tailwater(&["status", &format!("--endpoints=127.0.0.1:{}", server.port)])
+        .stdout(Stdio::piped())
+        .output()
+        .unwrap();
     String::from_utf8(output.stdout).unwrap()
 }
 
