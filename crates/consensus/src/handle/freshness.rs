@@ -9,6 +9,8 @@ use crate::replica::leader_report::LeaderReport;
 
 /// The stall of a member whose mirrored rights weren't confirmed since it started. It is stuck at once.
 const NEVER_CONFIRMED: Duration = Duration::from_secs(7 * 24 * 3600);
+/// After a stall this long, mirrored rights count as unconfirmed. No stuck timeout is shorter.
+const UNCONFIRMED_MIN: Duration = Duration::from_secs(4);
 
 /// The freshness of a member's state, or of the fanout in its process. The replica reads no clock for it, so the
 /// owner must call [`MemberFreshness::update`] about once per heartbeat.
@@ -81,6 +83,11 @@ impl MemberFreshness {
             stalled,
             // A leader that has committed nothing yet can confirm nothing.
             is_leaderless: status.leader == MemberId(0) || is_new && upstream.age.is_none() || upstream.is_unreachable,
+        };
+        // A node shares a stall only once it has the report's position, so each new entry would bring the rights back.
+        let report = match stalled >= UNCONFIRMED_MIN && consensus.has_mirrored_rights() {
+            true => FreshnessReport { position: Position(0), age: None, ..report },
+            false => report,
         };
         self.freshness.on_report(report, now);
         &self.freshness

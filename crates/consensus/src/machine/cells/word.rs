@@ -21,13 +21,13 @@ pub(in crate::machine) struct News {
     /// Everything after this position is known.
     since: Position,
     ended: VecDeque<(Position, LeaseId)>,
-    /// The last change of users or roles.
+    /// The last change of users or roles, or `since` if none is known.
     pub(in crate::machine) auth: Position,
 }
 
 impl From<Position> for News {
     fn from(since: Position) -> Self {
-        Self { since, ..Self::default() }
+        Self { since, auth: since, ..Self::default() }
     }
 }
 
