@@ -27,7 +27,7 @@ async fn etcd_with_auth(site: &Site, flags: &str) -> Secured {
 }
 
 fn followed_by_password(site: &Site, etcd: &Secured) -> String {
-    site.write("password", &format!("{}\n", password("root")));
+    site.write("password", &format!("\u{feff}{}\r\n", password("root")));
     format!("--follow-etcd={} --follow-etcd-password-file=password", etcd.url)
 }
 

@@ -27,7 +27,7 @@ pub struct Login {
 pub enum Password {
     /// The password itself.
     Text(String),
-    /// A file that is read for each login. Line breaks at its end don't count.
+    /// A file that is read for each login. A byte order mark, and line breaks at its end, don't count.
     File(PathBuf),
 }
 
@@ -39,7 +39,10 @@ impl Password {
     pub fn read(&self) -> io::Result<String> {
         match self {
             Self::Text(text) => Ok(text.clone()),
-            Self::File(path) => Ok(std::fs::read_to_string(path)?.trim_end_matches(['\r', '\n']).to_owned()),
+            Self::File(path) => Ok(std::fs::read_to_string(path)?
+                .trim_start_matches('\u{feff}')
+                .trim_end_matches(['\r', '\n'])
+                .to_owned()),
         }
     }
 }
