@@ -258,3 +258,18 @@ async fn a_mirror_without_credentials_stops_serving_when_auth_is_enabled() {
     let shown = site.run(&format!("status --endpoints={}", nodes[0].url)).await.unwrap_or_else(|text| text.to_string());
     assert!(shown.contains("has auth enabled") && shown.contains("--follow-etcd-password-file"), "{shown}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_mirror_keeps_its_own_user_and_reports_a_fence_that_it_cannot_check() {
+    let Some(_turn) = turn("a mirror's own user").await else { return };
+    let site = Site::new();
+    let mut etcd = etcd_with_auth(&site, "").await;
+    let nodes = site.mirror(1, &followed_by_password(&site, &etcd), "").await;
+    let run = async |line: &str| site.run(&format!("{line} --endpoints={} {AS_ROOT}", nodes[0].tls_url)).await;
+    assert!(refusal(run("user revoke-role root root").await).contains("this mirror needs that user"));
+    run("move").await.unwrap();
+    site.write("password", "another");
+    etcd.restart();
+    let is_shown = async || run("move --status").await.is_err_and(|it| it.to_string().contains("can't be checked"));
+    until("the status names the fence", is_shown).await;
+}

@@ -60,6 +60,11 @@ pub trait Connection: Send + Sync {
         Box::pin(std::future::ready(false))
     }
 
+    /// Returns the user as whom this connection logs in with a password.
+    fn user(&self) -> Option<&str> {
+        None
+    }
+
     /// Whether the etcd certainly takes our calls for those of no user.
     fn is_anonymous(&self) -> bool {
         false

@@ -27,6 +27,7 @@ pub(crate) enum Side {
 pub(crate) enum Concern {
     Rival,
     Stranger,
+    Unchecked,
     Renewals,
     Disarmed,
     Copied,

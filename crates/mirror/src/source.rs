@@ -46,7 +46,7 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
         };
         let Some(trouble) = trouble else {
             shared.set_problem(Side::Source, None);
-            shared.set_concern(Concern::Renewals, None);
+            [Concern::Renewals, Concern::Unchecked].into_iter().for_each(|concern| shared.set_concern(concern, None));
             continue;
         };
         shared.set_problem(Side::Source, Some(format!("The etcd can't be followed: {trouble}.")));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, Applied, ApplyError, Auth, ProposeError, Right};
+use tailwater_consensus::{Answer, Applied, ApplyError, Auth, ProposeError, ROOT, Right};
 use tailwater_model::{LeaseId, Revision};
 use tonic::Code;
 
@@ -18,6 +18,7 @@ use crate::{CallError, Etcd, Trouble};
 
 /// bcrypt takes at most this many bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
+const OWN_USER: &str = "this mirror needs that user with the root role; first give it another --follow-etcd-user";
 
 impl Shared {
     /// Checks a client's command against the rights that the source has now.
@@ -57,6 +58,10 @@ impl Shared {
                 "this mirror couldn't log in to its etcd; first restart its members with --follow-etcd-password-file"
                     .into(),
             )),
+            Command::AuthUserDelete(user) if etcd.is_own_user(&user.name) => Err(Trouble::Unsuitable(OWN_USER.into())),
+            Command::AuthUserRevokeRole(user) if etcd.is_own_user(&user.name) && user.role == ROOT => {
+                Err(Trouble::Unsuitable(OWN_USER.into()))
+            }
             Command::AuthEnable(_) => self.prepare_for_auth(etcd, true).await,
             _ => self.reach_auth_level().await,
         }

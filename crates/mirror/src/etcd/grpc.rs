@@ -185,6 +185,10 @@ impl Connection for GrpcConnection {
         )
     }
 
+    fn user(&self) -> Option<&str> {
+        self.login.as_ref().map(|login| login.name.as_str())
+    }
+
     fn is_anonymous(&self) -> bool {
         self.login.is_none() && !self.is_secure
     }

@@ -61,7 +61,12 @@ impl CallError {
 
     /// Adds the remedy if the etcd at `url` has refused our credentials.
     pub(crate) fn explain_auth(self, url: &str) -> Trouble {
-        let refusals = [errors::USER_EMPTY, errors::PERMISSION_DENIED, UNKNOWN_USER, WRONG_PASSWORD];
+        if self.says(WRONG_PASSWORD) {
+            return Trouble::Unsuitable(format!(
+                "{url} {HAS_AUTH}, and says \"{self}\"; check both, and note that spaces in a password file count"
+            ));
+        }
+        let refusals = [errors::USER_EMPTY, errors::PERMISSION_DENIED, UNKNOWN_USER];
         if !refusals.iter().any(|text| self.says(text)) {
             return self.into();
         }
@@ -81,6 +86,11 @@ impl Etcd {
     /// See [`super::Connection::proves_auth_off`].
     pub(crate) async fn proves_auth_off(&self) -> bool {
         tokio::time::timeout(CALL_TIMEOUT, self.connection.proves_auth_off()).await.unwrap_or(false)
+    }
+
+    /// Whether we log in with this user's password.
+    pub(crate) fn is_own_user(&self, name: &str) -> bool {
+        self.connection.user() == Some(name)
     }
 
     pub(crate) fn is_anonymous(&self) -> bool {

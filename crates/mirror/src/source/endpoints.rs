@@ -58,7 +58,10 @@ pub(crate) async fn run(shared: &Shared) -> Infallible {
         }
         let urls = shared.source_urls(&state);
         let found = Endpoints::all(&*shared.config.dialer, urls).await.usable;
-        let strangers = describe_strangers(shared, &state, &found).filter(|_| shared.state().epoch == state.epoch);
+        if shared.state().source_cluster_id != state.source_cluster_id {
+            continue;
+        }
+        let strangers = describe_strangers(shared, &state, &found);
         let is_calm = strangers.is_none() && found.len() == urls.len();
         calm_until = Instant::now() + if is_calm { CALM_INTERVAL } else { DOUBTFUL_INTERVAL };
         shared.set_concern(Concern::Stranger, strangers);
@@ -74,6 +77,10 @@ fn describe_strangers(shared: &Shared, state: &State, found: &[Usable]) -> Optio
     let remedy = match (state.moved_at, others.len() == found.len()) {
         (1.., _) => "It has no fence, so forgotten clients can write to it. Stop it.",
         (_, false) => "Repair that member, or take it out of --follow-etcd.",
+        // Nobody can log in while the source is missing.
+        _ if shared.consensus.mirror_auth().is_enabled() => {
+            "Bring the right etcd back, or found the mirror again with new data directories."
+        }
         (_, true) => {
             "Bring the right etcd back. To replace the mirror's data instead, run `tailwater move --accept-new-etcd`."
         }

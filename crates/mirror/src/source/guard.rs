@@ -28,7 +28,12 @@ const RIVAL: &str =
 pub(super) async fn run(shared: &Shared, state: &State) -> Infallible {
     loop {
         // A problem about writes stays, because they are lost even if the etcd stops.
-        match shared.connect_source(state).await {
+        let connected = shared.connect_source(state).await;
+        // An etcd that doesn't answer is probably stopped, but one that refuses us may be taking writes.
+        let refusal = connected.as_ref().err().filter(|trouble| matches!(trouble, Trouble::Unsuitable(_)));
+        shared
+            .set_concern(Concern::Unchecked, refusal.map(|it| format!("The old etcd's fence can't be checked: {it}.")));
+        match connected {
             Ok(etcd) => while watch_over(shared, state, &etcd).await.is_ok() {},
             Err(_) => shared.set_concern(Concern::Renewals, None),
         }
