@@ -33,10 +33,10 @@ fn stored_seed(bug: MirrorBug) -> u64 {
     match bug {
         MirrorBug::NoFence => 1,
         MirrorBug::PartialFence => 1,
-        MirrorBug::EarlyRevision => 2,
+        MirrorBug::EarlyRevision => 5,
         MirrorBug::RepeatedWrite => 3,
-        MirrorBug::StuckFence => 1,
-        MirrorBug::LostRenewal => 1,
+        MirrorBug::StuckFence => 10,
+        MirrorBug::LostRenewal => 2,
     }
 }
 
