@@ -22,6 +22,10 @@ pub const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 pub const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 /// A client tried to log in while auth is disabled.
 pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+/// A login has an unknown user or a wrong password.
+pub const AUTH_FAILED: &str = "etcdserver: authentication failed, invalid user ID or password";
+/// There is no such user.
+pub const USER_NOT_FOUND: &str = "etcdserver: user name not found";
 /// The token is invalid or has expired.
 pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";
 /// A fanout can't reach the history that a watcher needs. etcd has no such error.

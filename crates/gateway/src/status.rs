@@ -194,7 +194,7 @@ faults! {
     /// Required credentials are missing, or the user name is empty.
     UserEmpty => InvalidArgument, errors::USER_EMPTY;
     /// No such user.
-    UserNotFound => FailedPrecondition, "etcdserver: user name not found";
+    UserNotFound => FailedPrecondition, errors::USER_NOT_FOUND;
     /// The user name is taken.
     UserExists => FailedPrecondition, "etcdserver: user name already exists";
     /// The role name is empty.
@@ -222,7 +222,7 @@ faults! {
     /// A client tried to log in while auth is disabled.
     AuthNotEnabled => FailedPrecondition, errors::AUTH_NOT_ENABLED;
     /// The user name or password is wrong.
-    AuthFailed => InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    AuthFailed => InvalidArgument, errors::AUTH_FAILED;
     /// A user without a password tried to log in, or a password can't be decoded. Not in etcd's table, so its code is
     /// Unknown.
     NoPasswordUser => Unknown, "auth: authentication failed, password was given for no password user";

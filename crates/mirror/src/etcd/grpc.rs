@@ -23,7 +23,7 @@ use tonic::{Request, Status};
 use tower::ServiceExt as _;
 
 use super::connect::ANSWER_MAX;
-use super::login::{Login, Password, WRONG_PASSWORD};
+use super::login::{Login, Password};
 use super::{ANY_KEY, CallError, Connection, Dialer, Responses, WATCH, decode, within};
 
 /// How long an endpoint may take for each of TCP, TLS and its first byte.
@@ -148,7 +148,7 @@ impl GrpcConnection {
         let answer = self.call(None, "/etcdserverpb.Auth/Authenticate", request.encode_to_vec().into());
         match within(ANSWER_MAX, answer).await {
             Err(error) if error.says(errors::AUTH_NOT_ENABLED) => Ok(None),
-            Err(error) if error.says(WRONG_PASSWORD) => {
+            Err(error) if error.says(errors::AUTH_FAILED) => {
                 tokio::time::sleep(REFUSAL_PAUSE).await;
                 Err(error)
             }

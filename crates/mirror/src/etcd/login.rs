@@ -10,8 +10,6 @@ use crate::Trouble;
 
 /// Part of every message about an etcd whose auth keeps us from following it.
 const HAS_AUTH: &str = "has auth enabled";
-pub(super) const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
-const UNKNOWN_USER: &str = "etcdserver: user name not found";
 
 /// A user of an etcd.
 #[derive(Clone, Debug)]
@@ -61,18 +59,18 @@ impl CallError {
 
     /// Adds the remedy if the etcd at `url` has refused our credentials.
     pub(crate) fn explain_auth(self, url: &str) -> Trouble {
-        if self.says(WRONG_PASSWORD) {
+        if self.says(errors::AUTH_FAILED) {
             return Trouble::Unsuitable(format!(
                 "{url} {HAS_AUTH}, and says \"{self}\"; check both, and note that spaces in a password file count"
             ));
         }
-        let refusals = [errors::USER_EMPTY, errors::PERMISSION_DENIED, UNKNOWN_USER];
+        let refusals = [errors::USER_EMPTY, errors::PERMISSION_DENIED, errors::USER_NOT_FOUND];
         if !refusals.iter().any(|text| self.says(text)) {
             return self.into();
         }
         Trouble::Unsuitable(format!(
             "{url} {HAS_AUTH}, and says \"{self}\"; name a user with the root role, by --follow-etcd-password-file or \
-             --follow-etcd-cert-file for a mirror, or by --user for `tailwater snapshot restore`"
+             --follow-etcd-cert-file for a mirror, or by --user=root for `tailwater snapshot restore`"
         ))
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn move_to(data_dir: &Path, place: &Path) -> anyhow::Result<()> {
     if let Some(other) = found.iter().find(|file| !was_interrupted || !is_left_by_move(file, &log)) {
         let has_log = found.iter().filter_map(|file| file.file_name()?.to_str()).any(is_segment);
         let (place, other) = (place.display(), other.display());
-        if has_log && !DataDir::is_founded(&data_dir) {
+        if has_log && !was_interrupted && !DataDir::is_founded(&data_dir) {
             bail!(
                 "--wal-dir: {place} holds a raft log, but the data directory {owner} is empty. Mount its disk, or \
                  correct the flags. If that disk is lost, move the files in {place} to another directory and start \
