@@ -23,6 +23,8 @@ pub(super) const QUICK_COPY: Duration = Duration::from_secs(2);
 
 /// Creates the member's write plane.
 pub(super) fn write_plane(config: &Config, identity: Identity, consensus: &Consensus) -> Mirror {
+    // An alert reads this, so it exists in every cluster.
+    metrics::gauge!(tailwater_mirror::metrics::PROBLEM, "etcd" => "source").set(0);
     let config = MirrorConfig {
         source_urls: config.follow.urls.clone(),
         dialer: Arc::new(GrpcDialer::new(config.follow.tls.clone()).with_user(config.follow.login.clone())),
