@@ -74,7 +74,7 @@ test-deploy: quick prepare-tests ## What is in deploy/: chart, manifests, rules,
 test-kubernetes: build reference ## A real Kubernetes API server on tailwater and on etcd; FULL=1: 50,000 objects, 20 rounds of faults; OLDER=1: an older minor.
 	@TAILWATER_BIN="$(TARGET)/release/tailwater" ETCD_BIN="$(TARGET)/reference/etcd" TARGET_DIR="$(TARGET)" tests/kubernetes/run.sh
 
-test-kubeadm: quick reference ## The guide for moving a kubeadm cluster, on real nodes; needs root and KUBERNETES_DIR (docs/TESTING.md).
+test-kubeadm: quick reference ## The guide for moving a kubeadm cluster, on real nodes; needs root and KUBERNETES_DIR (docs/internals/testing.md).
 	@TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" ETCD_DIR="$(TARGET)/reference" tests/kubeadm/run.sh $(ONLY)
 
 test-integrations: build prepare-tests ## Programs that expect an etcd, on tailwater: controllers with envtest, kwok, CoreDNS, Patroni. The first run compiles Kubernetes.

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests, for the Makefile. docs/TESTING.md describes the tiers.
+# Runs the tests, for the Makefile. docs/internals/testing.md describes the tiers.
 # Usage: test.sh [PART…]
 #   rust   `make test`: the Rust tests that need at most a real etcd
 #   rest   what `make test-all` adds

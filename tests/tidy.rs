@@ -238,17 +238,17 @@ fn metrics_in_code() -> BTreeSet<String> {
 fn the_operators_guide_lists_exactly_our_metrics() {
     let known = metrics_in_code();
     let told =
-        metric_names(&fs::read_to_string(root().join("docs/operating/metrics.md")).expect("the operators' guide"));
+        metric_names(&fs::read_to_string(root().join("docs/reference/metrics.md")).expect("the operators' guide"));
     let missing: Vec<_> = known.difference(&told).collect();
-    assert!(missing.is_empty(), "docs/operating/metrics.md does not explain {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/metrics.md does not explain {missing:?}");
     let made_up: Vec<_> = told.difference(&known).collect();
-    assert!(made_up.is_empty(), "docs/operating/metrics.md names metrics that the code does not have: {made_up:?}");
+    assert!(made_up.is_empty(), "docs/reference/metrics.md names metrics that the code does not have: {made_up:?}");
 }
 
 /// The rows of the tables of one of the documents about compatibility: what their first cells name between backticks,
 /// and what the last cell says.
 fn rows(document: &str) -> Vec<(Vec<String>, String)> {
-    let path = root().join("docs/compatibility").join(document);
+    let path = root().join("docs/reference/compatibility").join(document);
     let text = fs::read_to_string(path).expect("a document about compatibility");
     let rows = text.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.trim_end_matches(" |").split(" | ");
@@ -261,9 +261,9 @@ fn rows(document: &str) -> Vec<(Vec<String>, String)> {
 /// Says which of `known` have no row in the document, and which rows have nothing behind them.
 fn assert_rows(document: &str, known: &BTreeSet<String>, told: &BTreeSet<String>) {
     let missing: Vec<_> = known.difference(told).collect();
-    assert!(missing.is_empty(), "docs/compatibility/{document} has no row of {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/compatibility/{document} has no row of {missing:?}");
     let made_up: Vec<_> = told.difference(known).collect();
-    assert!(made_up.is_empty(), "docs/compatibility/{document} has rows of {made_up:?}, which are not there");
+    assert!(made_up.is_empty(), "docs/reference/compatibility/{document} has rows of {made_up:?}, which are not there");
 }
 
 #[test]
@@ -303,16 +303,16 @@ fn the_compatibility_table_lists_exactly_the_etcd_metrics_that_we_export() {
     // What stands in for one that is missing is there.
     let named = rows.iter().flat_map(|(_, says)| metric_names(says)).filter(|name| !name.ends_with('_'));
     let made_up: Vec<_> = named.filter(|name| name.starts_with("tailwater_") && !own.contains(name)).collect();
-    assert!(made_up.is_empty(), "docs/compatibility/metrics.md refers to {made_up:?}, which are not there");
+    assert!(made_up.is_empty(), "docs/reference/compatibility/metrics.md refers to {made_up:?}, which are not there");
 }
 
 #[test]
 fn the_guide_for_clients_shows_code_that_is_run() {
-    let guide = fs::read_to_string(root().join("docs/CLIENTS.md")).expect("the guide for clients");
+    let guide = fs::read_to_string(root().join("docs/start/clients.md")).expect("the guide for clients");
     let run = fs::read_to_string(root().join("tests/clients/go/informer/informer.go")).expect("the informer in Go");
     let blocks: Vec<&str> = guide.split("```go\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-    assert!(!blocks.is_empty(), "docs/CLIENTS.md shows no Go");
+    assert!(!blocks.is_empty(), "docs/start/clients.md shows no Go");
     for block in blocks {
-        assert!(run.contains(block.trim_end()), "docs/CLIENTS.md shows Go that is not in informer.go:\n{block}");
+        assert!(run.contains(block.trim_end()), "docs/start/clients.md shows Go that is not in informer.go:\n{block}");
     }
 }

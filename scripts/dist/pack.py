@@ -24,7 +24,7 @@ from archives import Entry
 
 ROOT = Path(__file__).resolve().parents[2]
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
-# Names that the program goes by; see docs/compatibility/tools.md.
+# Names that the program goes by; see docs/reference/compatibility/tools.md.
 NAMES = ("etcd", "etcdctl", "etcdutl")
 # What the image's user owns, as deploy/rootfs.sh makes it, and the rights that count there.
 OWNED = "var/lib/tailwater"

@@ -105,7 +105,9 @@ async fn an_archive_works_in_a_mock_of_googles_store() {
 
 #[tokio::test]
 async fn an_archive_works_in_azurite() {
-    let Ok(program) = tool("azurite-blob") else { return left_out("clouds", "no azurite-blob: see docs/TESTING.md") };
+    let Ok(program) = tool("azurite-blob") else {
+        return left_out("clouds", "no azurite-blob: see docs/internals/testing.md");
+    };
     let azurite = Azurite::start(&program).await.expect("a server");
     let (endpoint, names) = (azurite.url(), async || azurite.names().await.expect("a listing"));
     let mut variables =

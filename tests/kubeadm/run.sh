@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/operating/moving-kubeadm.md on a kubeadm control plane that was set up on real etcd, while
-# clients write and watch through the API server. docs/TESTING.md says what to install.
+# clients write and watch through the API server. docs/internals/testing.md says what to install.
 # Usage: run.sh [PART…]
 #   back      move, undo, and return to etcd
 #   forward   move, and hand Tailwater to kubeadm
@@ -171,7 +171,7 @@ clean_up() {
 for part; do [[ $part =~ ^(back|forward|upgrade|join)$ ]] || fail "$part is not back, forward, upgrade or join"; done
 [[ $EUID == 0 && -d /sys/fs/cgroup/memory ]] || fail 'this needs root and cgroup v1'
 for program in containerd runc iptables ip pgrep curl openssl python3 /usr/lib/cni/bridge; do
-  PATH=/usr/sbin:/usr/bin command -v $program >/dev/null || fail "this needs $program; see docs/TESTING.md"
+  PATH=/usr/sbin:/usr/bin command -v $program >/dev/null || fail "this needs $program; see docs/internals/testing.md"
 done
 
 # All nodes work in this directory, which stands in for copying files between them.

@@ -81,5 +81,5 @@ pub use watch::Watch;
 
 /// Compiles the examples in the guide as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/CLIENTS.md")]
+#[doc = include_str!("../../../docs/start/clients.md")]
 mod guide {}

@@ -2,7 +2,7 @@
 //! invoked as `etcdctl`, it provides all of etcdctl's commands.
 //!
 //! Arguments, flags, `ETCDCTL_*` variables, exit codes and output match etcdctl 3.6, because scripts rely on them.
-//! Differences are listed in `docs/compatibility/tools.md`. Calls go through `tailwater_client`, which manages
+//! Differences are listed in `docs/reference/compatibility/tools.md`. Calls go through `tailwater_client`, which manages
 //! connections and tokens.
 //!
 //! Start at [`is_meant_by`], which decides whether this crate handles a command line, and [`run`]. `commands/` has one

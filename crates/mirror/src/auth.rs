@@ -1,5 +1,5 @@
 //! Keeps the cell's users and roles equal to the source's. The cell checks every client itself, and calls the source
-//! as root. `docs/design/0022-mirror-auth.md` gives the reasons.
+//! as root. `docs/internals/design/0022-mirror-auth.md` gives the reasons.
 //!
 //! A *confirmation* reads the source's auth revision, and takes users and roles from a snapshot if it differs from ours.
 //! While confirmations are overdue, the leader reports a stall, so all nodes become stuck and serve nobody.

@@ -5,7 +5,7 @@
 //! A long stall makes it *stuck*.
 //!
 //! Each node derives both from its source's reports, and reports to its own readers in turn. Reports carry durations,
-//! so no two clocks have to agree. `docs/design/0021-freshness.md` gives the reasons.
+//! so no two clocks have to agree. `docs/internals/design/0021-freshness.md` gives the reasons.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The only path validator. It gives the verdict of Go's `crypto/x509`, and so of etcd; docs/design/0008-tls.md says
+//! The only path validator. It gives the verdict of Go's `crypto/x509`, and so of etcd; docs/internals/design/0008-tls.md says
 //! why. It does no IO and reads no clock.
 //!
 //! A chain leads from the presented certificate, through any of the others that came with it, to a trusted one. Every

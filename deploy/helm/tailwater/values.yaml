@@ -1,4 +1,4 @@
-# docs/operating/running.md explains each part, and docs/SIZING.md its size. values.schema.json checks each value.
+# docs/operating/running.md explains each part, and docs/operating/sizing.md its size. values.schema.json checks each value.
 
 nameOverride: ""
 # What all objects are called; at most 40 characters.

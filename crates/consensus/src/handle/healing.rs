@@ -1,4 +1,4 @@
-//! How a leader admits a member whose data directory is empty. See docs/design/0019-healing.md.
+//! How a leader admits a member whose data directory is empty. See docs/internals/design/0019-healing.md.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! One endpoint over several cells. Each call goes to the cells that hold its keys, through one [`Forwarder`] per cell.
-//! docs/design/0018-cells.md explains the protocol.
+//! docs/internals/design/0018-cells.md explains the protocol.
 //!
 //! Every request carries a *floor*: the highest revision that this node has seen. The cell raises its revision to the
 //! floor before it writes or reads. Invariants:

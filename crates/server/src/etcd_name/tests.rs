@@ -144,12 +144,12 @@ fn only_the_file_name_selects_etcd_mode() {
 
 #[test]
 fn every_flag_is_documented() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compatibility/flags.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compatibility/flags.md");
     let document = std::fs::read_to_string(path).expect("a document of the project");
     for row in table::ROWS {
         let flag = format!("`--{}`", row.name);
         let line = document.lines().find(|line| line.split('|').nth(1).is_some_and(|cell| cell.contains(&flag)));
-        let line = line.unwrap_or_else(|| panic!("--{} has no row in docs/compatibility/flags.md", row.name));
+        let line = line.unwrap_or_else(|| panic!("--{} has no row in docs/reference/compatibility/flags.md", row.name));
         let says_so = match row.meaning {
             Meaning::Nothing(_) => line.contains("accepted, without effect"),
             Meaning::Refused(..) => line.contains("refused"),

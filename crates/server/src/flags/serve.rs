@@ -249,7 +249,7 @@ mod tests {
         ] {
             assert!(flag(name).get_help().expect("a help text").to_string().contains(&default), "--{name}");
         }
-        let page = include_str!("../../../../docs/operating/limits.md").replace(' ', "");
+        let page = include_str!("../../../../docs/reference/limits.md").replace(' ', "");
         for (name, default) in [
             ("max-request-bytes", size_text(defaults::REQUEST_BYTES_MAX)),
             ("max-txn-ops", defaults::TXN_OPS_MAX.to_string()),

@@ -181,7 +181,7 @@ impl MemberNode {
         front.describe_with(peer.description(&consensus, &mirror));
         let read = config.roles.serves_clients().then(|| {
             let _inside = host.clients.enter();
-            // Values that no client reads are kept only in the local event log. See docs/design/0010.
+            // Values that no client reads are kept only in the local event log. See docs/internals/design/0010.
             let fanout = FanoutConfig {
                 unread_value_bytes_min: Some(UNREAD_VALUE_BYTES_MIN),
                 is_beside_writes: true,

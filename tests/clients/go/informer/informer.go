@@ -1,4 +1,4 @@
-// Package informer keeps a copy of the keys under a prefix, with nothing but etcd's own client. docs/CLIENTS.md shows it.
+// Package informer keeps a copy of the keys under a prefix, with nothing but etcd's own client. docs/start/clients.md shows it.
 package informer
 
 import (

@@ -30,7 +30,7 @@ func TestChainsGetGosVerdict(t *testing.T) {
 	}
 	seed, count = setting("SEED", seed), setting("CHAINS", count)
 	v := startVerifier(t)
-	manual := string(must(os.ReadFile("../../../../docs/operating/certificates.md")))
+	manual := string(must(os.ReadFile("../../../../docs/reference/certificates.md")))
 	valid, onlyWe, onlyGo := 0, 0, map[string]int{}
 	for number := range int(count) {
 		c := generate(seed, number)
