@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate, and the crates of this project that it may use. Dependencies point one way: server → gateway → fanout →
-/// model, and server → consensus → eventlog → model. Fanout and consensus don't know each other.
+/// model, and server → consensus → state → eventlog → model. Fanout and consensus don't know each other.
 const LAYERS: &[(&str, &[&str])] = &[
     // Any crate may use it, in tests only.
     ("testkit", &[]),
@@ -17,7 +17,11 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("snapshot", &["api"]),
     ("model", &["api"]),
     ("eventlog", &["api", "model"]),
-    ("consensus", &["api", "model", "eventlog"]),
+    ("text", &[]),
+    // Neither knows the other, or the replica.
+    ("state", &["api", "model", "eventlog"]),
+    ("raft-log", &["model"]),
+    ("consensus", &["api", "model", "eventlog", "state", "raft-log"]),
     ("fanout", &["api", "model"]),
     ("transport", &["api", "tls", "model", "eventlog", "consensus"]),
     ("gateway", &["api", "tls", "snapshot", "model", "eventlog", "consensus", "fanout"]),
@@ -27,7 +31,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     // A library for others: it reaches servers by their public API only.
     ("client", &["api", "tls"]),
     // etcdctl's commands, made of the client's calls.
-    ("ctl", &["api", "tls", "dns", "client"]),
+    ("ctl", &["api", "tls", "dns", "text", "client"]),
     (
         "server",
         &[
@@ -47,6 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "bench",
             "client",
             "ctl",
+            "text",
         ],
     ),
     // Checks of what the others decode.
@@ -68,7 +73,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     // The program beside the library is of the same name.
-    ("micro", &["consensus", "model", "eventlog", "fanout"]),
+    ("micro", &["state", "model", "eventlog", "fanout"]),
     ("sim", &["api", "model", "eventlog", "consensus", "fanout", "gateway", "snapshot", "mirror", "archive", "sim"]),
 ];
 
@@ -94,14 +99,20 @@ fn rust_files(dir: &Path, found: &mut Vec<PathBuf>) {
 /// The names of this project's crates that `text` mentions with `before` in front of the name.
 fn mentioned(text: &str, before: &str) -> BTreeSet<String> {
     text.match_indices(before)
-        .map(|(at, _)| text[at + before.len()..].chars().take_while(|c| c.is_ascii_lowercase()).collect::<String>())
+        .map(|(at, _)| {
+            text[at + before.len()..]
+                .chars()
+                .take_while(|c| c.is_ascii_alphanumeric() || "-_".contains(*c))
+                .collect::<String>()
+                .replace('_', "-")
+        })
         .filter(|name| LAYERS.iter().any(|(layer, _)| layer == name))
         .collect()
 }
 
 /// The crates of this project that `text` names in paths.
 fn paths(text: &str) -> BTreeSet<String> {
-    let is_path = |name: &String| text.contains(&format!("tailwater_{name}::"));
+    let is_path = |name: &String| text.contains(&format!("tailwater_{name}::").replace('-', "_"));
     mentioned(text, "tailwater_").into_iter().filter(is_path).collect()
 }
 

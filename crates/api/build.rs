@@ -1,4 +1,4 @@
-//! Compiles proto/ into Rust. protox parses the files, so no protoc is needed on the machine.
+//! Compiles proto/ into Rust. protox parses the files, so this needs no protoc.
 
 use std::path::Path;
 

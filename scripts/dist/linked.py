@@ -91,7 +91,7 @@ def crates(target: str) -> dict[str, Part]:
             version=version,
             purl=purl(package),
             licence=SPDX.get(licence, re.sub(r" ?/ ?", " OR ", licence)),
-            source=f"https://crates.io/crates/{name}/{version}" if package["source"] else package["repository"],
+            source=f"https://crates.io/crates/{name}/{version}" if package["source"] else "the source of Tailwater",
             folder=folder,
             texts=(licence_files(folder) or shared[package["repository"]]) if package["source"] else [],
             checksum=sums.get((name, version), ""),

@@ -13,11 +13,15 @@
 //!
 //! This crate knows nothing of revisions, storage or connections.
 
+pub mod channel;
+mod command_kind;
 pub mod compare;
 pub mod errors;
 mod extensions;
 pub mod grpc;
 pub mod wire;
+
+pub use command_kind::CommandKind;
 
 /// An encoded `google.protobuf.FileDescriptorSet` of all protocols.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -42,7 +42,7 @@ const PRESENCE: Duration = Duration::from_secs(2);
 /// A writer's way to its cell, and to the time of day.
 #[async_trait(?Send)]
 pub trait Feed {
-    /// Asks the leader. See [`tailwater_consensus::WritePlane::read_notes`].
+    /// Asks the leader. See [`tailwater_consensus::plane::Request::Journal`].
     async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String>;
 
     /// Returns this node's source of all keys. It should be the same one each time, so that it keeps its place.

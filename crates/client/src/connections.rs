@@ -9,15 +9,15 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use rand::Rng as _;
 use rand::seq::SliceRandom as _;
+use tailwater_api::channel::ChannelConfig;
 use tailwater_tls::{ClientTls, Protocol, Stream, Target, with_scheme};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::Error;
 use crate::config::Builder;
 
-/// HTTP/2 flow control windows: how many bytes a server may send ahead of the reader, per stream and per connection.
+/// HTTP/2 flow control window: how many bytes a server may send ahead of the reader, per stream.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The initial delay after every endpoint has failed once. It doubles with each further failure.
 const BACKOFF: Duration = Duration::from_millis(50);
 
@@ -78,21 +78,17 @@ impl Node {
         if target.is_secure() && tls.is_none() {
             return Err(unusable("it requires TLS, which is not configured".to_owned()));
         }
-        let bad_uri = |error: http::uri::InvalidUri| unusable(error.to_string());
-        let origin: Uri = target.origin().parse().map_err(bad_uri)?;
-        // The connector handles TLS. If another crate enables tonic's TLS feature, tonic would reject an https: URL
-        // here.
-        let named = format!("http://{}", target.authority());
-        let endpoint = Endpoint::from_shared(named).map_err(|error| unusable(error.to_string()))?.origin(origin);
+        let http2 = ChannelConfig {
+            ping_interval: config.keepalive_interval,
+            ping_timeout: config.keepalive_timeout,
+            pings_while_idle: false,
+            stream_window_bytes: STREAM_WINDOW_BYTES,
+            full_streams: 2,
+        };
+        let endpoint = http2.endpoint(&target.origin()).map_err(|error| unusable(error.to_string()))?;
         let tls = tls.cloned();
         let connector = tower::service_fn(move |_: Uri| dial(target.clone(), tls.clone()));
-        let channel = endpoint
-            .connect_timeout(config.connect_timeout)
-            .http2_keep_alive_interval(config.keepalive_interval)
-            .keep_alive_timeout(config.keepalive_timeout)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .connect_with_connector_lazy(connector);
+        let channel = endpoint.connect_timeout(config.connect_timeout).connect_with_connector_lazy(connector);
         Ok(Self { url, channel, lacks_range_stream: AtomicBool::new(false) })
     }
 }

@@ -105,3 +105,23 @@ impl ConsensusConfig {
         }
     }
 }
+
+/// The random values that make each run of a member unique.
+#[derive(Clone, Copy, Debug)]
+pub struct Chosen {
+    /// Salt of the raft log's checksums.
+    pub salt: u64,
+    /// Identifies this run's proposals; not 0.
+    pub proposer_id: u64,
+    /// The history ID to use if this member bootstraps the cell; not 0.
+    pub history_id: u64,
+    /// Seed of election timeouts and terms.
+    pub seed: u64,
+}
+
+impl Chosen {
+    pub(crate) fn random() -> Self {
+        let any = || rand::random_range(1..=u64::MAX);
+        Self { salt: any(), proposer_id: any(), history_id: any(), seed: any() }
+    }
+}

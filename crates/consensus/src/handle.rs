@@ -8,100 +8,33 @@ use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tailwater_eventlog::{EventLog, Staged};
-use tailwater_model::{LeaseId, MemberId, Position, StorageError, Term};
+use tailwater_model::{MemberId, Position};
+use tailwater_raft_log::RaftLogView;
 use tokio::sync::{oneshot, watch};
 
+use crate::error::REMOVED;
 use crate::parts::Threads;
-use crate::raft_log::RaftLogView;
 use crate::replica::apply::ApplyJob;
 use crate::replica::core::CatchUp;
-use crate::replica::driver::REMOVED;
 use crate::replica::queue::Sender;
 use crate::replica::shared::{INBOX_ITEMS_MAX, INBOX_MESSAGE_BYTES_MAX, Shared};
-use crate::{ConsensusConfig, PeerTransport, ProposeError, SourceReady};
+use crate::{ConsensusStatus, InstallError, PeerTransport, ProposeError};
 
-pub(crate) mod cells;
+mod cells;
+mod divergence;
 mod freshness;
 mod healing;
+mod journal;
 mod leases;
+mod level;
 mod mirror;
-mod notes;
+mod plane;
 mod propose;
+mod rejected;
 
 pub use freshness::MemberFreshness;
 pub use healing::{Claim, ClaimError};
-pub use mirror::MirrorView;
-pub(crate) use propose::{over_quota, raise_no_space};
-
-/// The state of the write plane, for `Maintenance.Status` and the metrics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConsensusStatus {
-    /// The current leader; 0 if unknown.
-    pub leader: MemberId,
-    /// The current term.
-    pub term: Term,
-    /// The committed raft index.
-    pub committed: u64,
-    /// The applied raft index.
-    pub applied: Position,
-    /// Bytes on disk.
-    pub disk_bytes: u64,
-    /// Estimated bytes of live data on disk.
-    pub disk_bytes_in_use: u64,
-    /// Whether this member has no vote.
-    pub is_learner: bool,
-    /// The cell's format level as applied on this member; 0 if unknown.
-    pub format_level: u32,
-}
-
-/// A lease as the leader sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseInfo {
-    /// The lease ID.
-    pub id: LeaseId,
-    /// The granted TTL in seconds.
-    pub granted_ttl: i64,
-    /// The remaining TTL in seconds, rounded down.
-    pub remaining_ttl: i64,
-    /// Attached keys, sorted; empty unless asked for.
-    pub keys: Vec<bytes::Bytes>,
-}
-
-/// The replica can't start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The config contradicts itself or the data directory.
-    #[error("{0}")]
-    Config(String),
-    /// The event log can't be opened.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-    /// The raft log can't be opened. The message gives the file, offset and reason.
-    #[error("raft log: {0}")]
-    RaftLog(String),
-    /// This member was removed from its cell. This is a normal exit, not a failure.
-    #[error("{}", REMOVED)]
-    Removed,
-}
-
-/// Why a copied state wasn't installed. The member's state is unchanged.
-#[derive(Debug, thiserror::Error)]
-pub enum InstallError {
-    /// The member has already reached or passed the copy's position.
-    #[error("the copied state stands at {copied}, this member at {own}")]
-    Behind {
-        /// This member's applied position.
-        own: Position,
-        /// The copy's applied position.
-        copied: Position,
-    },
-    /// The copy belongs to a different history.
-    #[error("the copied state is of another history")]
-    OtherHistory,
-    /// This member is stopping.
-    #[error("stopped")]
-    Stopped,
-}
+pub use rejected::{RejectReason, RejectedMember};
 
 /// Handle on the running replica; clones share it.
 #[derive(Clone)]
@@ -118,19 +51,6 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Opens the data directory, recovers, and starts the threads. Returns the handle and a `SourceReady`, which yields
-    /// the source of changes for the fanouts in this process.
-    ///
-    /// The call returns once the stored state is loaded. Later entries in the raft log are applied in the background
-    /// and reach readers through the tail. On a directory's first start, [`SourceReady::wait`] blocks until the cell is
-    /// bootstrapped, which requires a quorum.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub fn start(config: ConsensusConfig, peers: Arc<dyn PeerTransport>) -> Result<(Self, SourceReady), StartError> {
-        crate::start::start(config, peers)
-    }
-
     /// Queues a raft message from another member. If the message can't be decoded or the inbox is full, it is dropped
     /// as if the network had lost it.
     pub fn receive(&self, bytes: &[u8]) {

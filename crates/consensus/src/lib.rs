@@ -1,4 +1,5 @@
-//! The write plane: the raft replica, the deterministic apply machine, the raft log and the read index.
+//! The raft replica: elections, replication, recovery and the read index. It keeps its log in `tailwater_raft_log`, and
+//! applies committed entries to `tailwater_state`. Other layers reach it through [`plane::Plane`].
 //!
 //! This crate serves no watches or client lists, and none of its work grows with the number of watchers. Start at
 //! [`Consensus`]. It runs four threads: *replica* (drives raft-rs), *log* (appends to and syncs the raft log), *apply*
@@ -18,54 +19,50 @@
 //! * watch [`Consensus::catch_up_wanted`]. If it yields a position, the leader has trimmed entries that this member
 //!   needs. Copy the state of any member that has reached that position, and pass it to [`Consensus::install`];
 //! * pass the claims of members with empty data directories to [`Consensus::admit`];
-//! * in a cluster of several cells ([`Consensus::table`]), connect the member to the home ([`Consensus::set_home`]) and
-//!   run [`Consensus::listen_to_home`];
+//! * in a cluster of several cells ([`Consensus::table`]), connect the member to the home ([`Consensus::connect_home`])
+//!   and run [`Consensus::listen_to_home`];
 //! * exit when [`Consensus::stopped`] returns a reason: the member can't persist data, or was removed.
 
-mod alone;
-mod answer;
-mod auth;
 mod config;
+mod error;
 pub mod first_start;
 mod handle;
-mod limits;
-mod log_end;
-mod machine;
+mod history;
 pub mod metrics;
-mod offline;
 mod parts;
-mod past;
 mod peers;
-#[doc(hidden)]
-pub mod raft_log;
-mod reach;
+pub mod plane;
+mod reconfig_check;
+mod recovery;
 mod replica;
 mod start;
-mod stored;
-mod term_table;
-mod turned_away;
+mod status;
 mod write_plane;
 
-pub use answer::{Answer, Applied, ApplyError, ProposeError};
-pub use auth::{Auth, AuthError, LeaseKeys, LoginMark, ROOT, Right, Shown, Vouched};
-pub use config::ConsensusConfig;
-pub use handle::{
-    Claim, ClaimError, Consensus, ConsensusStatus, InstallError, LeaseInfo, MemberFreshness, MirrorView, StartError,
-};
-pub use limits::{
-    AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
-};
-pub use machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
-#[doc(hidden)]
-pub use machine::{fuzzing, measuring};
-pub use offline::{Salvaged, Unproved, salvage};
+pub use config::{Chosen, ConsensusConfig};
+pub use error::{InstallError, ProposeError, StartError};
+pub use handle::{Claim, ClaimError, Consensus, MemberFreshness, RejectReason, RejectedMember};
+pub use history::{Difference, DivergedPeer, LogHistory, Rank};
 pub use parts::Parts;
-pub use past::{Difference, Past, Rank, Stranger};
 pub use peers::{NoPeers, PeerTransport};
+pub use plane::Reply;
+pub use recovery::offline::{Salvaged, Unproved, salvage};
 pub use replica::CatchUp;
 pub use replica::core::CLOCK_STEP_MS;
-pub use replica::leader_report::UpstreamLag;
-pub use start::{Chosen, SourceReady, assemble, assemble_at};
-pub use stored::{RestoredState, StoredLease, StoredRow, StoredState};
-pub use turned_away::{Misfit, TurnedAway};
-pub use write_plane::{Reply, WritePlane};
+pub use start::{SourceReady, assemble, assemble_at};
+pub use status::{ConsensusStatus, LeaseInfo, MirrorView, UpstreamLag};
+
+// Released names of items that have moved or were renamed.
+#[doc(hidden)]
+pub use tailwater_raft_log as raft_log;
+pub use tailwater_state::machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
+#[doc(hidden)]
+pub use tailwater_state::machine::{fuzzing, measuring};
+pub use tailwater_state::{
+    AUTH_BYTES_MAX, Answer, Applied, ApplyError, Auth, AuthError, LeaseKeys, LimitError, LoginMark,
+    MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, ROOT, RestoredState, Right, Shown, StoredLease, StoredRow,
+    StoredState, TXN_LEVELS_MAX, Vouched, check_limits,
+};
+#[expect(deprecated, reason = "it was released")]
+pub use write_plane::{WritePlane, adapt};
+pub use {DivergedPeer as Stranger, LogHistory as Past, RejectReason as Misfit, RejectedMember as TurnedAway};

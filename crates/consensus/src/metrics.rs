@@ -1,6 +1,6 @@
 //! Names of the metrics of the write plane. None has labels.
 
-use crate::raft_log::metrics as raft_log;
+use tailwater_raft_log::metrics as raft_log;
 
 /// Gauge, 0 or 1: whether a leader is known.
 pub const HAS_LEADER: &str = "etcd_server_has_leader";

@@ -5,18 +5,17 @@ use std::thread::JoinHandle;
 
 use crossbeam::channel;
 use parking_lot::Mutex;
+use tailwater_raft_log::SimDisk;
 
 use crate::StartError;
-#[cfg(test)]
-use crate::raft_log::RaftLogView;
-use crate::raft_log::SimDisk;
 use crate::replica::apply::{Applier, ApplyJob};
 use crate::replica::driver::Driver;
 use crate::replica::log::LogWriter;
-use crate::replica::queue::Receiver;
+use crate::replica::queue::{JOBS_MAX, Receiver};
 use crate::replica::shared::{Shared, spawn};
 use crate::replica::upkeep::Upkeep;
-use crate::start::JOBS_MAX;
+#[cfg(test)]
+use tailwater_raft_log::RaftLogView;
 
 /// A replica whose threads haven't been started. A simulation steps each part instead, on any thread it likes.
 pub struct Parts {

@@ -5,16 +5,16 @@
 //!   and `upkeep` (flush, trim, fold). They report progress through atomics and a wake token, so none of them ever
 //!   waits for the replica thread.
 //! * `queue` and `progress`: communication between the threads. `question`: client queries to the apply thread.
-//! * `entry`: decodes the commands in a raft entry, and checks that all members can read them.
+//! * `enqueue`: how a command gets to the replica thread. `shared`: the state that all threads see.
 //! * `leader_report`: what the leader has committed, for members that lag.
 //! * `wall_clock`: the time of day, for hints and term numbers.
 
 pub(crate) mod apply;
+pub(crate) mod cells;
 pub(crate) mod core;
 pub(crate) mod driver;
-pub(crate) mod entry;
+pub(crate) mod enqueue;
 pub(crate) mod leader_report;
-pub(crate) mod lessor;
 pub(crate) mod level;
 pub(crate) mod log;
 pub(crate) mod progress;

@@ -12,30 +12,29 @@ use prost::Message;
 use tailwater_api::write::{self, command::Command};
 use tailwater_eventlog::{EventLog, EventLogConfig, LocalSource};
 use tailwater_model::{Member, MemberId, Tail, Term};
+use tailwater_raft_log::{Disk, FoundLog, RaftLog, RaftLogConfig, RealDisk};
+use tailwater_state::lessor::Lessor;
+use tailwater_state::machine::{Cell, Machine, conf_state_of, member_message};
+use tailwater_state::restored_digest;
 use tokio::sync::watch;
 
-use crate::alone::{finish, go_on_alone};
-use crate::log_end::{follow_state, refuse_foreign, refuse_loss, settle_install};
-use crate::machine::{Cell, Machine, conf_state_of, member_message};
+use crate::config::Chosen;
+use crate::error::raft_log_error;
 use crate::parts::Parts;
-use crate::raft_log::{Disk, FoundLog, RaftLog, RaftLogConfig, RealDisk};
+use crate::recovery::force_new_cluster::{finish, go_on_alone};
+use crate::recovery::log_end::{follow_state, refuse_foreign, refuse_loss, settle_install};
 use crate::replica::apply::Applier;
 use crate::replica::core::{CoreConfig, ReplicaCore, Standing};
 use crate::replica::driver::Driver;
-use crate::replica::leader_report::UpstreamLag;
-use crate::replica::lessor::Lessor;
 use crate::replica::log::LogWriter;
 use crate::replica::progress::Progress;
-use crate::replica::queue::queue;
+use crate::replica::queue::{JOBS_MAX, queue};
 use crate::replica::shared::{Inbox, Shared};
 use crate::replica::upkeep::Upkeep;
 use crate::replica::wall_clock;
-use crate::stored::restored_digest;
+use crate::status::UpstreamLag;
 use crate::{Consensus, ConsensusConfig, ConsensusStatus, MirrorView, PeerTransport, StartError};
 
-/// Capacity of the job queues between threads. The bytes in these queues are limited separately, by the cap on pending
-/// proposals and by the driver.
-pub(crate) const JOBS_MAX: usize = 256;
 /// An unanswered read index request is retried after this long.
 const BARRIER_RETRY: Duration = Duration::from_millis(500);
 /// How long the first start waits for the cell's first leader.
@@ -58,39 +57,22 @@ fn validate(config: &ConsensusConfig) -> Result<(), StartError> {
     Err(StartError::Config(reason.to_owned()))
 }
 
-pub(crate) fn raft_log_error(error: impl std::fmt::Display) -> StartError {
-    StartError::RaftLog(error.to_string())
-}
-
-/// See [`Consensus::start`].
-pub(crate) fn start(
-    config: ConsensusConfig,
-    peers: Arc<dyn PeerTransport>,
-) -> Result<(Consensus, SourceReady), StartError> {
-    tailwater_eventlog::prioritize_background()?;
-    let disk = Arc::new(RealDisk::new(config.data_dir.join("raft")).map_err(raft_log_error)?);
-    let (consensus, parts, source) = assemble_at(config, disk, peers, Chosen::random(), wall_clock::seconds())?;
-    consensus.threads.lock().replace(parts.spawn(&consensus.shared)?);
-    Ok((consensus, source))
-}
-
-/// The random values that make each run of a member unique.
-#[derive(Clone, Copy, Debug)]
-pub struct Chosen {
-    /// Salt of the raft log's checksums.
-    pub salt: u64,
-    /// Identifies this run's proposals; not 0.
-    pub proposer_id: u64,
-    /// The history ID to use if this member bootstraps the cell; not 0.
-    pub history_id: u64,
-    /// Seed of election timeouts and terms.
-    pub seed: u64,
-}
-
-impl Chosen {
-    fn random() -> Self {
-        let any = || rand::random_range(1..=u64::MAX);
-        Self { salt: any(), proposer_id: any(), history_id: any(), seed: any() }
+impl Consensus {
+    /// Opens the data directory, recovers, and starts the threads. Returns the handle and a `SourceReady`, which yields
+    /// the source of changes for the fanouts in this process.
+    ///
+    /// The call returns once the stored state is loaded. Later entries in the raft log are applied in the background
+    /// and reach readers through the tail. On a directory's first start, [`SourceReady::wait`] blocks until the cell is
+    /// bootstrapped, which requires a quorum.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn start(config: ConsensusConfig, peers: Arc<dyn PeerTransport>) -> Result<(Self, SourceReady), StartError> {
+        tailwater_eventlog::prioritize_background()?;
+        let disk = Arc::new(RealDisk::new(config.data_dir.join("raft")).map_err(raft_log_error)?);
+        let (consensus, parts, source) = assemble_at(config, disk, peers, Chosen::random(), wall_clock::seconds())?;
+        consensus.threads.lock().replace(parts.spawn(&consensus.shared)?);
+        Ok((consensus, source))
     }
 }
 
@@ -389,11 +371,11 @@ fn shared(
         status: Mutex::new(status),
         cell: Mutex::new(cell),
         left_behind,
-        strangers: Mutex::default(),
-        misfits: Mutex::default(),
+        diverged_peers: Mutex::default(),
+        mismatches: Mutex::default(),
         catch_up: watch::Sender::new(None),
         mirror: watch::Sender::new(MirrorView { state: Arc::new(machine.mirror().clone()), log: state }),
-        cells: crate::handle::cells::CellsState::new(machine),
+        cells: crate::replica::cells::CellsState::new(machine),
         told_removed: AtomicBool::new(false),
         stopping: AtomicBool::new(false),
         end: watch::Sender::new(None),

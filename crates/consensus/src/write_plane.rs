@@ -1,6 +1,8 @@
-//! A gateway's interface to the write plane, whether the leader is local or remote.
+//! The released trait `WritePlane`, as an adapter. Every [`Plane`] is one, and [`adapt`] makes a `Plane` of one.
+#![expect(deprecated, reason = "this is the adapter")]
 
-use std::pin::Pin;
+use std::borrow::Cow;
+use std::sync::Arc;
 
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
@@ -8,25 +10,27 @@ use tailwater_api::mirror::{MoveRequest, MoveResponse};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::{LeaseId, MemberId, Position, Revision};
 
+use crate::plane::{Plane, Proposal, Reply, Request, Response, reply};
 use crate::{Applied, ApplyError, Consensus, ConsensusStatus, LeaseInfo, ProposeError, Right};
 
-/// A pending response. Dropping it doesn't cancel the request.
-pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, ProposeError>> + Send + 'a>>;
+/// gRPC's code for a call that isn't supported.
+const UNIMPLEMENTED: i32 = 12;
 
 /// A gateway's access to the write plane: through the local replica if that is the leader, and otherwise over a stream
 /// to the leader.
 ///
 /// A command is handed to a leader at most once. After `LeaderChanged`, `Timeout` and `Stopped` its outcome is unknown;
 /// after any other error it has no effect.
+#[deprecated(note = "use `plane::Plane`")]
 pub trait WritePlane: Send + Sync {
     /// Proposes a command for a client, or an internal command (`None`). Resolves once the leader has applied it. The
     /// client's permissions are checked when the command is applied.
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied>;
 
     /// Like [`WritePlane::propose_as`]. In a cluster of several cells, the cell first raises its revision to `floor`.
-    /// The default is that of a cell that stands alone.
-    fn propose_above(&self, _floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.propose_as(caller, command)
+    /// The default refuses any floor but 0, which is that of a cell that stands alone.
+    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
+        if floor == Revision(0) { self.propose_as(caller, command) } else { unsupported("several cells") }
     }
 
     /// Like [`WritePlane::propose_above`], for a sender that keeps the command in case it must try again. The default
@@ -88,10 +92,9 @@ pub trait WritePlane: Send + Sync {
     /// Transfers leadership to a voter. Resolves once that voter is the leader.
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()>;
 
-    /// Asks the leader of a mirror about the move, or starts a job there. Safe to repeat. The default is the answer of
-    /// a cell that is no mirror.
+    /// Asks the leader of a mirror about the move, or starts a job there. Safe to repeat. The default is a refusal.
     fn steer_move(&self, _request: MoveRequest) -> Reply<'_, MoveResponse> {
-        Box::pin(std::future::ready(Ok(MoveResponse::default())))
+        unsupported("moves")
     }
 
     /// Asks the leader for the changes that have no revision, which an archive needs besides the events. The first
@@ -105,65 +108,119 @@ pub trait WritePlane: Send + Sync {
     fn status(&self) -> ConsensusStatus;
 }
 
-impl WritePlane for Consensus {
+impl<P: Plane> WritePlane for P {
     fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(self.submit(Revision(0), caller, command))
+        self.propose_above(Revision(0), caller, command)
     }
 
     fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(self.submit(floor, caller, command))
-    }
-
-    fn propose_borrowed<'a>(
-        &'a self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: &'a Command,
-    ) -> Reply<'a, Applied> {
-        Box::pin(self.submit(floor, caller, command))
-    }
-
-    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
-        Box::pin(Self::ask_cells(self, request))
+        Plane::propose(self, Proposal { command: Cow::Owned(command), caller, floor })
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
-        Self::alarm_instead_of(self, command)
+        Plane::alarm_instead_of(self, command)
+    }
+
+    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
+        ask(self, Request::Cells(request.into()), |it| Ok(*Box::<LeaderResponse>::try_from(it)?))
     }
 
     fn barrier(&self) -> Reply<'_, Position> {
-        Box::pin(Self::barrier(self))
+        ask(self, Request::Barrier, |it| it.try_into())
     }
 
     fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
-        Box::pin(Self::lease_keep_alive(self, id))
+        ask(self, Request::KeepAlive(vec![id]), |it| Ok(Vec::<Option<i64>>::try_from(it)?.pop().flatten()))
     }
 
     fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
-        Box::pin(Self::lease_keep_alive_all(self, ids))
+        ask(self, Request::KeepAlive(ids), |it| it.try_into())
     }
 
     fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        Box::pin(Self::lease_time_to_live(self, id, keys))
+        ask(self, Request::TimeToLive { id, keys }, |it| it.try_into())
     }
 
     fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
-        Box::pin(Self::check_lease(self, caller, right, id))
+        ask(self, Request::CheckLease(caller, right, id), |_| Ok(()))
     }
 
     fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        Box::pin(std::future::ready(Ok(Self::leases(self))))
+        ask(self, Request::Leases, |it| it.try_into())
     }
 
     fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
-        Box::pin(Self::move_leader(self, to))
+        ask(self, Request::MoveLeader(to), |_| Ok(()))
+    }
+
+    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
+        ask(self, Request::Move(request), |it| Ok(*Box::<MoveResponse>::try_from(it)?))
     }
 
     fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
-        Box::pin(Self::read_notes(self, request))
+        ask(self, Request::Journal(request.into()), |it| Ok(*Box::<NotesResponse>::try_from(it)?))
     }
 
     fn status(&self) -> ConsensusStatus {
-        Self::status(self)
+        Plane::status(self)
     }
+}
+
+/// Makes a [`Plane`] of a `WritePlane`.
+#[must_use]
+pub fn adapt(released: Arc<dyn WritePlane>) -> Arc<dyn Plane> {
+    Arc::new(Adapted(released))
+}
+
+struct Adapted(Arc<dyn WritePlane>);
+
+impl Plane for Adapted {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        match proposal.command {
+            Cow::Owned(command) => self.0.propose_above(proposal.floor, proposal.caller, command),
+            Cow::Borrowed(command) => self.0.propose_borrowed(proposal.floor, proposal.caller, command),
+        }
+    }
+
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        match request {
+            Request::Barrier => reply(self.0.barrier(), Response::Barrier),
+            Request::KeepAlive(ids) => reply(self.0.lease_keep_alive_all(ids), Response::KeepAlive),
+            Request::TimeToLive { id, keys } => reply(self.0.lease_time_to_live(id, keys), Response::TimeToLive),
+            Request::CheckLease(caller, right, id) => {
+                reply(self.0.check_lease(caller, right, id), |()| Response::CheckLease)
+            }
+            Request::Leases => reply(self.0.leases(), Response::Leases),
+            Request::MoveLeader(to) => reply(self.0.move_leader(to), |()| Response::MoveLeader),
+            Request::Move(request) => reply(self.0.steer_move(request), |it| Response::Move(it.into())),
+            Request::Cells(request) => reply(self.0.ask_cells(*request), |it| Response::Cells(it.into())),
+            Request::Journal(request) => reply(self.0.read_notes(*request), |it| Response::Journal(it.into())),
+        }
+    }
+
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        self.0.alarm_instead_of(command)
+    }
+
+    fn status(&self) -> ConsensusStatus {
+        self.0.status()
+    }
+}
+
+impl Consensus {
+    /// Sets the way to the home's leader.
+    #[deprecated(note = "use `connect_home`")]
+    pub fn set_home(&self, home: Arc<dyn WritePlane>) {
+        self.connect_home(adapt(home));
+    }
+}
+
+fn ask<T: 'static>(plane: &dyn Plane, request: Request, take: fn(Response) -> Result<T, ProposeError>) -> Reply<'_, T> {
+    let response = plane.ask_leader(request);
+    Box::pin(async move { take(response.await?) })
+}
+
+fn unsupported<T: Send + 'static>(what: &str) -> Reply<'static, T> {
+    let text = format!("tailwater: this write plane doesn't support {what}");
+    Box::pin(std::future::ready(Err(ProposeError::Mirror { code: UNIMPLEMENTED, text })))
 }

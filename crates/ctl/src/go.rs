@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use tailwater_text::duration::{self, Malformed};
+
 /// Quotes text and escapes unprintable characters.
 pub(crate) fn quote(text: impl AsRef<[u8]>) -> String {
     let mut out = String::from('"');
@@ -121,91 +123,14 @@ fn number_error(function: &str, text: &str, error: &std::num::ParseIntError) -> 
     format!("strconv.{function}: parsing {}: {reason}", quote(text))
 }
 
-/// Parses a duration such as `1h30m` or `1.5s`. A negative duration becomes zero, so that a timeout expires at once.
+/// Parses a duration. A negative one becomes zero, so that a timeout expires at once.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text));
-    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if unsigned == "0" {
-        return Ok(Duration::ZERO);
-    }
-    let (mut left, mut sum) = (unsigned, Duration::ZERO);
-    while !left.is_empty() {
-        let number_len = left.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(left.len());
-        let number: f64 = left[..number_len].parse().map_err(|_| invalid())?;
-        left = &left[number_len..];
-        let unit_len = left.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(left.len());
-        let seconds = match &left[..unit_len] {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" | "μs" => 1e-6,
-            "ns" => 1e-9,
-            "" => return Err(format!("time: missing unit in duration {}", quote(text))),
-            unit => return Err(format!("time: unknown unit {} in duration {}", quote(unit), quote(text))),
-        };
-        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| invalid())?;
-        sum = sum.checked_add(part).ok_or_else(invalid)?;
-        left = &left[unit_len..];
-    }
-    match (unsigned, text) {
-        ("", _) => Err(invalid()),
-        (_, text) if text.starts_with('-') => Ok(Duration::ZERO),
-        _ => Ok(sum),
-    }
-}
-
-/// Formats a duration: `1.234567ms`, `2m0.5s`.
-pub(crate) fn duration(duration: Duration) -> String {
-    // Formats a number with up to `digits` decimal places, without trailing zeros.
-    let with_fraction = |number: u128, digits: u32| {
-        let unit = 10u128.pow(digits);
-        let width = usize::try_from(digits).expect("a few digits");
-        let fraction = format!("{:0width$}", number % unit);
-        match fraction.trim_end_matches('0') {
-            "" => (number / unit).to_string(),
-            fraction => format!("{}.{fraction}", number / unit),
-        }
-    };
-    let nanos = duration.as_nanos();
-    match nanos {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => format!("{}µs", with_fraction(nanos, 3)),
-        1_000_000..1_000_000_000 => format!("{}ms", with_fraction(nanos, 6)),
-        _ => {
-            let minutes = nanos / 60_000_000_000;
-            let seconds = with_fraction(nanos % 60_000_000_000, 9);
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{seconds}s"),
-                (0, minutes) => format!("{minutes}m{seconds}s"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
-            }
-        }
-    }
-}
-
-/// Formats a size in powers of 1000, as in etcdctl's tables: `83 MB`, `2.1 GB`.
-pub(crate) fn size(bytes: i64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let bytes = bytes.max(0).unsigned_abs();
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let (mut unit, mut scale) = (0, 1u64);
-    while bytes / scale >= 1000 {
-        (unit, scale) = (unit + 1, scale * 1000);
-    }
-    // Convert to tenths, rounding half up.
-    let tenths = (u128::from(bytes) * 10 + u128::from(scale) / 2) / u128::from(scale);
-    match tenths {
-        ..100 => format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit]),
-        // Round half to even.
-        _ => {
-            let (whole, rest) = (tenths / 10, tenths % 10);
-            let is_up = rest > 5 || (rest == 5 && whole % 2 == 1);
-            format!("{} {}", whole + u128::from(is_up), UNITS[unit])
-        }
+    match duration::parse_unsigned(text.strip_prefix(['-', '+']).unwrap_or(text)) {
+        Ok(_) if text.starts_with('-') => Ok(Duration::ZERO),
+        Ok(parsed) => Ok(parsed),
+        Err(Malformed::Number) => Err(format!("time: invalid duration {}", quote(text))),
+        Err(Malformed::Unit("")) => Err(format!("time: missing unit in duration {}", quote(text))),
+        Err(Malformed::Unit(unit)) => Err(format!("time: unknown unit {} in duration {}", quote(unit), quote(text))),
     }
 }
 
@@ -229,25 +154,11 @@ mod tests {
     #[test]
     fn durations_are_parsed_and_formatted_as_in_go() {
         for text in ["0s", "1ns", "1.5µs", "20.05ms", "1.234567891s", "2m0.5s", "1h0m3s"] {
-            assert_eq!(parse_duration(text).map(duration).as_deref(), Ok(text));
+            assert_eq!(parse_duration(text).map(duration::format).as_deref(), Ok(text));
         }
         assert_eq!(parse_duration("5"), Err("time: missing unit in duration \"5\"".to_owned()));
         assert_eq!(parse_duration("5x"), Err("time: unknown unit \"x\" in duration \"5x\"".to_owned()));
         assert_eq!(parse_duration(""), Err("time: invalid duration \"\"".to_owned()));
         assert_eq!(parse_duration("-3s"), Ok(Duration::ZERO));
-    }
-
-    #[test]
-    fn sizes_are_formatted_as_in_etcdctl() {
-        for (bytes, text) in [
-            (9, "9 B"),
-            (10, "10 B"),
-            (1000, "1.0 kB"),
-            (20_480, "20 kB"),
-            (82_854_982, "83 MB"),
-            (2_147_483_648, "2.1 GB"),
-        ] {
-            assert_eq!(size(bytes), text);
-        }
     }
 }

@@ -11,6 +11,7 @@ use tailwater_api::cells::{self, ConsultRequest, ConsultResponse, SteerRequest, 
 use tailwater_api::cells::{leader_request, steer_request, step::Change};
 use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
 use tailwater_api::write::{Caller, command::Command};
+use tailwater_consensus::plane;
 use tailwater_consensus::{Auth, Right};
 use tailwater_fanout::ReadSnapshot;
 use tailwater_model::{CellTable, LeaseId, Position, Revision, Slot, Slots};
@@ -121,8 +122,8 @@ impl Gateway {
         let gateway = self.clone();
         let close = async move {
             let floor = floor.max(gateway.seen().get());
-            let applied =
-                gateway.write_plane().propose_above(floor, None, step(Change::Close(cells::Close {}))).await?;
+            let close = plane::Proposal::internal(step(Change::Close(cells::Close {})));
+            let applied = gateway.write_plane().propose(plane::Proposal { floor, ..close }).await?;
             gateway.reach(applied.position).await
         };
         let new = close.boxed().shared();
@@ -152,7 +153,8 @@ impl Gateway {
     /// Has the cell apply the home's current word, and waits until this node shows the result.
     pub(crate) async fn hear_home(&self, leases: Vec<i64>) -> Result<(), Fault> {
         let request = cells::LeaderRequest { request: Some(leader_request::Request::Hear(cells::Hear { leases })) };
-        self.reach(Position(self.write_plane().ask_cells(request).await?.position)).await
+        let heard: Box<cells::LeaderResponse> = self.ask_leader(plane::Request::Cells(request.into())).await?;
+        self.reach(Position(heard.position)).await
     }
 
     /// `Cells.Consult`.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{ApplyError, CELLS_LEVEL, ProposeError, WritePlane};
+use tailwater_consensus::plane::{Plane, Proposal};
+use tailwater_consensus::{ApplyError, CELLS_LEVEL, ProposeError};
 use tailwater_model::{MemberId, Revision, stride};
 
 use crate::AutoCompaction;
@@ -21,9 +22,9 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Compacts as configured whenever this member, whose ID is `own`, is the leader. Runs until dropped. `newest` returns
 /// the newest revision known to this node.
-pub async fn run_auto_compaction(
+pub async fn auto_compact(
     mode: AutoCompaction,
-    write_plane: Arc<dyn WritePlane>,
+    write_plane: Arc<dyn Plane>,
     own: MemberId,
     newest: impl Fn() -> Revision,
 ) {
@@ -38,7 +39,7 @@ pub async fn run_auto_compaction(
         plan.stride = stride(status.format_level >= CELLS_LEVEL);
         let Some(revision) = plan.tick(newest().0, status.leader == own) else { continue };
         let request = pb::CompactionRequest { revision, physical: false };
-        match write_plane.propose(Command::Compact(request)).await {
+        match write_plane.propose(Proposal::internal(Command::Compact(request))).await {
             Ok(_) => {
                 tracing::info!(revision, "completed auto compaction");
                 plan.done(revision);

@@ -1,5 +1,6 @@
 //! State shared by all calls: the write plane, the read plane and the minimum position for reads.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,8 @@ use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, WritePlane, check_limits};
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
+use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, check_limits};
 use tailwater_eventlog::{EventLog, StoreHash};
 use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
 use tailwater_model::{Cursor, ForwardingSecret, Position, Revision};
@@ -48,7 +50,7 @@ pub type SnapshotForwarder =
     Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<SnapshotPieces, Fault>> + Send>> + Send + Sync>;
 
 struct Shared {
-    write_plane: Arc<dyn WritePlane>,
+    write_plane: Arc<dyn Plane>,
     fanout: Fanout,
     storage: Option<EventLog>,
     snapshots: Option<Snapshots>,
@@ -85,8 +87,8 @@ impl Gateway {
     /// # Panics
     /// If the auth settings are invalid. [`crate::AuthConfig::validate`] reports why.
     #[must_use]
-    pub fn new(
-        write_plane: Arc<dyn WritePlane>,
+    pub fn with_plane(
+        write_plane: Arc<dyn Plane>,
         fanout: Fanout,
         storage: Option<EventLog>,
         config: GatewayConfig,
@@ -214,8 +216,16 @@ impl Gateway {
         &self.shared.auth
     }
 
-    pub(crate) fn write_plane(&self) -> &dyn WritePlane {
+    pub(crate) fn write_plane(&self) -> &dyn Plane {
         &*self.shared.write_plane
+    }
+
+    /// Asks the leader, and returns the content of its response.
+    pub(crate) async fn ask_leader<T: TryFrom<Response, Error = ProposeError>>(
+        &self,
+        request: Request,
+    ) -> Result<T, ProposeError> {
+        self.write_plane().ask_leader(request).await?.try_into()
     }
 
     pub(crate) fn fanout(&self) -> &Fanout {
@@ -291,7 +301,7 @@ impl Gateway {
     /// leader's.
     async fn confirmed(&self) -> Result<Position, Fault> {
         let shown = self.fanout().peek().cursor.position;
-        let confirmed = self.shared.write_plane.barrier().await;
+        let confirmed = self.shared.write_plane.ask_leader(Request::Barrier).await.and_then(Position::try_from);
         if let Err(ProposeError::Timeout | ProposeError::NoLeader) = confirmed {
             self.calls().barrier_timed_out();
         }
@@ -442,14 +452,18 @@ impl Gateway {
     }
 
     fn propose_for<'a>(&'a self, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
-        self.shared.write_plane.propose_borrowed(self.seen().get(), Some(caller), command)
+        self.shared.write_plane.propose(Proposal {
+            command: Cow::Borrowed(command),
+            caller: Some(caller),
+            floor: self.seen().get(),
+        })
     }
 
     /// Proposes a command that clients can't send directly, and waits until it is applied. The caller must have checked
     /// the client's permissions.
     pub(crate) async fn propose_as_system(&self, command: Command) -> Result<Answer, Fault> {
         let past = self.fanout().peek().past;
-        self.settle_proposal(past, self.shared.write_plane.propose(command).await).await
+        self.settle_proposal(past, self.shared.write_plane.propose(Proposal::internal(command)).await).await
     }
 
     /// Returns the result of a proposal once its effect is visible on this node.

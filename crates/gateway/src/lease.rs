@@ -12,7 +12,8 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::grpc::RequestStream;
 use tailwater_api::write::Caller;
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{Answer, Auth, Right};
+use tailwater_consensus::plane;
+use tailwater_consensus::{Answer, Auth, LeaseInfo, Right};
 use tailwater_model::LeaseId;
 
 use crate::Gateway;
@@ -76,7 +77,8 @@ impl Gateway {
         credentials: &Credentials,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Fault> {
-        let info = self.write_plane().lease_time_to_live(LeaseId(request.id), request.keys).await?;
+        let info: Option<LeaseInfo> =
+            self.ask_leader(plane::Request::TimeToLive { id: LeaseId(request.id), keys: request.keys }).await?;
         self.settle(true).await?;
         if let Some(info) = &info {
             let may_read = |rules: &Auth, caller: &Caller| {
@@ -102,7 +104,8 @@ impl Gateway {
     pub(crate) async fn lease_leases(&self, credentials: &Credentials) -> Result<pb::LeaseLeasesResponse, Fault> {
         self.settle(true).await?;
         self.check_lease(credentials, Right::Read, None).await?;
-        let leases = self.write_plane().leases().await?.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
+        let ids: Vec<LeaseId> = self.ask_leader(plane::Request::Leases).await?;
+        let leases = ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
         Ok(pb::LeaseLeasesResponse { header: Some(self.current_header()), leases })
     }
 
@@ -121,11 +124,11 @@ impl Gateway {
         id: Option<LeaseId>,
     ) -> Result<(), Fault> {
         let Some(caller) = self.limited_caller(credentials).await? else { return Ok(()) };
-        match self.write_plane().check_lease(caller, right, id).await {
+        match self.write_plane().ask_leader(plane::Request::CheckLease(caller, right, id)).await.map(drop) {
             Err(error) if is_stale(&error) => {
                 self.settle(false).await?;
                 let (caller, _) = self.authorize(credentials, Auth::check_known).await?;
-                Ok(self.write_plane().check_lease(caller, right, id).await?)
+                Ok(self.write_plane().ask_leader(plane::Request::CheckLease(caller, right, id)).await.map(drop)?)
             }
             checked => Ok(checked?),
         }
@@ -143,9 +146,9 @@ impl Gateway {
         let header = self.current_header();
         let renewed = match ids.is_empty() {
             true => Ok(Vec::new()),
-            false => self.write_plane().lease_keep_alive_all(ids.iter().copied().map(LeaseId).collect()).await,
+            false => self.ask_leader(plane::Request::KeepAlive(ids.iter().copied().map(LeaseId).collect())).await,
         };
-        let ttls = match renewed {
+        let ttls: Vec<Option<i64>> = match renewed {
             Ok(ttls) => ttls,
             Err(error) => return Renewed { responses: Bytes::new(), fault: Some(error.into()) },
         };

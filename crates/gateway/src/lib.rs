@@ -26,6 +26,7 @@ mod checks;
 mod clean_path;
 mod compactor;
 mod config;
+mod deprecated;
 mod election;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -54,8 +55,10 @@ pub use access::{AccessControl, OverTls};
 pub use auth::{
     AuthConfig, AuthConfigError, AuthTeller, JwtConfig, PeerIdentity, TokenConfig, VouchForwarder, Voucher,
 };
-pub use compactor::run_auto_compaction;
+pub use compactor::auto_compact;
 pub use config::{AutoCompaction, GatewayConfig};
+#[expect(deprecated, reason = "it was released")]
+pub use deprecated::run_auto_compaction;
 pub use gateway::{Gateway, HashForwarder, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
 pub use route::headers::HEADERS_BYTES_MAX;

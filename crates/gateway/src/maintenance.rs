@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 use metrics::{gauge, histogram};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::downgrade_request::DowngradeAction;
-use tailwater_api::mirror::{Action, MoveRequest, Outcome};
+use tailwater_api::mirror::{Action, MoveRequest, MoveResponse, Outcome};
 use tailwater_api::write::{SetDowngrade, command::Command};
 use tailwater_consensus::Answer;
+use tailwater_consensus::ProposeError;
+use tailwater_consensus::plane;
 use tailwater_eventlog::{EventLog, HashError, StoreHash};
 use tailwater_model::{AlarmKind, Revision};
 
@@ -69,9 +71,12 @@ impl Gateway {
         let job_id = rand::random_range(1..=u64::MAX);
         let request = MoveRequest { action: Action::Defragment as i32, job_id, ..MoveRequest::default() };
         let reason = loop {
-            let report = self.write_plane().steer_move(request.clone()).await?;
+            let report: Box<MoveResponse> = match self.ask_leader(plane::Request::Move(request.clone())).await {
+                Err(ProposeError::Mirror { code, .. }) if code == Code::Unimplemented as i32 => return Ok(()),
+                report => report?,
+            };
             match report.job {
-                _ if report.state.is_none_or(|state| state.takes_writes()) => return Ok(()),
+                _ if report.state.as_ref().is_none_or(|state| state.takes_writes()) => return Ok(()),
                 Some(job) if job.outcome() == Outcome::Running => tokio::time::sleep(JOB_POLL).await,
                 Some(job) if job.id == job_id && job.outcome() == Outcome::Done => return Ok(()),
                 Some(job) if job.id == job_id => break job.reasons.join(" "),

@@ -6,6 +6,7 @@ use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_api::{tail, write};
+use tailwater_consensus::plane;
 use tailwater_consensus::{Answer, ProposeError};
 use tailwater_model::{Member, MemberId, Revision};
 use tailwater_tls::socket_path;
@@ -94,8 +95,8 @@ impl Gateway {
         if self.storage().is_some() && self.write_plane().status().leader.0 != self.config().member_id {
             return Err(Fault::NotLeader);
         }
-        match self.write_plane().move_leader(MemberId(request.target_id)).await {
-            Ok(()) => Ok(pb::MoveLeaderResponse { header: None }),
+        match self.write_plane().ask_leader(plane::Request::MoveLeader(MemberId(request.target_id))).await {
+            Ok(_) => Ok(pb::MoveLeaderResponse { header: None }),
             Err(ProposeError::Timeout) => Err(Fault::TransferTimeout),
             Err(error) => Err(error.into()),
         }

@@ -7,7 +7,9 @@ use axum::body::Body;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use prost::Message;
+use tailwater_api::mirror::MoveResponse;
 use tailwater_api::{etcdserverpb as pb, grpc};
+use tailwater_consensus::plane;
 use tailwater_model::MemberId;
 
 use crate::admin::HealthWatch;
@@ -307,7 +309,7 @@ impl Gateway {
             }
             "/etcdserverpb.Maintenance/Alarm" => Answer::message(&self.alarm(by, decode(message)?).await?)?,
             "/tailwater.mirror.v1.Mirror/Move" => {
-                Answer::message(&self.write_plane().steer_move(decode(message)?).await?)?
+                Answer::message(&self.ask_leader::<Box<MoveResponse>>(plane::Request::Move(decode(message)?)).await?)?
             }
             "/tailwater.cells.v1.Cells/Steer" => Answer::message(&self.steer(decode(message)?).await?)?,
             "/grpc.health.v1.Health/Check" => Answer::message(&self.health_check(&decode(message)?)?)?,

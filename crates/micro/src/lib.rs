@@ -7,10 +7,10 @@
 use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
-use tailwater_consensus::measuring::Applying;
 use tailwater_eventlog::KeyIndex;
 use tailwater_fanout::measuring::{Matching, put_head};
 use tailwater_model::{Envelope, Event, EventKind, KeyRange, LeaseId, Revision};
+use tailwater_state::machine::measuring::Applying;
 
 /// Number of keys in the store.
 const KEYS: u64 = 10_000;

@@ -2,19 +2,20 @@
 
 mod pass_on;
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_api::archive::{NotesRequest, NotesResponse};
-use tailwater_api::cells::{LeaderRequest, LeaderResponse};
+use tailwater_api::archive::NotesResponse;
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId, Position, Revision};
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
+use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply};
+use tailwater_model::{LeaseId, Position};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
-use self::pass_on::Kind;
+use self::pass_on::follows_writes;
 use crate::Mirror;
 use crate::mirror::Shared;
 use crate::report::Side;
@@ -42,95 +43,36 @@ impl Mirror {
     }
 }
 
-impl WritePlane for Mirror {
-    fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.propose_above(Revision(0), caller, command)
-    }
-
-    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
-        WritePlane::ask_cells(&self.shared.consensus, request)
-    }
-
-    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        match Kind::of(&command, caller.is_some()) {
-            Kind::Data | Kind::Auth if !self.is_ordinary() => Box::pin(self.shared.propose(caller, command)),
-            _ => Box::pin(self.shared.consensus.propose_above(floor, caller, command)),
+impl Plane for Mirror {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        match follows_writes(&proposal.command, proposal.caller.is_some()) && !self.is_ordinary() {
+            true => Box::pin(self.shared.propose(proposal.caller, proposal.command.into_owned())),
+            false => Plane::propose(&self.shared.consensus, proposal),
         }
     }
 
-    fn propose_borrowed<'a>(
-        &'a self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: &'a Command,
-    ) -> Reply<'a, Applied> {
-        match self.is_ordinary() {
-            true => self.shared.consensus.propose_borrowed(floor, caller, command),
-            false => self.propose_above(floor, caller, command.clone()),
-        }
-    }
-
-    /// While the source takes writes, its quota decides.
-    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
-        self.shared.consensus.alarm_instead_of(command).filter(|_| self.shared.state().takes_writes())
-    }
-
-    fn barrier(&self) -> Reply<'_, Position> {
-        match self.is_ordinary() {
-            true => Box::pin(self.shared.consensus.barrier()),
-            false => Box::pin(self.shared.barrier()),
-        }
-    }
-
-    fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
-        Box::pin(async move { Ok(self.lease_keep_alive_all(vec![id]).await?.into_iter().flatten().next()) })
-    }
-
-    fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
-        match self.is_ordinary() {
-            true => Box::pin(self.shared.consensus.lease_keep_alive_all(ids)),
-            false => Box::pin(self.shared.keep_alive(ids)),
-        }
-    }
-
-    fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        match self.is_ordinary() {
-            true => Box::pin(self.shared.consensus.lease_time_to_live(id, keys)),
-            false => Box::pin(self.shared.time_to_live(id, keys)),
-        }
-    }
-
-    fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
-        Box::pin(self.shared.consensus.check_lease(caller, right, id))
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        match self.shared.state().takes_writes() {
-            true => WritePlane::leases(&self.shared.consensus),
-            false => Box::pin(self.shared.leases()),
-        }
-    }
-
-    fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
-        Box::pin(self.shared.consensus.move_leader(to))
-    }
-
-    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
-        if self.is_ordinary() {
-            return self.shared.consensus.read_notes(request);
-        }
-        let refusal = "a mirror is archived only after its move is finished".to_owned();
-        Box::pin(std::future::ready(Ok(NotesResponse { refusal, ..NotesResponse::default() })))
-    }
-
-    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
-        Box::pin(async move {
-            self.shared.consensus.barrier().await?;
-            if self.shared.state().involves_etcd() {
-                self.shared.jobs.offer(request);
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        let shared = &self.shared;
+        match request {
+            Request::Move(request) => reply(shared.steer_move(request), Response::Move),
+            request if self.is_ordinary() => shared.consensus.ask_leader(request),
+            Request::Barrier => reply(shared.barrier(), Response::Barrier),
+            Request::KeepAlive(ids) => reply(shared.keep_alive(ids), Response::KeepAlive),
+            Request::TimeToLive { id, keys } => reply(shared.time_to_live(id, keys), Response::TimeToLive),
+            Request::Leases if !shared.state().takes_writes() => reply(shared.leases(), Response::Leases),
+            Request::Journal(_) => {
+                let refusal = "a mirror is archived only after its move is finished".to_owned();
+                reply(ready(Ok(Box::new(NotesResponse { refusal, ..NotesResponse::default() }))), Response::Journal)
             }
-            Ok(self.shared.report())
-        })
+            Request::Leases | Request::CheckLease(..) | Request::MoveLeader(_) | Request::Cells(_) => {
+                shared.consensus.ask_leader(request)
+            }
+        }
+    }
+
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        // While the source takes writes, its quota decides.
+        self.shared.consensus.alarm_instead_of(command).filter(|_| self.shared.state().takes_writes())
     }
 
     fn status(&self) -> ConsensusStatus {
@@ -139,6 +81,14 @@ impl WritePlane for Mirror {
 }
 
 impl Shared {
+    async fn steer_move(&self, request: MoveRequest) -> Result<Box<MoveResponse>, ProposeError> {
+        self.consensus.barrier().await?;
+        if self.state().involves_etcd() {
+            self.jobs.offer(request);
+        }
+        Ok(Box::new(self.report()))
+    }
+
     async fn propose(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
         let deadline = self.deadline();
         loop {
@@ -202,7 +152,7 @@ impl Shared {
         let at_source = |session: Arc<Session>| async move {
             pass_on::repeatable(session.etcd.lease_ids().await.map(|ids| ids.into_iter().map(LeaseId).collect()))
         };
-        Ok(self.read(|| WritePlane::leases(&self.consensus), at_source).await?.1)
+        Ok(self.read(|| ready(Ok(self.consensus.leases())), at_source).await?.1)
     }
 
     /// Serves a request that is safe to repeat. The answer counts only if its side still took writes after the request

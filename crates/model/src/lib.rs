@@ -30,6 +30,7 @@ mod secret;
 mod source;
 mod storage_error;
 mod tail;
+mod term_table;
 mod terms;
 mod tree;
 
@@ -49,5 +50,6 @@ pub use secret::ForwardingSecret;
 pub use source::{LiveChunk, Source, SourceError};
 pub use storage_error::StorageError;
 pub use tail::{Bookmark, Tail, TailConfig, TailError};
+pub use term_table::TermTable;
 pub use terms::ELECTIONS_MAX;
 pub use tree::{CountedTree, TreeIter, TreeKey};

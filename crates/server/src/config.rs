@@ -2,7 +2,6 @@
 
 mod archiving;
 pub(crate) mod auth_flags;
-pub(crate) mod duration;
 mod follow;
 mod healing;
 pub(crate) mod roles;
@@ -17,6 +16,7 @@ use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
 use tailwater_fanout::FanoutConfig;
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
+use tailwater_text::duration;
 use tailwater_transport::{LinkConfig, NodeDescription};
 
 use self::archiving::Archiving;

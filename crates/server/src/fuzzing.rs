@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::config::duration;
+use tailwater_text::duration;
+
 use crate::etcd_name::{self, Asked, config_file};
 use crate::{config, flags};
 

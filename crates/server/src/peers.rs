@@ -9,6 +9,7 @@ pub(crate) mod hashes;
 pub(crate) mod healing;
 pub(crate) mod in_turn;
 pub(crate) mod logins;
+pub(crate) mod member_plane;
 pub(crate) mod no_source;
 pub(crate) mod peer_server;
 pub(crate) mod peer_side;

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use tailwater_api::channel::ChannelConfig;
 use tailwater_tls::{ClientTls, HANDSHAKE_MAX, Protocol, Stream, Target};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use crate::watched::{PING_TIMEOUT, Watched};
 
@@ -176,19 +177,19 @@ async fn open(
 ) -> Result<Channel, ConnectError> {
     let bad = |reason: String| ConnectError::Url { url: url.to_owned(), reason };
     let target = target_of(url, config).map_err(|reason| bad(reason.to_owned()))?;
-    // The connector does the dialing, so tonic only needs the name.
-    let endpoint = Endpoint::from_shared(target.origin()).map_err(|error| bad(error.to_string()))?;
+    let http2 = ChannelConfig {
+        ping_interval: config.keepalive_interval,
+        ping_timeout: PING_TIMEOUT,
+        pings_while_idle: true,
+        stream_window_bytes: config.stream_window_bytes,
+        full_streams: 2,
+    };
+    let endpoint = http2.endpoint(&target.origin()).map_err(|error| bad(error.to_string()))?;
     let (is_secure, greeted) = (target.is_secure(), CancellationToken::new());
     let (link, greeting) = (config.clone(), greeted.clone());
     let connector = tower::service_fn(move |_: Uri| {
         dial(target.clone(), link.clone(), cut.clone(), received.clone(), greeting.clone().drop_guard())
     });
-    let endpoint = endpoint
-        .http2_keep_alive_interval(config.keepalive_interval)
-        .keep_alive_timeout(PING_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .initial_stream_window_size(config.stream_window_bytes)
-        .initial_connection_window_size(config.stream_window_bytes.saturating_mul(2));
     let channel = endpoint.connect_with_connector(connector).await.map_err(|source| {
         match innermost(&source).downcast_ref().map(io::Error::kind) {
             Some(io::ErrorKind::TimedOut) => ConnectError::Silent { url: url.to_owned() },

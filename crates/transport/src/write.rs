@@ -5,10 +5,12 @@
 
 mod barriers;
 mod codec;
+mod deprecated;
 pub(crate) mod fuzzing;
 mod leader_stream;
 mod leader_watch;
 mod permit;
+mod requests;
 mod router;
 mod service;
 #[cfg(test)]

@@ -1,4 +1,5 @@
 //! Tests three members in one process, with real replicas, real sockets and one router each.
+#![expect(deprecated, reason = "these tests also show that code for the released `WritePlane` still works")]
 
 use std::net::TcpListener;
 use std::path::Path;

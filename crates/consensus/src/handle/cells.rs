@@ -1,39 +1,27 @@
 //! What a leader does in a cluster of several cells: the home gives its word, and every other cell asks for it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tailwater_api::cells::{
     LeaderRequest, LeaderResponse, Step, Word, WordRequest, leader_request::Request, step::Change,
 };
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Position, Slot};
+use tailwater_state::machine::CELLS_LEVEL;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Consensus;
-use crate::machine::{CELLS_LEVEL, Machine};
+use crate::plane::{self, Plane};
 use crate::replica::question::Question;
-use crate::{ApplyError, ProposeError, WritePlane};
+use crate::{ApplyError, ProposeError};
 
 /// How often a leader asks the home for its word. The keys of an expired lease outlive it by about this long.
 const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
 const OTHER_HOME: &str = "the home was restored or emptied without this cell, and has another table; copy this cell's \
                           keys with `tailwater make-mirror`, or restore all cells together";
-
-/// The part of a member's shared state that is about other cells.
-pub(crate) struct CellsState {
-    table: watch::Sender<Option<Arc<CellTable>>>,
-    home: Mutex<Option<Arc<dyn WritePlane>>>,
-    next_ticket: AtomicU64,
-    /// The leases that each caller of [`Consensus::hear_home`] wants, by its ticket.
-    wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
-    /// Held while the home is asked. The last answer served all tickets below this number, at this position.
-    served: tokio::sync::Mutex<(u64, Position)>,
-}
 
 /// Runs a function when it is dropped, so also when a future is cancelled.
 struct Finally<F: Fn()>(F);
@@ -41,26 +29,6 @@ struct Finally<F: Fn()>(F);
 impl<F: Fn()> Drop for Finally<F> {
     fn drop(&mut self) {
         self.0();
-    }
-}
-
-impl CellsState {
-    pub(crate) fn new(machine: &Machine) -> Self {
-        Self {
-            table: watch::Sender::new(machine.table().cloned()),
-            home: Mutex::default(),
-            next_ticket: AtomicU64::new(0),
-            wanted: Mutex::default(),
-            served: tokio::sync::Mutex::default(),
-        }
-    }
-
-    /// Publishes the machine's table.
-    pub(crate) fn note(&self, machine: &Machine) {
-        let Some(table) = machine.table() else { return };
-        if self.table.borrow().as_ref().is_none_or(|known| !Arc::ptr_eq(known, table)) {
-            self.table.send_replace(Some(table.clone()));
-        }
     }
 }
 
@@ -79,7 +47,7 @@ impl Consensus {
     }
 
     /// Sets the way to the home's leader.
-    pub fn set_home(&self, home: Arc<dyn WritePlane>) {
+    pub fn connect_home(&self, home: Arc<dyn Plane>) {
         *self.shared.cells.home.lock() = Some(home);
     }
 
@@ -102,7 +70,7 @@ impl Consensus {
         }
     }
 
-    /// See [`WritePlane::ask_cells`].
+    /// See [`plane::Request::Cells`].
     pub(crate) async fn ask_cells(&self, request: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
         Ok(match request.request.ok_or(ApplyError::OtherCell)? {
             Request::Word(request) => LeaderResponse { word: Some(self.word(request).await?), position: 0 },
@@ -176,8 +144,11 @@ impl Consensus {
         let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, ..request })) };
         let home = self.shared.cells.home.lock().clone().ok_or(ProposeError::Timeout)?;
         // The home's errors must not be taken for this cell's, or callers would look for another leader here.
-        let answer =
-            home.ask_cells(request).await.inspect_err(|error| tracing::debug!(%error, "the home gave no word"));
+        let answer = home
+            .ask_leader(plane::Request::Cells(request.into()))
+            .await
+            .and_then(Box::<LeaderResponse>::try_from)
+            .inspect_err(|error| tracing::debug!(%error, "the home gave no word"));
         let word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
         if self.is_from_another_home(&word) {
             return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tailwater_model::{Freshness, FreshnessReport, MemberId, Position};
 
 use super::Consensus;
-use crate::replica::leader_report::LeaderReport;
+use crate::status::LeaderReport;
 
 /// The stall of a member whose mirrored rights weren't confirmed since it started. It is stuck at once.
 const NEVER_CONFIRMED: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tailwater_api::write::{MemberReplace, command::Command};
 use tailwater_model::{Member, MemberId};
+use tailwater_state::machine::{HEALING_LEVEL, member_message};
 
 use super::Consensus;
 use crate::ProposeError;
 use crate::first_start::{Standing, State};
-use crate::machine::{HEALING_LEVEL, member_message};
 use crate::replica::core::SILENT_TIMEOUTS;
 
 /// The request of a member with an empty data directory for a place in the cell.

@@ -2,15 +2,16 @@
 
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_model::LeaseId;
+use tailwater_state::lessor::Renewal;
 use tokio::sync::oneshot;
 
-use super::propose::timeout_ticks;
-use super::{Consensus, LeaseInfo};
+use super::Consensus;
 use crate::replica::apply::ApplyJob;
 use crate::replica::driver::checkpoint_request;
-use crate::replica::lessor::Renewal;
+use crate::replica::enqueue::timeout_ticks;
 use crate::replica::question::Question;
 use crate::replica::shared::{INBOX_ITEMS_MAX, Shared};
+use crate::status::LeaseInfo;
 use crate::{ProposeError, Right};
 
 impl Consensus {

@@ -3,24 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tailwater_api::mirror::{Lease, Phase, State};
-use tailwater_eventlog::LogState;
+use tailwater_api::mirror::{Lease, Phase};
 use tailwater_model::Revision;
+use tailwater_state::machine::MIRROR_AUTH_LEVEL;
 use tokio::sync::watch;
 
 use super::Consensus;
-use crate::machine::MIRROR_AUTH_LEVEL;
 use crate::replica::question::Question;
+use crate::status::MirrorView;
 use crate::{Auth, ProposeError, UpstreamLag};
-
-/// The mirror's state on this member.
-#[derive(Clone, Debug, Default)]
-pub struct MirrorView {
-    /// The replicated state. Its phase is NONE in an ordinary cell, and before the cell is founded.
-    pub state: Arc<State>,
-    /// The store's counters at the same position. They aren't updated in the phases NONE and FINISHED.
-    pub log: LogState,
-}
 
 impl Consensus {
     /// Returns a channel with the mirror's state. It changes before a command's answer leaves, and before a barrier

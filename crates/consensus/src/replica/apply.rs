@@ -13,15 +13,16 @@ use tailwater_eventlog::{EventLog, LogState, Staged};
 use tailwater_model::{
     Cursor, EventKind, Fact, Frame, MemberId, Position, Revision, StorageError, Tail, TailConfig, Term,
 };
+use tailwater_raft_log::RaftLogView;
+use tailwater_state::entry::{decode, first_key, take_commands, unreadable};
+use tailwater_state::machine::{Cell, LeaseChange, Machine, MachineError, Output, quota};
 use tokio::sync::oneshot;
 
 use super::core::Install;
-use super::entry::{decode, first_key, take_commands, unreadable};
+use super::enqueue::{over_quota, raise_no_space};
 use super::queue::Receiver;
 use super::shared::{Shared, Waiter};
 use super::wall_clock;
-use crate::machine::{Cell, LeaseChange, Machine, MachineError, Output, quota};
-use crate::raft_log::RaftLogView;
 use crate::{Answer, Applied, ApplyError, InstallError, PeerTransport, ProposeError};
 
 /// Maximum bytes of events batched from several entries into one write.
@@ -258,8 +259,8 @@ impl Applier {
         let Some(waiter) = waiter else { return Ok(()) };
         // Disk usage differs between members, so the command that exceeds the quota is still applied. Only its response
         // reports the error.
-        if cost > 0 && answer.is_ok() && crate::handle::over_quota(&self.events, self.shared.config.quota_bytes, cost) {
-            crate::handle::raise_no_space(&self.shared);
+        if cost > 0 && answer.is_ok() && over_quota(&self.events, self.shared.config.quota_bytes, cost) {
+            raise_no_space(&self.shared);
             answer = Err(ApplyError::NoSpace);
         }
         let answered = (waiter, position, answer);

@@ -6,16 +6,16 @@
 
 mod barriers;
 mod commits;
-mod doubt;
+mod divergence;
 mod election;
 mod grace;
 mod healing;
 mod install;
 mod membership;
-mod past;
+mod peer_commits;
 mod peers;
 mod proposals;
-mod rivals;
+mod recovering;
 mod slow_disk;
 mod store;
 
@@ -24,25 +24,28 @@ use std::collections::{BTreeMap, VecDeque};
 use raft::eraftpb::{Entry, HardState, Message};
 use raft::{Config, RawNode, StateRole};
 use tailwater_model::{Member, MemberId, Position, Term};
+use tailwater_raft_log::{LogPoint, RaftLogView};
+use tailwater_state::machine::Cell;
 use tokio::sync::oneshot;
 
 use crate::ProposeError;
-use crate::machine::Cell;
-use crate::raft_log::{LogPoint, RaftLogView};
+use barriers::Barriers;
 use commits::changes_cell;
-use doubt::Doubt;
+use divergence::Divergence;
 pub(crate) use election::next_term;
 use grace::Grace;
-use healing::Reign;
+use healing::LeaderState;
 pub(crate) use healing::{Health, SILENT_TIMEOUTS};
+pub use install::CatchUp;
 pub(crate) use install::Install;
+use install::Installs;
 pub(crate) use membership::Change;
-use past::Stray;
-pub use peers::CatchUp;
+pub(crate) use peer_commits::PeerCommit;
+use peer_commits::PeerCommits;
 pub use proposals::CLOCK_STEP_MS;
+pub(crate) use proposals::Pending;
 use proposals::Stamps;
-pub(crate) use proposals::{ENTRY_FORMAT, Pending, one_command};
-pub(crate) use rivals::Known;
+use recovering::Recovery;
 use slow_disk::{Pace, promises_nothing};
 use store::RaftStore;
 
@@ -118,8 +121,8 @@ pub(crate) struct Outputs {
     pub(crate) refused: Vec<(u64, ProposeError)>,
     /// The index of a committed entry that this member has lost. The log thread records the index, so that the member
     /// still knows of the loss after a restart.
-    pub(crate) doubts: Option<u64>,
-    /// Whether the log has just been confirmed to lack no acknowledged entries. Sent to the log thread after `doubts`.
+    pub(crate) lost_commit: Option<u64>,
+    /// Whether the log has just been confirmed to lack no acknowledged entries. Sent to the log thread after `lost_commit`.
     pub(crate) settled: bool,
     /// Whether the log has just caught up with an installed copy. Sent to the apply thread.
     pub(crate) installed: bool,
@@ -138,34 +141,19 @@ pub(crate) struct ReplicaCore {
     cell_index: u64,
     /// The learners that this member promotes while it leads.
     successors: Vec<MemberId>,
-    reign: Reign,
+    leader_state: LeaderState,
     /// The tick of the last message from each member.
     heard: BTreeMap<u64, u64>,
-    /// The tick at which each lagging member was last asked to copy the state.
-    snapshots: BTreeMap<u64, u64>,
-    /// Peers whose committed logs have diverged from this leader's log.
-    strays: BTreeMap<u64, Stray>,
-    /// The ID and term of a leader whose log has diverged from this member's committed log.
-    refused_leader: Option<(u64, u64)>,
-    /// Whether `refused_leader` has sent a message since the last `take_refused`.
-    refused_heard: bool,
-    /// The newest entry that each other member has reported as committed.
-    known: BTreeMap<u64, Known>,
-    /// See [`ReplicaCore::stand_aside`].
-    stands_aside: bool,
+    divergence: Divergence,
+    peer_commits: PeerCommits,
     /// Set while this member's log may be missing acknowledged entries.
-    doubt: Option<Doubt>,
+    recovery: Option<Recovery>,
     /// The commit index to persist after this member has lost entries. `None` if it hasn't changed since the outputs
     /// were last taken.
-    doubt_note: Option<u64>,
-    /// Requests from members that may have lost entries. The requests are answered after a leadership confirmation.
-    doubters: Vec<Message>,
-    doubters_in_flight: Vec<Message>,
+    lost_commit: Option<u64>,
     /// Outgoing messages created by the core rather than by raft-rs.
     own_messages: Vec<Message>,
-    /// A copied state that hasn't been passed to raft yet. `installing` then holds its index while the log is reset.
-    install: Option<Install>,
-    installing: Option<u64>,
+    installs: Installs,
     /// Committed entries that are held back until their commit index is durable: a membership change and all entries
     /// after it. Each batch is paired with the sequence number of the log append that persists its commit index.
     committed: VecDeque<(u64, Vec<Entry>)>,
@@ -175,8 +163,6 @@ pub(crate) struct ReplicaCore {
     campaign_due: Option<Message>,
     /// Why this member must stop.
     failure: Option<String>,
-    /// The state copy that the leader has asked this member to fetch.
-    catch_up: Option<CatchUp>,
     /// The sequence number of the last append issued. `persisted` is that of the last durable append.
     appended: u64,
     persisted: u64,
@@ -195,10 +181,7 @@ pub(crate) struct ReplicaCore {
     /// The time last passed to `set_now`, in seconds since 1970.
     now: u64,
     stamps: Stamps,
-    barriers: Vec<BarrierWaiter>,
-    in_flight: Option<(u64, u64, Vec<BarrierWaiter>)>,
-    barrier_seq: u64,
-    confirmed: VecDeque<(u64, Vec<BarrierWaiter>)>,
+    barriers: Barriers,
 }
 
 impl ReplicaCore {
@@ -238,26 +221,18 @@ impl ReplicaCore {
             members: cell.members,
             cell_index: config.applied.0,
             successors: cell.successors,
-            reign: Reign::default(),
+            leader_state: LeaderState::default(),
             removed: cell.removed.contains(&config.member_id),
             heard: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
-            strays: BTreeMap::new(),
-            refused_leader: None,
-            refused_heard: false,
-            known: BTreeMap::new(),
-            stands_aside: false,
-            doubt: None,
-            doubt_note: None,
-            doubters: Vec::new(),
-            doubters_in_flight: Vec::new(),
+            divergence: Divergence::default(),
+            peer_commits: PeerCommits::default(),
+            recovery: None,
+            lost_commit: None,
             own_messages: Vec::new(),
-            install: None,
-            installing: None,
+            installs: Installs::default(),
             committed: VecDeque::new(),
             campaign_due: None,
             failure: None,
-            catch_up: None,
             appended: 0,
             persisted: 0,
             batch: 0,
@@ -273,15 +248,12 @@ impl ReplicaCore {
             held_back: false,
             gathering: false,
             ticks: 0,
-            barriers: Vec::new(),
-            in_flight: None,
-            barrier_seq: 0,
-            confirmed: VecDeque::new(),
+            barriers: Barriers::default(),
         };
         if alone {
             core.campaign()?;
         } else if core.config.doubtful {
-            core.doubt = Some(Doubt::new(core.config.lost_commit));
+            core.recovery = Some(Recovery::new(core.config.lost_commit));
         }
         Ok(core)
     }
@@ -320,6 +292,11 @@ impl ReplicaCore {
         raft.state == StateRole::Leader && raft.raft_log.term(self.applied.0).is_ok_and(|term| term == raft.term)
     }
 
+    /// Queues a request for the position that a linearizable read must wait for.
+    pub(crate) fn barrier(&mut self, waiter: BarrierWaiter) {
+        self.barriers.add_read(waiter);
+    }
+
     /// Advances the clock by one tick.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
@@ -327,13 +304,11 @@ impl ReplicaCore {
         self.excuse_followers();
         self.tick_raft();
         self.hand_over_if_slow();
-        self.retry_snapshots();
+        self.installs.retry(&mut self.node, self.ticks, self.config.election_ticks);
         self.heal();
         self.ask_leader();
         self.ask_whether_removed();
-        if self.in_flight.as_ref().is_some_and(|(_, asked, _)| self.ticks - asked >= self.config.barrier_retry_ticks) {
-            self.ask_again();
-        }
+        self.barriers.retry(&mut self.node, self.ticks, self.config.barrier_retry_ticks);
     }
 
     /// Records that all appends up to `number` are durable.
@@ -355,7 +330,7 @@ impl ReplicaCore {
             store.applied = store.applied.max(applied.0);
             self.advance_raft();
         }
-        self.answer_confirmed();
+        self.barriers.answer(self.applied);
     }
 
     /// Trims entries up to `index`, but not beyond raft's applied index, because raft reads later entries when it
@@ -374,9 +349,9 @@ impl ReplicaCore {
     /// because the log thread sends them.
     pub(crate) fn awaits_persisted(&self) -> bool {
         let raft = &self.node.raft;
-        let waits = self.install.is_some() || self.installing.is_some() || self.campaign_due.is_some();
+        let waits = self.installs.is_running() || self.campaign_due.is_some();
         let commits = raft.raft_log.committed > raft.raft_log.persisted || !self.committed.is_empty();
-        raft.state != StateRole::Follower || commits || waits || self.doubt.is_some()
+        raft.state != StateRole::Follower || commits || waits || self.recovery.is_some()
     }
 
     /// The applied position, as of the last report.
@@ -387,7 +362,7 @@ impl ReplicaCore {
     /// Whether the core is waiting for more entries to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         let leads = self.node.raft.state == StateRole::Leader;
-        leads && !self.serves() || !self.confirmed.is_empty() || !self.changes.is_empty() || self.doubt.is_some()
+        leads && !self.serves() || self.barriers.awaits_applied() || !self.changes.is_empty() || self.recovery.is_some()
     }
 
     /// Returns the work to do now; `None` when nothing is left.
@@ -395,23 +370,26 @@ impl ReplicaCore {
         self.take_over();
         self.campaign_if_due();
         self.propose_queued();
-        self.start_confirmation();
-        let (doubts, settled, installed) = (self.doubt_note.take(), self.settle(), self.is_installed());
+        if self.barriers.is_due() && self.serves() {
+            self.barriers.confirm(&mut self.node, self.ticks);
+        }
+        let (lost_commit, settled, installed) =
+            (self.lost_commit.take(), self.settle(), self.installs.take_finished(&self.node.raft));
         let (committed, note) = (self.durably_committed(), self.commit_note());
         let own = !self.refused.is_empty() || !self.own_messages.is_empty() || !committed.is_empty() || note.is_some();
-        if !self.node.has_ready() && !own && doubts.is_none() && !settled && !installed {
+        if !self.node.has_ready() && !own && lost_commit.is_none() && !settled && !installed {
             return None;
         }
         let messages = std::mem::take(&mut self.own_messages);
         let refused = std::mem::take(&mut self.refused);
-        let mut outputs = Outputs { messages, append: note, refused, committed, doubts, settled, installed };
+        let mut outputs = Outputs { messages, append: note, refused, committed, lost_commit, settled, installed };
         if !self.node.has_ready() {
             return Some(outputs);
         }
         let mut ready = self.node.ready();
         let mut messages = ready.take_messages();
-        self.spare_strays(&mut messages);
-        self.name_terms(&mut messages);
+        self.divergence.hold_back(&self.node.raft, &mut messages);
+        divergence::name_terms(&self.node.raft, &mut messages);
         self.tell_grace(&mut messages);
         outputs.messages.extend(messages);
         let committed = ready.take_committed_entries();
@@ -460,7 +438,8 @@ impl ReplicaCore {
         }
         self.hold_changes(number, committed, &mut outputs.committed);
         for state in read_states {
-            self.on_read_index(&state.request_ctx, state.index);
+            let recovering = self.barriers.on_read_index(&state, self.applied);
+            self.answer_recovering(recovering);
         }
         Some(outputs)
     }
@@ -478,16 +457,7 @@ impl ReplicaCore {
     /// remain valid, and are answered once their position is applied. Returns the IDs of the dropped proposals, which
     /// had no effect.
     pub(crate) fn abandon(&mut self) -> Vec<u64> {
-        self.doubters.clear();
-        self.doubters_in_flight.clear();
-        let in_flight = self.in_flight.take().map(|(_, _, waiters)| waiters).unwrap_or_default();
-        for waiter in in_flight {
-            // The caller may have stopped waiting.
-            let _ = waiter.send(Err(ProposeError::LeaderChanged));
-        }
-        for waiter in self.barriers.drain(..) {
-            let _ = waiter.send(Err(ProposeError::NoLeader));
-        }
+        self.barriers.abandon();
         self.queue.drain(..).chain(self.changes.drain(..)).map(|pending| pending.proposal_id).collect()
     }
 }

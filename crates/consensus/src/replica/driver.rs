@@ -39,17 +39,17 @@ use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
 use tailwater_model::{LeaseId, MemberId, Position, Term};
+use tailwater_state::machine::Cell;
 
 use super::apply::{ApplyJob, entry_bytes};
 use super::core::{Outputs, Pending, ReplicaCore, Standing};
 use super::log::LogJob;
 use super::queue::Sender;
-use super::shared::Shared;
+use super::shared::{Mismatches, Shared};
 use super::wall_clock;
-use crate::machine::Cell;
+use crate::error::REMOVED;
 use crate::peers::send_all;
-use crate::turned_away::Misfits;
-use crate::{Difference, Past, PeerTransport, ProposeError, Rank, Stranger};
+use crate::{Difference, DivergedPeer, LogHistory, PeerTransport, ProposeError, Rank};
 
 /// If a sync takes at least this long, the next batch is delayed so that the clients just served can add their next
 /// requests to it.
@@ -62,9 +62,6 @@ const APPLYING_BYTES_MAX: usize = 64 << 20;
 
 /// How many election timeouts a removed member waits for confirmation that the others know of its removal.
 const REMOVED_TIMEOUTS_MAX: usize = 300;
-
-/// The stop reason of a member that was removed from the cell.
-pub(crate) const REMOVED: &str = "this member was removed from the cluster";
 
 /// Owns the core and runs the replica thread's loop, which the module docs describe.
 pub(crate) struct Driver {
@@ -184,12 +181,12 @@ impl Driver {
         self.removed_ticks = self.removed_ticks.map(|ticks| ticks + 1);
         if let Some((leader, term)) = self.core.take_refused() {
             let rank = Rank { voters: self.shared.voters(), term };
-            let (past, difference) = (Past { rank, ..Past::default() }, Difference::Entries);
-            self.shared.note_stranger(Stranger { member: leader, past, difference }, false);
+            let (past, difference) = (LogHistory { rank, ..LogHistory::default() }, Difference::Entries);
+            self.shared.note_diverged(DivergedPeer { member: leader, past, difference }, false);
         }
-        *self.shared.misfits.lock() = Misfits { strays: self.core.strays(), missing: self.core.missing() };
-        let stands_aside = self.shared.rival().is_some();
-        self.core.stand_aside(stands_aside);
+        *self.shared.mismatches.lock() = Mismatches { diverged: self.core.diverged(), missing: self.core.missing() };
+        let is_quarantined = self.shared.rival().is_some();
+        self.core.quarantine(is_quarantined);
         self.core.tick();
         self.report_to_self();
         self.publish_health();
@@ -352,8 +349,8 @@ impl Driver {
             self.shared.applying_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.send_apply(ApplyJob::Entries(outputs.committed))?;
         }
-        if let Some(committed) = outputs.doubts {
-            self.log.send(LogJob::Doubt(committed)).map_err(|_| "the log thread is gone".to_owned())?;
+        if let Some(committed) = outputs.lost_commit {
+            self.log.send(LogJob::Recovery(committed)).map_err(|_| "the log thread is gone".to_owned())?;
         }
         if outputs.settled {
             self.log.send(LogJob::Settle).map_err(|_| "the log thread is gone".to_owned())?;

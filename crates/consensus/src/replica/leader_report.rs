@@ -16,32 +16,7 @@ use raft::eraftpb::{Message, MessageType};
 use tailwater_model::{Position, Term};
 
 use super::driver::Driver;
-
-/// How far a mirror's leader is behind its etcd.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UpstreamLag {
-    /// The leader has everything that the etcd had this long ago. `None` if unknown.
-    pub age: Option<Duration>,
-    /// How long the leader has been behind without progress.
-    pub stalled: Duration,
-    /// Whether the etcd doesn't answer. Readers of the tail are then told that there is no leader.
-    pub is_unreachable: bool,
-}
-
-impl UpstreamLag {
-    /// The lag of a cell that takes writes itself.
-    pub const NONE: Self = Self { age: Some(Duration::ZERO), stalled: Duration::ZERO, is_unreachable: false };
-}
-
-/// The newest report of a leader, which may be this member.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LeaderReport {
-    /// Counts the reports, so that a reader can tell a new one from a repeated one.
-    pub(crate) number: u64,
-    pub(crate) term: Term,
-    pub(crate) committed: Position,
-    pub(crate) upstream: UpstreamLag,
-}
+use crate::status::{LeaderReport, UpstreamLag};
 
 fn is_heartbeat(message: &Message) -> bool {
     message.msg_type() == MessageType::MsgHeartbeat

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use tailwater_raft_log::{LogPoint, RaftLog};
+
 use super::core::Append;
 use super::queue::Receiver;
 use super::shared::Shared;
 use crate::PeerTransport;
 use crate::peers::send_all;
-use crate::raft_log::{LogPoint, RaftLog};
 
 /// Maximum number of jobs that share one sync, not counting the first job.
 const APPENDS_MAX: usize = 64;
@@ -23,7 +24,7 @@ pub(crate) enum LogJob {
     /// Start a new segment.
     Roll,
     /// Record that acknowledged entries were lost, and that this index is committed.
-    Doubt(u64),
+    Recovery(u64),
     /// Record that the member has recovered everything it had acknowledged.
     Settle,
     /// Record that this member was removed, and that the remaining members know it.
@@ -69,7 +70,7 @@ impl LogWriter {
                     sync |= append.sync;
                     messages.extend(append.messages);
                 }
-                LogJob::Doubt(committed) => self.log.doubt(committed).map_err(|error| error.to_string())?,
+                LogJob::Recovery(committed) => self.log.doubt(committed).map_err(|error| error.to_string())?,
                 LogJob::Roll => self.log.start_segment().map_err(|error| error.to_string())?,
                 LogJob::Settle => self.log.settle().map_err(|error| error.to_string())?,
                 LogJob::NoteRemoved => self.log.note_removed().map_err(|error| error.to_string())?,

@@ -5,9 +5,9 @@ use tailwater_api::cells::{Cell, Word, WordRequest};
 use tailwater_api::mirror::Lease;
 use tailwater_api::write::Caller;
 use tailwater_model::{LeaseId, Revision};
+use tailwater_state::machine::Machine;
 use tokio::sync::oneshot;
 
-use crate::machine::Machine;
 use crate::{ApplyError, Right};
 
 /// A question, with the channel for its answer.

@@ -7,6 +7,10 @@
 use crossbeam::channel::{self, TryRecvError, TrySendError};
 use crossbeam::sync::{Parker, Unparker};
 
+/// Capacity of the job queues between threads. The bytes in these queues are limited separately, by the cap on pending
+/// proposals and by the driver.
+pub(crate) const JOBS_MAX: usize = 256;
+
 /// A queue of at most `bound` items.
 pub(crate) fn queue<T>(bound: usize) -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = channel::bounded(bound);

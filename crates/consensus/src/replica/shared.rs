@@ -1,5 +1,7 @@
 //! State shared by the threads and the handle: the inbox, waiting callers, progress, and shutdown status.
 
+mod divergence;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -11,20 +13,18 @@ use raft::eraftpb::Message;
 use tailwater_api::archive::{Mark, WriterReport};
 use tailwater_api::mirror::Phase;
 use tailwater_model::{Fact, MemberId, Position};
+use tailwater_state::lessor::Lessor;
+use tailwater_state::machine::{Cell, Machine};
 use tokio::sync::{oneshot, watch};
 
-use super::core::{BarrierWaiter, CatchUp, Health, Install, Known, Pending};
-use super::driver::REMOVED;
-use super::leader_report::{LeaderReport, UpstreamLag};
-use super::lessor::Lessor;
-use super::level::LevelWishes;
+use super::core::{BarrierWaiter, CatchUp, Health, Install, PeerCommit, Pending};
 use super::progress::Progress;
 use super::question::Question;
-use crate::handle::cells::CellsState;
-use crate::machine::{Cell, Machine};
-use crate::past::Heard;
-use crate::turned_away::Misfits;
+use crate::error::REMOVED;
+use crate::replica::cells::CellsState;
+use crate::status::{LeaderReport, UpstreamLag};
 use crate::{Applied, Auth, ConsensusConfig, ConsensusStatus, MirrorView, ProposeError};
+pub(crate) use divergence::{Heard, Mismatches};
 
 /// Maximum number of barriers, and of peer messages, in the inbox.
 pub(crate) const INBOX_ITEMS_MAX: usize = 1 << 17;
@@ -50,11 +50,19 @@ pub(crate) struct Inbox {
     /// Peers to which a message was lost.
     pub(crate) unreachable: Vec<MemberId>,
     /// The latest committed entry reported by each other member.
-    pub(crate) known: BTreeMap<MemberId, Known>,
+    pub(crate) known: BTreeMap<MemberId, PeerCommit>,
     /// Members whose logs were found to have diverged. What they reported before that doesn't count.
     pub(crate) diverged: BTreeSet<MemberId>,
     /// The target of a requested leadership transfer.
     pub(crate) move_leader: Option<MemberId>,
+}
+
+/// The levels that features have asked for. Each entry ends at a tick.
+#[derive(Debug, Default)]
+pub(crate) struct LevelWishes {
+    pub(crate) levels: BTreeMap<u32, u64>,
+    /// Members whose disks are lost. They will never read another entry.
+    pub(crate) excused: BTreeMap<MemberId, u64>,
 }
 
 /// A caller that waits for a command's answer.
@@ -125,9 +133,9 @@ pub(crate) struct Shared {
     /// Members that were left behind by `--force-new-cluster`.
     pub(crate) left_behind: Vec<u64>,
     /// Members whose committed logs have diverged from the local log.
-    pub(crate) strangers: Mutex<BTreeMap<MemberId, Heard>>,
+    pub(crate) diverged_peers: Mutex<BTreeMap<MemberId, Heard>>,
     /// Data mismatches that the core has detected, as of the last tick.
-    pub(crate) misfits: Mutex<Misfits>,
+    pub(crate) mismatches: Mutex<Mismatches>,
     /// The state copy that this member needs before it can continue.
     pub(crate) catch_up: watch::Sender<Option<CatchUp>>,
     pub(crate) mirror: watch::Sender<MirrorView>,

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use crossbeam::channel::{self, RecvTimeoutError};
 use tailwater_eventlog::{EventLog, FoldProgress};
+use tailwater_raft_log::RaftLogView;
 
 use super::apply::ApplyJob;
 use super::queue::Sender;
 use super::shared::Shared;
-use crate::raft_log::RaftLogView;
 
 /// The interval between upkeep rounds.
 const PERIOD: Duration = Duration::from_millis(20);

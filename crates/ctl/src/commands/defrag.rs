@@ -6,9 +6,9 @@ use tailwater_client::api as pb;
 
 use super::endpoint;
 use crate::command::{Call, Command};
+use crate::complain;
 use crate::failure::{self, Failure};
 use crate::settings::{self, Settings};
-use crate::{complain, go};
 
 pub(crate) const COMMAND: Command = Command {
     name: "defrag",
@@ -25,7 +25,7 @@ async fn run(mut call: Call) -> Result<(), Failure> {
         let client = settings.client_of(std::slice::from_ref(&endpoint)).await?;
         let started = Instant::now();
         let outcome = settings.timed(client.defragment(pb::DefragmentRequest {})).await;
-        let took = go::duration(started.elapsed());
+        let took = tailwater_text::duration::format(started.elapsed());
         if let Err(failure) = outcome {
             complain(&format!("Failed to defragment etcd member[{endpoint}]. took {took}. ({})", failure.text()));
             has_failed = true;

@@ -7,11 +7,11 @@ use tailwater_client::api as pb;
 use tokio::task::JoinSet;
 
 use crate::command::{Call, Command};
+use crate::complain;
 use crate::failure::{self, Failure};
 use crate::flags::Flag;
 use crate::output::{Answer, Format, Health};
 use crate::settings::Settings;
-use crate::{complain, go};
 
 pub(super) const CLUSTER: Flag = Flag::switch("cluster", "use all endpoints from the cluster member list");
 
@@ -90,7 +90,7 @@ async fn check(settings: &Settings, endpoint: String) -> Health {
     let started = Instant::now();
     let read = pb::RangeRequest { key: "health".into(), ..Default::default() };
     let read = settings.timed(client.range(read)).await;
-    let took = go::duration(started.elapsed());
+    let took = tailwater_text::duration::format(started.elapsed());
     // "Permission denied" also counts as healthy, because the server had to look up the user.
     let error = match read {
         Err(failure) if failure.text() != errors::PERMISSION_DENIED => failure.text().to_owned(),

@@ -1,9 +1,9 @@
 //! Converts responses to rows, for tables and comma-separated lines.
 
 use tailwater_client::api as pb;
+use tailwater_text::size;
 
 use super::Health;
-use crate::go;
 
 /// The cells of a row, or the column titles.
 pub(super) type Row = Vec<String>;
@@ -70,10 +70,10 @@ fn status_row(endpoint: &str, answer: &pb::StatusResponse) -> Row {
         format!("{id:x}"),
         answer.version.clone(),
         answer.storage_version.clone(),
-        go::size(answer.db_size),
-        go::size(answer.db_size_in_use),
+        size::decimal(answer.db_size.max(0).unsigned_abs()),
+        size::decimal(answer.db_size_in_use.max(0).unsigned_abs()),
         format!("{}%", 100 - used),
-        go::size(answer.db_size_quota),
+        size::decimal(answer.db_size_quota.max(0).unsigned_abs()),
         (answer.leader == id).to_string(),
         answer.is_learner.to_string(),
         answer.raft_term.to_string(),

@@ -4,7 +4,8 @@
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
-use tailwater_consensus::{Answer, ProposeError, Shown, WritePlane};
+use tailwater_consensus::plane::{Plane, Proposal};
+use tailwater_consensus::{Answer, ProposeError, Shown};
 use tailwater_model::Position;
 
 use super::Credentials;
@@ -272,9 +273,9 @@ fn wrong_password(user: &str) -> Fault {
 
 /// Proposes a secret for signing tokens, and returns a position at which the auth state has a secret. A state that was
 /// restored with auth enabled has none, so the first login creates it.
-pub(super) async fn choose_secret(write_plane: &dyn WritePlane) -> Result<Position, Fault> {
+pub(super) async fn choose_secret(write_plane: &dyn Plane) -> Result<Position, Fault> {
     let secret = write::AuthTokenSecret { token_secret: secret() };
-    Ok(write_plane.propose(Command::AuthTokenSecret(secret)).await?.position)
+    Ok(write_plane.propose(Proposal::internal(Command::AuthTokenSecret(secret))).await?.position)
 }
 
 fn secret() -> bytes::Bytes {

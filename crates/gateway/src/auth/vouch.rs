@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tailwater_consensus::{Auth, Shown, Vouched, WritePlane};
+use tailwater_consensus::plane::Plane;
+use tailwater_consensus::{Auth, Shown, Vouched};
 use tailwater_model::{AuthFacts, Position};
 use tokio::time::Instant;
 
@@ -33,7 +34,7 @@ pub type AuthTeller = Box<dyn Fn() -> Option<(Position, AuthFacts)> + Send + Syn
 pub struct Voucher {
     state: AuthTeller,
     passwords: Passwords,
-    write_plane: Arc<dyn WritePlane>,
+    write_plane: Arc<dyn Plane>,
     /// How long to wait for the auth state to reach a position.
     patience: Duration,
     /// The most recent auth state, both as received and decoded. Cached because there may be many users and many
@@ -44,7 +45,7 @@ pub struct Voucher {
 impl Voucher {
     /// Creates a voucher that gets the auth state from `state`.
     #[must_use]
-    pub fn new(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn WritePlane>, patience: Duration) -> Self {
+    pub fn with_plane(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn Plane>, patience: Duration) -> Self {
         Self { state, passwords: config.passwords(), write_plane, patience, last: Mutex::default() }
     }
 
@@ -140,42 +141,10 @@ impl Gateway {
 mod tests {
     use prost::Message as _;
     use tailwater_api::authpb;
-    use tailwater_api::write::{Caller, command::Command};
-    use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right};
-    use tailwater_model::{LeaseId, MemberId};
 
     use super::super::simple::SimpleTokens;
     use super::*;
-
-    /// A stub write plane. Nothing is proposed to it as long as the auth state has a token secret.
-    struct NoPlane;
-
-    impl WritePlane for NoPlane {
-        fn propose_as(&self, _: Option<Caller>, _: Command) -> Reply<'_, Applied> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn barrier(&self) -> Reply<'_, Position> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn lease_keep_alive(&self, _: LeaseId) -> Reply<'_, Option<i64>> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn lease_time_to_live(&self, _: LeaseId, _: bool) -> Reply<'_, Option<LeaseInfo>> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn check_lease(&self, _: Caller, _: Right, _: Option<LeaseId>) -> Reply<'_, ()> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn move_leader(&self, _: MemberId) -> Reply<'_, ()> {
-            Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
-        }
-        fn status(&self) -> ConsensusStatus {
-            ConsensusStatus::default()
-        }
-    }
+    use crate::gateway::tests::Confirms;
 
     fn facts(hash: &str, password_revision: u64) -> AuthFacts {
         let user = authpb::User { name: "u".into(), password: hash.into(), password_revision, ..Default::default() };
@@ -185,7 +154,12 @@ mod tests {
 
     fn voucher(facts: AuthFacts) -> Voucher {
         let state = Box::new(move || Some((Position(5), facts.clone())));
-        Voucher::new(&AuthConfig::default(), state, Arc::new(NoPlane), Duration::from_millis(20))
+        Voucher::with_plane(
+            &AuthConfig::default(),
+            state,
+            Arc::new(Confirms(Arc::default())),
+            Duration::from_millis(20),
+        )
     }
 
     /// Covers the whole flow for a client of a fanout: it logs in and then uses its token.

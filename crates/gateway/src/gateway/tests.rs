@@ -4,12 +4,12 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tailwater_consensus::{ConsensusStatus, LeaseInfo, Right};
+use tailwater_consensus::ConsensusStatus;
 use tailwater_eventlog::{EventLogConfig, LocalSource};
 use tailwater_fanout::FanoutConfig;
 use tailwater_model::{
-    Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange, LeaseId, LiveChunk, MemberId,
-    Source, SourceError, StateChunk, StateQuery, Tail, TailConfig, TailError, Term,
+    Fact, Frame, History, HistoryChunk, HistoryError, HistoryId, HistoryPoint, KeyRange, LiveChunk, Source,
+    SourceError, StateChunk, StateQuery, Tail, TailConfig, TailError, Term,
 };
 
 use super::*;
@@ -22,36 +22,21 @@ pub(crate) fn no_leader<T: Send + 'static>() -> Reply<'static, T> {
     Box::pin(std::future::ready(Err(ProposeError::NoLeader)))
 }
 
-impl WritePlane for Confirms {
-    fn propose_as(&self, _caller: Option<Caller>, _command: Command) -> Reply<'_, Applied> {
+impl Plane for Confirms {
+    fn propose<'a>(&'a self, _: Proposal<'a>) -> Reply<'a, Applied> {
         Box::pin(async {
             tokio::task::yield_now().await;
             no_leader().await
         })
     }
 
-    fn barrier(&self) -> Reply<'_, Position> {
-        Box::pin(std::future::ready(Ok(Position(self.0.load(Ordering::SeqCst)))))
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        let Request::Barrier = request else { return no_leader() };
+        Box::pin(std::future::ready(Ok(Response::Barrier(Position(self.0.load(Ordering::SeqCst))))))
     }
 
-    fn lease_keep_alive(&self, _id: LeaseId) -> Reply<'_, Option<i64>> {
-        no_leader()
-    }
-
-    fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        no_leader()
-    }
-
-    fn check_lease(&self, _caller: Caller, _right: Right, _id: Option<LeaseId>) -> Reply<'_, ()> {
-        no_leader()
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        no_leader()
-    }
-
-    fn move_leader(&self, _to: MemberId) -> Reply<'_, ()> {
-        no_leader()
+    fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
+        None
     }
 
     fn status(&self) -> ConsensusStatus {
@@ -79,7 +64,7 @@ fn config() -> GatewayConfig {
 }
 
 /// Creates a gateway with this write plane and a fanout at position 10. The directory must outlive the gateway.
-pub(crate) async fn gateway(plane: Arc<dyn WritePlane>) -> (Gateway, tempfile::TempDir) {
+pub(crate) async fn gateway(plane: Arc<dyn Plane>) -> (Gateway, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let log = EventLogConfig { path: dir.path().join("state"), memtable_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
     let (log, _) = EventLog::open(&log).unwrap();
@@ -87,7 +72,7 @@ pub(crate) async fn gateway(plane: Arc<dyn WritePlane>) -> (Gateway, tempfile::T
     let tail = Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, begin, Vec::new());
     let fanout = Fanout::start(FanoutConfig::default(), Arc::new(LocalSource::new(log, tail)));
     fanout.ready().await;
-    (Gateway::new(plane, fanout, None, config(), Box::new(String::new)), dir)
+    (Gateway::with_plane(plane, fanout, None, config(), Box::new(String::new)), dir)
 }
 
 #[tokio::test]
@@ -165,8 +150,13 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_past() {
     let fanout = Fanout::start(FanoutConfig::default(), members.clone());
     fanout.ready().await;
     let confirmed = Arc::new(AtomicU64::new(255));
-    let gateway =
-        Gateway::new(Arc::new(Confirms(confirmed.clone())), fanout.clone(), None, config(), Box::new(String::new));
+    let gateway = Gateway::with_plane(
+        Arc::new(Confirms(confirmed.clone())),
+        fanout.clone(),
+        None,
+        config(),
+        Box::new(String::new),
+    );
     gateway.remember(&fanout.snapshot());
     assert_eq!(gateway.settle(false).await, Ok(()));
     members.put_back.store(true, Ordering::SeqCst);

@@ -8,8 +8,8 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tailwater_api::grpc::FrameDecoder;
-use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, Reply, WritePlane};
-use tailwater_model::{MemberId, Position};
+use tailwater_consensus::plane::{Plane, Proposal, Response};
+use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -25,43 +25,24 @@ struct Leader {
     holds: watch::Sender<bool>,
 }
 
-impl WritePlane for Leader {
-    fn propose_as(&self, _caller: Option<Caller>, _command: Command) -> Reply<'_, Applied> {
+impl Plane for Leader {
+    fn propose<'a>(&'a self, _: Proposal<'a>) -> Reply<'a, Applied> {
         no_leader()
     }
 
-    fn barrier(&self) -> Reply<'_, Position> {
-        no_leader()
-    }
-
-    fn lease_keep_alive(&self, _id: LeaseId) -> Reply<'_, Option<i64>> {
-        no_leader()
-    }
-
-    fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
+    fn ask_leader(&self, request: plane::Request) -> Reply<'_, Response> {
+        let plane::Request::KeepAlive(ids) = request else { return no_leader() };
         let ids: Vec<i64> = ids.into_iter().map(|id| id.0).collect();
         self.asked.lock().push(ids.clone());
         let mut holds = self.holds.subscribe();
         Box::pin(async move {
             holds.wait_for(|holds| !*holds).await.unwrap();
-            Ok(ids.into_iter().map(|id| (id > 0).then_some(id)).collect())
+            Ok(Response::KeepAlive(ids.into_iter().map(|id| (id > 0).then_some(id)).collect()))
         })
     }
 
-    fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        no_leader()
-    }
-
-    fn check_lease(&self, _caller: Caller, _right: Right, _id: Option<LeaseId>) -> Reply<'_, ()> {
-        no_leader()
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        no_leader()
-    }
-
-    fn move_leader(&self, _to: MemberId) -> Reply<'_, ()> {
-        no_leader()
+    fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
+        None
     }
 
     fn status(&self) -> ConsensusStatus {

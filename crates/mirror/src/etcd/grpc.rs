@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::uri::{PathAndQuery, Uri};
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
+use tailwater_api::channel::ChannelConfig;
 use tailwater_api::grpc::{Encoded, counted};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_tls::{ClientTls, Protocol, Target};
@@ -18,7 +19,7 @@ use tokio::sync::RwLock;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 use tower::ServiceExt as _;
 
@@ -30,6 +31,7 @@ use super::{ANY_KEY, CallError, Connection, Dialer, Responses, WATCH, decode, wi
 const STEP_MAX: Duration = Duration::from_secs(2);
 /// etcd disconnects clients that ping more often than every 5 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bytes that etcd may send on a stream before we read them. A watch that runs out of room costs etcd extra work.
 const WINDOW_BYTES: u32 = 16 << 20;
 /// Delay after a refused password, because each try costs etcd a tenth of a second of CPU time.
@@ -90,11 +92,14 @@ impl GrpcDialer {
         // tonic reconnects by itself, so the connector has only this one socket to give.
         let mut socket = Some(TokioIo::new(socket));
         let connector = tower::service_fn(move |_: Uri| std::future::ready(socket.take().ok_or(Ended)));
-        let endpoint = Endpoint::from_shared(target.origin())
-            .map_err(|error| unsent(&error))?
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(4 * WINDOW_BYTES);
+        let http2 = ChannelConfig {
+            ping_interval: PING_INTERVAL,
+            ping_timeout: PING_TIMEOUT,
+            pings_while_idle: false,
+            stream_window_bytes: WINDOW_BYTES,
+            full_streams: 4,
+        };
+        let endpoint = http2.endpoint(&target.origin()).map_err(|error| unsent(&error))?;
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| unsent(&error))?;
         let connection = GrpcConnection {
             channel,

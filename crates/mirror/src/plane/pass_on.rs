@@ -1,6 +1,7 @@
 //! Sends a client's write to the source, and answers once the cell has its effect.
 
 use prost::Message;
+use tailwater_api::CommandKind;
 use tailwater_api::errors;
 use tailwater_api::etcdserverpb::{AlarmType, ResponseHeader};
 use tailwater_api::mirror::{Lease, LeaseChanges, step::Change};
@@ -16,40 +17,13 @@ use crate::mirror::Shared;
 use crate::source::poll::{self, session_state};
 use crate::source::session::Session;
 
-/// What a command is about.
-pub(super) enum Kind {
-    /// Keys, history, leases or alarms. The side that takes writes serves these commands.
-    Data,
-    /// Users and roles. The side that takes writes serves these commands too.
-    Auth,
-    /// The cell itself.
-    Cell,
-}
-
-impl Kind {
-    pub(super) fn of(command: &Command, is_from_client: bool) -> Self {
-        match command {
-            Command::Put(_)
-            | Command::DeleteRange(_)
-            | Command::Txn(_)
-            | Command::Compact(_)
-            | Command::LeaseGrant(_)
-            | Command::LeaseRevoke(_) => Self::Data,
-            // The cell raises alarms about its own members too, and those must not stop the source.
-            Command::Alarm(_) if is_from_client => Self::Data,
-            Command::AuthEnable(_)
-            | Command::AuthDisable(_)
-            | Command::AuthUserAdd(_)
-            | Command::AuthUserDelete(_)
-            | Command::AuthUserChangePassword(_)
-            | Command::AuthUserGrantRole(_)
-            | Command::AuthUserRevokeRole(_)
-            | Command::AuthRoleAdd(_)
-            | Command::AuthRoleDelete(_)
-            | Command::AuthRoleGrantPermission(_)
-            | Command::AuthRoleRevokePermission(_) => Self::Auth,
-            _ => Self::Cell,
-        }
+/// Whether the side that takes writes serves a command. All other commands are about the cell itself.
+pub(super) fn follows_writes(command: &Command, is_from_client: bool) -> bool {
+    match command.kind() {
+        CommandKind::Data | CommandKind::Auth => true,
+        // The cell raises alarms about its own members too, and those must not stop the source.
+        CommandKind::Alarm => is_from_client,
+        _ => false,
     }
 }
 
@@ -63,7 +37,7 @@ impl Shared {
         if self.authorize(session, caller, command).await?.is_none() {
             return Ok(None);
         }
-        if matches!(Kind::of(command, true), Kind::Auth) {
+        if command.kind() == CommandKind::Auth {
             return Box::pin(self.pass_on_auth(session, command)).await;
         }
         if let Command::Alarm(request) = command

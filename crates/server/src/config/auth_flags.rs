@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tailwater_gateway::{AuthConfig, JwtConfig, TokenConfig};
+use tailwater_text::duration;
 
-use crate::config::duration;
 use crate::flags::Flags;
 
 /// The lifetime of a JSON web token if the `ttl` option is not set.

@@ -1,8 +1,9 @@
 //! Validates flag values with the same rules and messages as Go's flag package and etcd's flag types.
 
+use tailwater_text::duration;
+
 use super::table::{GATES, Kind};
 use crate::config;
-use crate::config::duration;
 
 /// Checks that `text` is a valid value for a flag of this kind.
 ///

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
+use tailwater_text::duration;
+use tailwater_text::size;
 
-use super::units::size;
 use super::{ConnectFlags, MemberFlags, RunningFlags};
-use crate::config::duration;
 
 /// Where an archive is, and how to open it.
 #[derive(Clone, Debug, Args)]
@@ -38,13 +38,13 @@ pub(crate) struct ArchivingFlags {
     #[arg(long, default_value = "168h", value_parser = duration::parse)]
     pub(crate) archive_retention: Duration,
     /// Delete the oldest history while the archive is larger than this; 0 sets no limit
-    #[arg(long, default_value = "0", value_parser = size::<u64>)]
+    #[arg(long, default_value = "0", value_parser = size::parse::<u64>)]
     pub(crate) archive_retention_bytes: u64,
     /// How often changes are uploaded, from 100ms to 10s. A disaster loses about this much; a longer interval needs fewer requests [default: 400ms]
     #[arg(long, value_parser = duration::parse)]
     pub(crate) archive_interval: Option<Duration>,
     /// Memory for changes that wait for the archive's store
-    #[arg(long, default_value = "256MiB", value_parser = size::<usize>)]
+    #[arg(long, default_value = "256MiB", value_parser = size::parse::<usize>)]
     pub(crate) archive_queue_bytes: usize,
     /// For tests: shortens the archive's intervals. With different values, a restore may take a living cluster for lost
     #[arg(long, hide = true, value_parser = duration::parse)]
@@ -100,7 +100,7 @@ pub(crate) struct PruneFlags {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) keep: Option<Duration>,
     /// Delete the oldest history while the last life is larger than this
-    #[arg(long, value_name = "SIZE", value_parser = size::<u64>)]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse::<u64>)]
     pub(crate) keep_bytes: Option<u64>,
     /// Keep only the newest base and everything after it
     #[arg(long, conflicts_with_all = ["keep", "keep_bytes"])]

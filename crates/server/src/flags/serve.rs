@@ -2,8 +2,9 @@
 
 use clap::{ArgAction, Args};
 use tailwater_model::defaults;
+use tailwater_text::size;
 
-use super::units::{milliseconds, seconds, size, size_text};
+use super::units::{milliseconds, seconds};
 use super::{ArchivingFlags, DiscoveryFlags, FollowFlags, TlsFlags, TraceFlags};
 
 /// The etcd version that is reported to clients by default.
@@ -43,7 +44,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "")]
     pub(crate) upstream: String,
     /// Size on disk above which writes are refused; negative: no limit [default: 2GiB]
-    #[arg(long, default_value = "0", allow_negative_numbers = true, value_parser = size::<i64>)]
+    #[arg(long, default_value = "0", allow_negative_numbers = true, value_parser = size::parse::<i64>)]
     pub(crate) quota_backend_bytes: i64,
     /// History to keep: a duration or a number of hours, or revisions with --auto-compaction-mode=revision; 0: all of it
     #[arg(long, default_value = "0")]
@@ -99,25 +100,25 @@ pub(crate) struct Flags {
     #[arg(long)]
     pub(crate) wal_dir: Option<String>,
     /// Size of the raft log kept for lagging members; a member that falls further behind copies the whole state
-    #[arg(long, default_value = size_text(defaults::RAFT_LOG_BYTES), value_parser = size::<u64>)]
+    #[arg(long, default_value = size::exact(defaults::RAFT_LOG_BYTES), value_parser = size::parse::<u64>)]
     pub(crate) raft_log_bytes: u64,
     /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
-    #[arg(long, default_value = size_text(defaults::CACHE_BYTES), value_parser = size::<usize>)]
+    #[arg(long, default_value = size::exact(defaults::CACHE_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) cache_bytes: usize,
     /// Memory use above which a member keeps no further values in memory, and reads them from its disk [default: three quarters of the container's or machine's memory]
-    #[arg(long, value_parser = size::<u64>)]
+    #[arg(long, value_parser = size::parse::<u64>)]
     pub(crate) soft_memory_bytes: Option<u64>,
     /// Size of the recent events kept in memory [default: 256MiB; 64MiB on a member, which has older ones on its disk]
-    #[arg(long, value_parser = size::<usize>)]
+    #[arg(long, value_parser = size::parse::<usize>)]
     pub(crate) window_bytes: Option<usize>,
     /// Size of the output buffer of each watch stream
-    #[arg(long, default_value = size_text(defaults::STREAM_CHUNK_BYTES), value_parser = size::<usize>)]
+    #[arg(long, default_value = size::exact(defaults::STREAM_CHUNK_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) stream_chunk_bytes: usize,
     /// Total memory limit for watch streams, streamed lists, and the buffers for distant clients and replicas
-    #[arg(long, default_value = size_text(defaults::WATCH_MEMORY_BYTES), value_parser = size::<usize>)]
+    #[arg(long, default_value = size::exact(defaults::WATCH_MEMORY_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) watch_memory_bytes: usize,
     /// Total memory limit for large single-message lists; lists that would exceed it are rejected
-    #[arg(long, default_value = size_text(defaults::LIST_MEMORY_BYTES), value_parser = size::<usize>)]
+    #[arg(long, default_value = size::exact(defaults::LIST_MEMORY_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) list_memory_bytes: usize,
     /// Accepted for compatibility with etcd and ignored: the raft log is trimmed by size
     #[arg(long, default_value_t = 10_000)]
@@ -127,7 +128,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "")]
     pub(crate) prefixes: String,
     /// Maximum size of a request
-    #[arg(long, default_value = size_text(defaults::REQUEST_BYTES_MAX), value_parser = size::<u32>)]
+    #[arg(long, default_value = size::exact(defaults::REQUEST_BYTES_MAX), value_parser = size::parse::<u32>)]
     pub(crate) max_request_bytes: u32,
     /// Maximum number of operations in a transaction
     #[arg(long, default_value_t = defaults::TXN_OPS_MAX)]
@@ -242,21 +243,21 @@ mod tests {
         let command = Flags::augment_args(clap::Command::new("serve"));
         let flag = |name| command.get_arguments().find(|flag| flag.get_long() == Some(name)).expect("a flag");
         for (name, default) in [
-            ("quota-backend-bytes", size_text(defaults::QUOTA_BYTES)),
-            ("window-bytes", size_text(defaults::FANOUT_WINDOW_BYTES)),
-            ("window-bytes", size_text(defaults::MEMBER_WINDOW_BYTES)),
+            ("quota-backend-bytes", size::exact(defaults::QUOTA_BYTES)),
+            ("window-bytes", size::exact(defaults::FANOUT_WINDOW_BYTES)),
+            ("window-bytes", size::exact(defaults::MEMBER_WINDOW_BYTES)),
             ("watch-progress-notify-interval", format!("{}m", defaults::PROGRESS_INTERVAL.as_secs() / 60)),
         ] {
             assert!(flag(name).get_help().expect("a help text").to_string().contains(&default), "--{name}");
         }
         let page = include_str!("../../../../docs/reference/limits.md").replace(' ', "");
         for (name, default) in [
-            ("max-request-bytes", size_text(defaults::REQUEST_BYTES_MAX)),
+            ("max-request-bytes", size::exact(defaults::REQUEST_BYTES_MAX)),
             ("max-txn-ops", defaults::TXN_OPS_MAX.to_string()),
             ("max-learners", defaults::LEARNERS_MAX.to_string()),
-            ("quota-backend-bytes", size_text(defaults::QUOTA_BYTES)),
-            ("list-memory-bytes", size_text(defaults::LIST_MEMORY_BYTES)),
-            ("watch-memory-bytes", size_text(defaults::WATCH_MEMORY_BYTES)),
+            ("quota-backend-bytes", size::exact(defaults::QUOTA_BYTES)),
+            ("list-memory-bytes", size::exact(defaults::LIST_MEMORY_BYTES)),
+            ("watch-memory-bytes", size::exact(defaults::WATCH_MEMORY_BYTES)),
         ] {
             assert!(page.lines().any(|row| row.contains(name) && row.contains(&format!("|{default}|"))), "--{name}");
         }

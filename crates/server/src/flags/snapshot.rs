@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use tailwater_text::duration;
 
 use super::{ConnectFlags, SpanFlags, serve_flags};
-use crate::config::{Config, duration};
+use crate::config::Config;
 
 /// `tailwater snapshot`.
 #[derive(Clone, Debug, Subcommand)]

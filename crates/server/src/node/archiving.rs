@@ -8,7 +8,7 @@ use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
 use tailwater_archive::{Feed, Writer};
-use tailwater_consensus::WritePlane;
+use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ pub(super) struct Running {
 /// Fails if no thread can be started.
 pub(super) fn start(
     config: &Config,
-    write_plane: Arc<dyn WritePlane>,
+    write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
 ) -> anyhow::Result<Option<Running>> {
     let Some(archiving) = config.archiving.clone() else { return Ok(None) };
@@ -55,7 +55,7 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 struct Node {
-    write_plane: Arc<dyn WritePlane>,
+    write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
     problems: Problems,
 }
@@ -63,7 +63,8 @@ struct Node {
 #[async_trait(?Send)]
 impl Feed for Node {
     async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String> {
-        self.write_plane.read_notes(request).await.map_err(|error| error.to_string())
+        let response = self.write_plane.ask_leader(Request::Journal(request.into())).await;
+        response.and_then(Box::<NotesResponse>::try_from).map(|journal| *journal).map_err(|error| error.to_string())
     }
 
     fn source(&self) -> Option<Arc<dyn Source>> {
@@ -78,7 +79,11 @@ impl Feed for Node {
     async fn stop_writes(&self) -> Result<(), String> {
         let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
         let alarm = AlarmRequest { action, alarm, member_id: self.write_plane.status().leader.0 };
-        self.write_plane.propose(Command::Alarm(alarm)).await.map(drop).map_err(|error| error.to_string())
+        self.write_plane
+            .propose(Proposal::internal(Command::Alarm(alarm)))
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     fn now_ms(&self) -> u64 {

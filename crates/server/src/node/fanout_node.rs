@@ -161,7 +161,7 @@ impl FanoutNode {
         let greeter = Greeter::new(MemberId(0), directory.clone());
         let router_config =
             RouterConfig { link: self.config.link(), ..RouterConfig::new(self.config.request_timeout()) };
-        let router = Router::new(None, greeter, router_config, self.peers.handle().clone());
+        let router = Router::with_plane(None, greeter, router_config, self.peers.handle().clone());
         let inside = self.host.clients.enter();
         let fanout = Fanout::start(self.config.fanout(identity), remote.clone());
         drop(inside);
@@ -169,7 +169,7 @@ impl FanoutNode {
         let write_plane =
             Arc::new(TierPlane { router: router.clone(), fanout: fanout.clone(), remote: remote.clone() });
         let render = Box::new(self.front.render_metrics());
-        let gateway = Gateway::new(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
+        let gateway = Gateway::with_plane(write_plane, fanout.clone(), None, self.config.gateway(identity), render);
         gateway.accept_forwarded_names(&self.config.forwarding_secret);
         gateway.set_unready(Some(TRANSFERRING));
         let (members, link) = (directory.clone(), self.config.link());
@@ -231,7 +231,7 @@ impl FanoutNode {
         let at = (listeners, self.peers.handle(), self.config.link());
         let relay = relay_side::serve(describer, router.clone(), directory.clone(), version, at)?;
         let (state, write_plane) = (logins::of_relay(fanout.clone()), Arc::new(router.clone()));
-        let voucher = Voucher::new(&self.config.auth, state, write_plane, self.config.request_timeout());
+        let voucher = Voucher::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
         relay.tail.vouch_with(logins::answer(voucher));
         let readers = relay.tail.topology().clone();
         self.front.describe_with(move || Description { readers: readers.readers(), ..seen.describe() });

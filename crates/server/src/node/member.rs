@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use tailwater_api::tail;
 use tailwater_api::write::{SetClusterVersion, command::Command};
-use tailwater_consensus::{Consensus, ProposeError, StartError, WritePlane};
+use tailwater_consensus::plane::{Plane, Proposal};
+use tailwater_consensus::{Consensus, ProposeError, StartError};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig};
-use tailwater_gateway::{Cells, Gateway, Voucher, run_auto_compaction};
+use tailwater_gateway::{Cells, Gateway, Voucher, auto_compact};
 use tailwater_mirror::Mirror;
 use tailwater_model::{Fact, Member, MemberId, Revision, Source as _};
 use tokio::runtime::Runtime;
@@ -25,6 +26,7 @@ use crate::node::member_front::MemberFront;
 use crate::node::{archiving, member_readiness, mirroring};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
+use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
 use crate::peers::{address, cells, healing};
@@ -109,7 +111,7 @@ pub(crate) struct MemberNode {
     /// Runs the leader's work if the cell mirrors an etcd, or has moved from one.
     mirroring: Option<Runtime>,
     /// Routes this member's proposals to the current leader.
-    write_plane: Arc<dyn WritePlane>,
+    write_plane: Arc<dyn Plane>,
     /// The read plane and gateway. `None` if this process serves no clients.
     read: Option<(Fanout, Gateway)>,
     /// Routes calls to other cells. `None` if this process serves no clients.
@@ -162,7 +164,8 @@ impl MemberNode {
             port.close();
         }
         let mirror = mirroring::write_plane(config, identity, &consensus);
-        peer.serve(&consensus, &mirror, peer_listeners)?;
+        let own_plane = Arc::new(MemberPlane::new(consensus.clone(), mirror.clone()));
+        peer.serve(&consensus, &own_plane, peer_listeners)?;
         let watching_others = AbortOnDropHandle::new(host.control.spawn(peer.watch_turned_away(&consensus)));
         let reporting_kept = kept::report(config.data_dir.clone(), config.problems.clone());
         let reporting_kept = AbortOnDropHandle::new(host.control.spawn(reporting_kept));
@@ -174,8 +177,11 @@ impl MemberNode {
         };
         drop(telling);
         let mirroring = mirroring::start(config, &consensus, &mirror, &source)?;
+        if mirroring.is_none() {
+            own_plane.bypass_mirror();
+        }
         peer.serve_tail(source.clone());
-        let write_plane: Arc<dyn WritePlane> = Arc::new(peer.router(&mirror, config));
+        let write_plane: Arc<dyn Plane> = Arc::new(peer.router(&own_plane, config));
         let plain = Arc::new(MemberFront::new(config, &consensus, &source, peer.age(&consensus)));
         let front = Front::new(plain, metrics, config, host.control.handle());
         front.describe_with(peer.description(&consensus, &mirror));
@@ -191,7 +197,8 @@ impl MemberNode {
             peer.tell_load_of(fanout.clone());
             let storage = Some(consensus.event_log());
             let render = Box::new(front.render_metrics());
-            let gateway = Gateway::new(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
+            let gateway =
+                Gateway::with_plane(write_plane.clone(), fanout.clone(), storage, config.gateway(identity), render);
             gateway.accept_forwarded_names(&config.forwarding_secret);
             (fanout, gateway)
         });
@@ -199,7 +206,7 @@ impl MemberNode {
         cells.iter().for_each(|cells| front.show(cells.clone()));
         let tail = peer.tail().context("the tail is served by now")?;
         let state = logins::of_member(source.clone());
-        let voucher = Voucher::new(&config.auth, state, write_plane.clone(), config.request_timeout());
+        let voucher = Voucher::with_plane(&config.auth, state, write_plane.clone(), config.request_timeout());
         tail.vouch_with(logins::answer(voucher));
         let (told, stands_aside) = watch::channel(false);
         let watching = host.control.spawn(member_readiness::watch(
@@ -260,7 +267,7 @@ impl MemberNode {
                     }
                 };
                 let mode = self.config.auto_compaction;
-                let compaction = run_auto_compaction(mode, self.write_plane.clone(), own, newest);
+                let compaction = auto_compact(mode, self.write_plane.clone(), own, newest);
                 tokio::join!(
                     compaction,
                     self.keep_members(),
@@ -387,7 +394,7 @@ impl MemberNode {
     /// Proposes a command, and retries while there is no leader or a long log replay is in progress.
     async fn propose(&self, command: Command) -> Result<(), ProposeError> {
         loop {
-            match self.write_plane.propose(command.clone()).await {
+            match self.write_plane.propose(Proposal::internal(command.clone())).await {
                 Ok(applied) => {
                     // Wait for the read plane, so that even the first client sees the change.
                     let Some((fanout, _)) = &self.read else { return Ok(()) };

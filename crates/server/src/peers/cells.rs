@@ -56,8 +56,9 @@ pub(crate) async fn listen_to_home(consensus: &Consensus, config: &Config, peers
             let directory = Arc::new(Directory::new(home().cluster_id));
             let router_config = RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) };
             // ID 0 identifies this node as a non-member, which may connect from any address.
-            let router = Router::new(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
-            consensus.set_home(Arc::new(router.clone()));
+            let router =
+                Router::with_plane(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
+            consensus.connect_home(Arc::new(router.clone()));
             // Until the cell has been added, an operator may still name another home.
             while home().cluster_id == directory.cluster_id() {
                 find_members(&home(), &directory, &router, &client).await;

@@ -10,7 +10,8 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tailwater_api::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use tailwater_api::write::command::Command;
-use tailwater_consensus::{Consensus, WritePlane};
+use tailwater_consensus::Consensus;
+use tailwater_consensus::plane::{Plane, Proposal};
 use tailwater_eventlog::{HashError, StoreHash};
 use tailwater_model::{Member, MemberId, Revision};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash};
@@ -24,7 +25,7 @@ pub(crate) struct CorruptionCheck {
     pub(crate) consensus: Consensus,
     pub(crate) directory: Arc<Directory>,
     pub(crate) link: LinkConfig,
-    pub(crate) write_plane: Arc<dyn WritePlane>,
+    pub(crate) write_plane: Arc<dyn Plane>,
 }
 
 /// The results of a comparison.
@@ -147,7 +148,7 @@ impl CorruptionCheck {
                 member_id: member.0,
                 alarm: pb::AlarmType::Corrupt as i32,
             };
-            if let Err(error) = self.write_plane.propose(Command::Alarm(alarm)).await {
+            if let Err(error) = self.write_plane.propose(Proposal::internal(Command::Alarm(alarm))).await {
                 tracing::error!(%error, "CORRUPT could not be raised");
             }
         }

@@ -24,6 +24,7 @@ use crate::node::host::Bound;
 use crate::peers::address;
 use crate::peers::closed_links::ClosedLinks;
 use crate::peers::healing;
+use crate::peers::member_plane::MemberPlane;
 use crate::peers::no_source::NoSource;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::snapshots;
@@ -122,15 +123,20 @@ impl PeerSide {
         Arc::new(self.peers.clone())
     }
 
-    /// Starts accepting connections and passing raft messages to `consensus`, and other nodes' requests to `mirror`.
+    /// Starts accepting connections and passing raft messages to `consensus`, and other nodes' requests to `plane`.
     ///
     /// # Errors
     /// Fails if a listener can't be used.
-    pub(crate) fn serve(&self, consensus: &Consensus, mirror: &Mirror, listeners: Vec<Bound>) -> anyhow::Result<()> {
+    pub(crate) fn serve(
+        &self,
+        consensus: &Consensus,
+        plane: &Arc<MemberPlane>,
+        listeners: Vec<Bound>,
+    ) -> anyhow::Result<()> {
         self.peers.attach(Arc::new(consensus.clone()));
         let write =
-            WriteService::new(Arc::new(mirror.clone()), self.peers.greeter().clone(), WriteServiceConfig::default());
-        let tail = self.tail_service(consensus, mirror);
+            WriteService::with_plane(plane.clone(), self.peers.greeter().clone(), WriteServiceConfig::default());
+        let tail = self.tail_service(consensus, &plane.mirror);
         let version = format!("{{\"etcdserver\":\"{0}\",\"etcdcluster\":\"{0}\"}}", self.version);
         let info = PortInfo { directory: self.peers.directory().clone(), version: Arc::new(move || version.clone()) };
         let port = PeerPort::new(info)
@@ -225,9 +231,9 @@ impl PeerSide {
     }
 
     /// Creates the router that sends this process's proposals and barriers to the leader.
-    pub(crate) fn router(&self, mirror: &Mirror, config: &Config) -> Router {
-        Router::new(
-            Some(Arc::new(mirror.clone())),
+    pub(crate) fn router(&self, plane: &Arc<MemberPlane>, config: &Config) -> Router {
+        Router::with_plane(
+            Some(plane.clone()),
             self.peers.greeter().clone(),
             RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) },
             self.runtime.handle().clone(),

@@ -3,13 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tailwater_api::archive::{NotesRequest, NotesResponse};
-use tailwater_api::cells::{LeaderRequest, LeaderResponse};
-use tailwater_api::mirror::{MoveRequest, MoveResponse};
-use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Applied, ConsensusStatus, LeaseInfo, Reply, Right, WritePlane};
+use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
+use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tailwater_fanout::Fanout;
-use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, Term};
+use tailwater_model::{Member, MemberId, Term};
 use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, describe};
 
 /// Interval for checking whether the source or the leader has changed.
@@ -26,62 +24,17 @@ pub(crate) struct TierPlane {
     pub(crate) remote: Arc<RemoteSource>,
 }
 
-impl WritePlane for TierPlane {
-    fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.router.propose_as(caller, command)
+impl Plane for TierPlane {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        self.router.propose(proposal)
     }
 
-    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.router.propose_above(floor, caller, command)
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        self.router.ask_leader(request)
     }
 
-    fn propose_borrowed<'a>(
-        &'a self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: &'a Command,
-    ) -> Reply<'a, Applied> {
-        self.router.propose_borrowed(floor, caller, command)
-    }
-
-    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
-        self.router.ask_cells(request)
-    }
-
-    fn barrier(&self) -> Reply<'_, Position> {
-        self.router.barrier()
-    }
-
-    fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
-        self.router.lease_keep_alive(id)
-    }
-
-    fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
-        self.router.lease_keep_alive_all(ids)
-    }
-
-    fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        self.router.lease_time_to_live(id, keys)
-    }
-
-    fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
-        self.router.check_lease(caller, right, id)
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        self.router.leases()
-    }
-
-    fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
-        self.router.move_leader(to)
-    }
-
-    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
-        self.router.read_notes(request)
-    }
-
-    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
-        self.router.steer_move(request)
+    fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
+        None
     }
 
     /// Returns the state visible on this node. The store size comes from a member, because API servers and their alerts

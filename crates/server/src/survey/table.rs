@@ -6,6 +6,7 @@ use std::time::Duration;
 use tailwater_ctl::without_controls;
 use tailwater_model::SlowStream;
 use tailwater_model::Term;
+use tailwater_text::{size, table};
 use tailwater_transport::NodeDescription;
 use time::OffsetDateTime;
 
@@ -107,7 +108,7 @@ pub(crate) fn render_cells(cells: &[CellStatus]) -> String {
     let mut rows = vec![["CELL", "CLUSTER", "STATE", "REVISION", "DISK", "KEYS"].map(str::to_owned).to_vec()];
     for (slot, cell) in cells.iter().enumerate() {
         let keys = if slot == 0 { "all others".to_owned() } else { cell.keys() };
-        let told = [cell.state.clone(), cell.revision.to_string(), bytes(cell.disk_bytes)];
+        let told = [cell.state.clone(), cell.revision.to_string(), size::binary(cell.disk_bytes)];
         let told = told.map(|text| if text.is_empty() || text.starts_with('0') { "-".to_owned() } else { text });
         rows.push([cell.name.clone(), cell.cluster_id.clone()].into_iter().chain(told).chain([keys]).collect());
     }
@@ -152,7 +153,7 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
     };
     let held = match load.held_bytes_max {
         0 => "-".into(),
-        max => format!("{} of {}", bytes(load.held_bytes), bytes(max)),
+        max => format!("{} of {}", size::binary(load.held_bytes), size::binary(max)),
     };
     let mut row = vec![
         format!("{indent}{}", node.name),
@@ -166,7 +167,7 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
     row.extend([load.streams, load.watchers, load.watchers_behind].map(|count| count.to_string()));
     row.push(held);
     row.push(load.keys.to_string());
-    row.push(bytes(load.resident_bytes));
+    row.push(size::binary(load.resident_bytes));
     row.push(node.client_urls.first().cloned().unwrap_or_else(|| "-".into()));
     row
 }
@@ -176,19 +177,12 @@ fn slow_row((surveyed, stream): (&Surveyed, &SlowStream)) -> Vec<String> {
     let told = |text: String| if text.is_empty() { "-".into() } else { text };
     let range = format!("{} {}", stream.range_start.escape_ascii(), stream.range_end.escape_ascii()).trim().to_owned();
     let backlog = stream.backlog_revisions.to_string();
-    vec![surveyed.node.name.clone(), told(stream.peer.clone()), told(range), backlog, bytes(stream.held_bytes)]
+    vec![surveyed.node.name.clone(), told(stream.peer.clone()), told(range), backlog, size::binary(stream.held_bytes)]
 }
 
 /// Writes left-aligned columns, separated by two spaces.
 fn put_columns(out: &mut String, rows: &[Vec<String>]) {
-    let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
-    for row in rows {
-        let line: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        put_line(out, line.join("  ").trim_end());
-    }
+    table::columns(rows).iter().for_each(|line| put_line(out, line));
 }
 
 /// Appends one line. Names and reasons come from other machines, so their control characters are escaped.
@@ -197,32 +191,9 @@ fn put_line(out: &mut String, line: &str) {
     out.push('\n');
 }
 
-/// Formats a size with about three digits and a unit.
-fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut whole = count;
-    let mut rest = 0;
-    while whole >= 1024 && unit + 1 < UNITS.len() {
-        rest = whole % 1024;
-        whole /= 1024;
-        unit += 1;
-    }
-    match (unit, whole) {
-        (0, _) | (_, 100..) => format!("{whole} {}", UNITS[unit]),
-        _ => format!("{whole}.{} {}", rest * 10 / 1024, UNITS[unit]),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{bytes, put_columns};
-
-    #[test]
-    fn bytes_are_short() {
-        let shown = [0, 1023, 1536, 150 << 10, (5 << 30) + (1 << 29)].map(bytes);
-        assert_eq!(shown, ["0 B", "1023 B", "1.5 KiB", "150 KiB", "5.5 GiB"]);
-    }
+    use super::put_columns;
 
     #[test]
     fn a_name_can_neither_start_a_line_nor_control_the_terminal() {

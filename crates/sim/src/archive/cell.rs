@@ -10,7 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_archive::{Feed, Writer, WriterConfig};
-use tailwater_consensus::{Chosen, Consensus, WritePlane as _};
+use tailwater_consensus::plane::{Plane as _, Request};
+use tailwater_consensus::{Chosen, Consensus};
 use tailwater_model::Source;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -205,8 +206,13 @@ impl Node {
 #[async_trait(?Send)]
 impl Feed for Node {
     async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String> {
-        let answer = self.world().ask_leader(async |leader| leader.read_notes(request).await).await;
-        answer.ok_or("no leader answers")?.map_err(|error| error.to_string())
+        let answer =
+            self.world().ask_leader(async |leader| leader.ask_leader(Request::Journal(request.into())).await).await;
+        answer
+            .ok_or("no leader answers")?
+            .and_then(Box::<NotesResponse>::try_from)
+            .map(|it| *it)
+            .map_err(|error| error.to_string())
     }
 
     fn source(&self) -> Option<Arc<dyn Source>> {

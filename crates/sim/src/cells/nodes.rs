@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::World;
 use super::layout::Layout;
-use super::plane::Plane;
+use super::plane::SimPlane;
 use crate::member::listed;
 use crate::stage::Stage;
 use crate::violation::{Guarantee, broken};
@@ -161,7 +161,7 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
         Ok(assembled) => assembled,
         Err(error) => return world.judge(broken(Guarantee::Sound, format!("node {node} can't start: {error}"))),
     };
-    consensus.set_home(Arc::new(Plane::new(world, node, 0)));
+    consensus.connect_home(Arc::new(SimPlane::new(world, node, 0)));
     world.nodes.lock()[node].consensus = Some(consensus.clone());
     world.spawn_in(node, async move { consensus.listen_to_home().await });
     world.executor.spawn(Some(node), Threads { world: world.clone(), node, cell, parts, waiting, read: None }.run());
@@ -297,9 +297,9 @@ impl Threads {
         parts.step_deliver();
         while parts.step_history() {}
         if fanout.is_ready() && !std::mem::replace(is_open, true) {
-            let plane = Arc::new(Plane::new(&self.world, self.node, self.cell));
+            let plane = Arc::new(SimPlane::new(&self.world, self.node, self.cell));
             let config = gateway_config(self.node, self.cell);
-            let gateway = Gateway::new(plane, fanout.clone(), None, config, Box::new(String::new));
+            let gateway = Gateway::with_plane(plane, fanout.clone(), None, config, Box::new(String::new));
             let cells = Cells::beside(&gateway, None);
             open(&self.world, self.node, Door::Member(gateway, fanout.clone()), cells);
         }

@@ -1,24 +1,24 @@
 //! A member's way to the leader of its own cell, or of the home.
 
+use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
-use tailwater_api::cells::{LeaderRequest, LeaderResponse};
-use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Applied, Consensus, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId, Position, Revision};
+use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
+use tailwater_consensus::{Applied, Consensus, ConsensusStatus, ProposeError, Reply};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::World;
 use super::nodes::REQUEST_TIMEOUT;
 
-pub(super) struct Plane {
+pub(super) struct SimPlane {
     world: Weak<World>,
     from: usize,
     cell: usize,
 }
 
-impl Plane {
+impl SimPlane {
     pub(super) fn new(world: &Arc<World>, from: usize, cell: usize) -> Self {
         Self { world: Arc::downgrade(world), from, cell }
     }
@@ -41,7 +41,7 @@ impl Plane {
     /// Runs `request` in the leader's process. It is only repeated if it had no effect.
     fn ask<T: Send + 'static>(
         &self,
-        request: impl for<'a> Fn(&'a dyn WritePlane) -> Reply<'a, T> + Clone + Send + Sync + 'static,
+        request: impl for<'a> Fn(&'a dyn Plane) -> Reply<'a, T> + Clone + Send + Sync + 'static,
     ) -> Reply<'_, T> {
         let asking = async move {
             loop {
@@ -63,46 +63,28 @@ impl Plane {
     }
 }
 
-impl WritePlane for Plane {
-    fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.propose_above(Revision(0), caller, command)
-    }
-
-    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.ask(move |leader| leader.propose_above(floor, caller.clone(), command.clone()))
-    }
-
-    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
-        Box::pin(async move {
-            let asked = request.clone();
-            let mut answer = self.ask(move |leader| leader.ask_cells(asked.clone())).await?;
-            answer.word.iter_mut().for_each(|word| self.world().spoil_word(&request, word));
-            Ok(answer)
+impl Plane for SimPlane {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        let Proposal { command, caller, floor } = proposal;
+        let command = command.into_owned();
+        self.ask(move |leader| {
+            leader.propose(Proposal { command: Cow::Owned(command.clone()), caller: caller.clone(), floor })
         })
     }
 
-    fn barrier(&self) -> Reply<'_, Position> {
-        self.ask(|leader| leader.barrier())
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        Box::pin(async move {
+            let asked = request.clone();
+            let mut response = self.ask(move |leader| leader.ask_leader(asked.clone())).await?;
+            if let (Request::Cells(request), Response::Cells(answer)) = (&request, &mut response) {
+                answer.word.iter_mut().for_each(|word| self.world().spoil_word(request, word));
+            }
+            Ok(response)
+        })
     }
 
-    fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
-        self.ask(move |leader| leader.lease_keep_alive(id))
-    }
-
-    fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        self.ask(move |leader| leader.lease_time_to_live(id, keys))
-    }
-
-    fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
-        self.ask(move |leader| leader.check_lease(caller.clone(), right, id))
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        self.ask(|leader| leader.leases())
-    }
-
-    fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
-        self.ask(move |leader| leader.move_leader(to))
+    fn alarm_instead_of(&self, _: &Command) -> Option<Command> {
+        None
     }
 
     fn status(&self) -> ConsensusStatus {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tailwater_api::mirror::{Action, MoveRequest, Phase};
 use tailwater_api::mvccpb::event::EventType;
-use tailwater_consensus::WritePlane as _;
+use tailwater_consensus::plane::{self, Plane as _};
 use tailwater_mirror::Mirror;
 use tokio::time::{Instant, sleep};
 
@@ -31,7 +31,7 @@ pub(super) async fn move_rival(world: Arc<World>) {
         return;
     };
     let request = MoveRequest { action: Action::Move as i32, job_id: world.random.lock().any(), standby_urls: vec![] };
-    world.executor.ask(RIVAL, async move { mirror.steer_move(request).await }).await;
+    world.executor.ask(RIVAL, async move { mirror.ask_leader(plane::Request::Move(request)).await }).await;
 }
 
 /// At most one mirror may take over. The other one must then refuse linearizable reads, and say why.
@@ -45,7 +45,10 @@ pub(super) async fn check_rival(world: &World) -> Checked {
         (false, false) => None,
     };
     let Some((index, mirror)) = other else { return Ok(()) };
-    let (text, read) = (mirror.describe(), world.executor.ask(index, async move { mirror.barrier().await }).await);
+    let (text, read) = (
+        mirror.describe(),
+        world.executor.ask(index, async move { mirror.ask_leader(plane::Request::Barrier).await }).await,
+    );
     check(matches!(read, Some(Err(_))) && text.contains("another move has fenced"), Guarantee::Fresh, || {
         format!("after the other mirror's move, member {index} reads {read:?} and says {text:?}")
     })

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tailwater_api::etcdserverpb::{self as pb, request_op::Request};
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Answer, ProposeError, WritePlane as _};
+use tailwater_consensus::plane::{self, Plane as _};
+use tailwater_consensus::{Answer, ProposeError};
 use tailwater_mirror::{CallError, Connection as _, Mirror};
 use tailwater_model::LeaseId;
 use tokio::time::{Instant, sleep};
@@ -46,7 +47,8 @@ impl World {
     }
 
     async fn propose(&self, command: Command) -> Result<Answer, ProposeError> {
-        let propose = |mirror: Mirror| async move { mirror.propose_as(Some(Caller::default()), command).await };
+        let proposal = plane::Proposal { caller: Some(Caller::default()), ..plane::Proposal::internal(command) };
+        let propose = |mirror: Mirror| async move { mirror.propose(proposal).await };
         Ok(self.at_leader(propose).await?.1.answer)
     }
 
@@ -141,7 +143,9 @@ async fn reader(world: Arc<World>) {
     while world.is_busy() {
         sleep(world.millis(20, 300)).await;
         let (must, restores) = world.oracle.lock().acknowledged();
-        let Ok((index, position)) = world.at_leader(|mirror| async move { mirror.barrier().await }).await else {
+        let Ok((index, plane::Response::Barrier(position))) =
+            world.at_leader(|mirror| async move { mirror.ask_leader(plane::Request::Barrier).await }).await
+        else {
             continue;
         };
         let shown = world.members.lock()[index]
@@ -172,7 +176,11 @@ async fn lessee(world: Arc<World>) {
             // The longer waits leave less than the time by which a standby's renewals may lag.
             sleep(world.millis(500, 3800)).await;
             let asked = Instant::now();
-            match world.at_leader(|mirror| async move { mirror.lease_keep_alive(LeaseId(id)).await }).await {
+            let renew = |mirror: Mirror| async move {
+                let response = mirror.ask_leader(plane::Request::KeepAlive(vec![LeaseId(id)])).await?;
+                Ok(Vec::<Option<i64>>::try_from(response)?[0])
+            };
+            match world.at_leader(renew).await {
                 Ok((_, Some(_))) => renewed = asked,
                 Ok((_, None)) => {
                     let is_due =

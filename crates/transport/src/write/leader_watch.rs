@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tailwater_consensus::WritePlane;
+use tailwater_consensus::plane::Plane;
 use tailwater_model::MemberId;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -14,13 +14,13 @@ const PERIOD: Duration = Duration::from_millis(10);
 
 /// The leader according to the local replica or, if there is no replica, according to other nodes.
 pub(super) struct LeaderWatch {
-    replica: Option<Arc<dyn WritePlane>>,
+    replica: Option<Arc<dyn Plane>>,
     leader: watch::Sender<MemberId>,
     task: Option<AbortHandle>,
 }
 
 impl LeaderWatch {
-    pub(super) fn start(replica: Option<Arc<dyn WritePlane>>, handle: &Handle) -> Self {
+    pub(super) fn start(replica: Option<Arc<dyn Plane>>, handle: &Handle) -> Self {
         let leader = watch::channel(MemberId(0)).0;
         let task = replica.clone().map(|replica| handle.spawn(look(replica, leader.clone())).abort_handle());
         Self { replica, leader, task }
@@ -80,7 +80,7 @@ fn set(sender: &watch::Sender<MemberId>, leader: MemberId) {
     }
 }
 
-async fn look(replica: Arc<dyn WritePlane>, sender: watch::Sender<MemberId>) {
+async fn look(replica: Arc<dyn Plane>, sender: watch::Sender<MemberId>) {
     let mut period = tokio::time::interval(PERIOD);
     loop {
         period.tick().await;

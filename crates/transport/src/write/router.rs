@@ -1,5 +1,6 @@
 //! Routes a gateway's write plane requests to the current leader.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,15 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tailwater_api::archive::{NotesRequest, NotesResponse};
-use tailwater_api::cells::{LeaderRequest, LeaderResponse};
-use tailwater_api::mirror::{MoveRequest, MoveResponse};
-use tailwater_api::write::write_request::Request;
-use tailwater_api::write::write_response::Response;
-use tailwater_api::write::{self as pb};
-use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId, Position, Revision, StorageError};
+use tailwater_api::write::{self as pb, command::Command, write_request, write_response};
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
+use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
+use tailwater_model::{LeaseId, MemberId, Position, StorageError};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -24,6 +20,7 @@ use super::codec::{self, Failed};
 use super::leader_stream::{LeaderStream, Outcome, StreamConfig};
 use super::leader_watch::LeaderWatch;
 use super::permit::{Permit, Permits};
+use super::requests;
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
 use crate::{Greeter, LinkConfig};
 
@@ -76,7 +73,7 @@ pub struct Router {
 }
 
 struct Inner {
-    replica: Option<Arc<dyn WritePlane>>,
+    replica: Option<Arc<dyn Plane>>,
     greeter: Greeter,
     config: RouterConfig,
     leader: LeaderWatch,
@@ -104,11 +101,11 @@ enum Next<T> {
 
 /// One request, in both its local and its remote form.
 struct Question<'a, T> {
-    remote: &'a (dyn Fn() -> Request + Send + Sync),
+    remote: &'a (dyn Fn() -> write_request::Request + Send + Sync),
     repeat: Repeat,
-    local: &'a (dyn Fn(&'a dyn WritePlane) -> Reply<'a, T> + Send + Sync),
+    local: &'a (dyn Fn(&'a dyn Plane) -> Reply<'a, T> + Send + Sync),
     /// Returns `None` for a response of the wrong kind or from a newer version.
-    decode: fn(Response) -> Option<T>,
+    decode: fn(write_response::Response) -> Option<T>,
 }
 
 impl Router {
@@ -116,7 +113,7 @@ impl Router {
     /// from the directory of `greeter`. Streams run on `handle`. Without a replica, the router tries the members in
     /// turn until one knows the leader.
     #[must_use]
-    pub fn new(replica: Option<Arc<dyn WritePlane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
+    pub fn with_plane(replica: Option<Arc<dyn Plane>>, greeter: Greeter, config: RouterConfig, handle: Handle) -> Self {
         for name in [ROUTED_REQUESTS, ROUTED_BATCHES, ROUTED_BREAKS] {
             metrics::counter!(name).increment(0);
         }
@@ -155,167 +152,22 @@ impl Router {
     }
 }
 
-impl WritePlane for Router {
-    fn propose_as(&self, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        self.propose_above(Revision(0), caller, command)
+impl Plane for Router {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        Box::pin(self.inner.propose(proposal))
     }
 
-    fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Box::pin(async move { self.inner.propose(floor, caller, &command).await })
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        match request {
+            Request::Barrier => reply(self.inner.barrier(), Response::Barrier),
+            Request::KeepAlive(ids) => Box::pin(self.inner.keep_alive(ids)),
+            Request::Leases => Box::pin(self.inner.leases()),
+            request => Box::pin(self.inner.ask_leader(request)),
+        }
     }
 
-    fn propose_borrowed<'a>(
-        &'a self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: &'a Command,
-    ) -> Reply<'a, Applied> {
-        Box::pin(self.inner.propose(floor, caller, command))
-    }
-
-    fn ask_cells(&self, request: LeaderRequest) -> Reply<'_, LeaderResponse> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| Request::Cells(Box::new(request.clone())),
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.ask_cells(request.clone()),
-                decode: |response| match response {
-                    Response::Cells(told) => Some(*told),
-                    _ => None,
-                },
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn barrier(&self) -> Reply<'_, Position> {
-        Box::pin(Inner::barrier(&self.inner))
-    }
-
-    fn lease_keep_alive(&self, id: LeaseId) -> Reply<'_, Option<i64>> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| Request::KeepAlive(pb::LeaseKeepAlive { id: id.0 }),
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.lease_keep_alive(id),
-                decode: |response| match response {
-                    Response::KeepAlive(renewed) => Some(renewed.granted_ttl_seconds),
-                    _ => None,
-                },
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn lease_keep_alive_all(&self, ids: Vec<LeaseId>) -> Reply<'_, Vec<Option<i64>>> {
-        Box::pin(async move {
-            if let Some(replica) = self.inner.leading_replica() {
-                match replica.lease_keep_alive_all(ids.clone()).await {
-                    Err(ProposeError::NoLeader | ProposeError::LeaderChanged) => {}
-                    answered => return answered,
-                }
-            }
-            // Concurrent renewals are batched, and the leader confirms its leadership once for all that are waiting.
-            let mut renewed = Vec::with_capacity(ids.len());
-            for together in ids.chunks(RENEWALS_MAX) {
-                renewed.extend(try_join_all(together.iter().map(|id| self.lease_keep_alive(*id))).await?);
-            }
-            Ok(renewed)
-        })
-    }
-
-    fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Reply<'_, Option<LeaseInfo>> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| Request::TimeToLive(pb::LeaseTimeToLive { id: id.0, keys }),
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.lease_time_to_live(id, keys),
-                decode: |response| match response {
-                    Response::TimeToLive(remaining) => Some(remaining.lease.map(codec::decode_lease)),
-                    _ => None,
-                },
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn check_lease(&self, caller: Caller, right: Right, id: Option<LeaseId>) -> Reply<'_, ()> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| {
-                    let (id, write) = (id.map(|id| id.0), right == Right::Write);
-                    Request::CheckLease(pb::CheckLease { caller: Some(caller.clone()), id, write })
-                },
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.check_lease(caller.clone(), right, id),
-                decode: |response| matches!(response, Response::Checked(_)).then_some(()),
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn leases(&self) -> Reply<'_, Vec<LeaseId>> {
-        Box::pin(async move {
-            if let Some(replica) = &self.inner.replica {
-                match replica.leases().await {
-                    // Only the leader of a mirror can ask the source.
-                    Err(ProposeError::NoLeader) => {}
-                    answered => return answered,
-                }
-            }
-            let question = Question {
-                remote: &|| Request::Leases(pb::ListLeases {}),
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.leases(),
-                decode: |response| match response {
-                    Response::Leases(leases) => Some(leases.ids.into_iter().map(LeaseId).collect()),
-                    _ => None,
-                },
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn move_leader(&self, to: MemberId) -> Reply<'_, ()> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| Request::MoveLeader(pb::MoveLeader { to: to.0 }),
-                repeat: Repeat::Never,
-                local: &|replica| replica.move_leader(to),
-                decode: |response| matches!(response, Response::Moved(_)).then_some(()),
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn read_notes(&self, request: NotesRequest) -> Reply<'_, NotesResponse> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| Request::Notes(Box::new(request.clone())),
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.read_notes(request.clone()),
-                decode: |response| match response {
-                    Response::Notes(notes) => Some(*notes),
-                    _ => None,
-                },
-            };
-            self.inner.ask(question).await
-        })
-    }
-
-    fn steer_move(&self, request: MoveRequest) -> Reply<'_, MoveResponse> {
-        Box::pin(async move {
-            let question = Question {
-                remote: &|| Request::Move(request.clone()),
-                repeat: Repeat::Harmless,
-                local: &|replica| replica.steer_move(request.clone()),
-                decode: |response| match response {
-                    Response::Move(told) => Some(*told),
-                    _ => None,
-                },
-            };
-            self.inner.ask(question).await
-        })
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        self.inner.replica.as_ref()?.alarm_instead_of(command)
     }
 
     fn status(&self) -> ConsensusStatus {
@@ -329,46 +181,80 @@ impl WritePlane for Router {
 impl Inner {
     /// Proposes a command. As in etcd, it is rejected if it doesn't fit in local storage, even if the leader has more
     /// space.
-    async fn propose(
-        &self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: &Command,
-    ) -> Result<Applied, ProposeError> {
-        let alarm = self.replica.as_ref().and_then(|replica| replica.alarm_instead_of(command)).map(Box::new);
-        let Some(alarm) = alarm else { return self.hand_over(floor, caller.as_ref(), command).await };
-        if let Err(error) = self.hand_over(floor, None, &alarm).await {
+    async fn propose(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+        let alarm = self
+            .replica
+            .as_ref()
+            .and_then(|replica| replica.alarm_instead_of(&proposal.command))
+            .map(|alarm| Box::new(Proposal::internal(alarm)));
+        let Some(alarm) = alarm else { return self.hand_over(&proposal).await };
+        if let Err(error) = self.hand_over(&alarm).await {
             tracing::warn!(%error, "NOSPACE could not be raised");
         }
         Err(ApplyError::NoSpace.into())
     }
 
     /// Sends a command to the leader.
-    async fn hand_over(
-        &self,
-        floor: Revision,
-        caller: Option<&Caller>,
-        command: &Command,
-    ) -> Result<Applied, ProposeError> {
+    async fn hand_over(&self, Proposal { command, caller, floor }: &Proposal<'_>) -> Result<Applied, ProposeError> {
         let question = Question {
             remote: &|| {
-                let (caller, command) = (caller.cloned(), Some(command.clone()));
-                Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
+                let (caller, command) = (caller.clone(), Some(Command::clone(command)));
+                write_request::Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
             },
             repeat: Repeat::Never,
-            local: &|replica| replica.propose_borrowed(floor, caller.cloned(), command),
+            local: &|replica| {
+                replica.propose(Proposal { command: Cow::Borrowed(command), caller: caller.clone(), floor: *floor })
+            },
             decode: |response| match response {
-                Response::Applied(applied) => codec::decode_applied(applied),
+                write_response::Response::Applied(applied) => codec::decode_applied(applied),
                 _ => None,
             },
         };
         self.ask(question).await
     }
 
+    async fn ask_leader(&self, request: Request) -> Result<Response, ProposeError> {
+        let question = Question {
+            remote: &|| requests::encode_request(request.clone()),
+            repeat: if matches!(request, Request::MoveLeader(_)) { Repeat::Never } else { Repeat::Harmless },
+            local: &|replica| replica.ask_leader(request.clone()),
+            decode: requests::decode_response,
+        };
+        self.ask(question).await
+    }
+
+    async fn keep_alive(&self, ids: Vec<LeaseId>) -> Result<Response, ProposeError> {
+        if let Some(replica) = self.leading_replica() {
+            match replica.ask_leader(Request::KeepAlive(ids.clone())).await {
+                Err(ProposeError::NoLeader | ProposeError::LeaderChanged) => {}
+                answered => return answered,
+            }
+        }
+        // Concurrent renewals are batched, and the leader confirms its leadership once for all that are waiting.
+        let mut renewed = Vec::with_capacity(ids.len());
+        for together in ids.chunks(RENEWALS_MAX) {
+            for one in try_join_all(together.iter().map(|id| self.ask_leader(Request::KeepAlive(vec![*id])))).await? {
+                renewed.append(&mut one.try_into()?);
+            }
+        }
+        Ok(Response::KeepAlive(renewed))
+    }
+
+    async fn leases(&self) -> Result<Response, ProposeError> {
+        if let Some(replica) = &self.replica {
+            match replica.ask_leader(Request::Leases).await {
+                // Only the leader of a mirror can ask the source.
+                Err(ProposeError::NoLeader) => {}
+                answered => return answered,
+            }
+        }
+        self.ask_leader(Request::Leases).await
+    }
+
     async fn barrier(self: &Arc<Self>) -> Result<Position, ProposeError> {
         if let Some(replica) = self.leading_replica() {
             // The replica batches barriers by the same rule.
-            match replica.barrier().await {
+            match replica.ask_leader(Request::Barrier).await.and_then(Position::try_from) {
                 Err(ProposeError::NoLeader | ProposeError::LeaderChanged) => {}
                 answered => return answered,
             }
@@ -385,7 +271,7 @@ impl Inner {
     }
 
     /// Returns the local replica if it is the leader.
-    fn leading_replica(&self) -> Option<&Arc<dyn WritePlane>> {
+    fn leading_replica(&self) -> Option<&Arc<dyn Plane>> {
         self.replica.as_ref().filter(|_| self.leader.now() == self.greeter.member_id())
     }
 
@@ -434,7 +320,7 @@ impl Inner {
         members.get(turn % members.len().max(1)).map_or(MemberId(0), |member| member.id)
     }
 
-    async fn ask_replica<'a, T>(&self, question: &Question<'a, T>, replica: &'a dyn WritePlane) -> Next<T> {
+    async fn ask_replica<'a, T>(&self, question: &Question<'a, T>, replica: &'a dyn Plane) -> Next<T> {
         match (question.local)(replica).await {
             Err(ProposeError::NoLeader) => Next::Again(ProposeError::NoLeader),
             Err(ProposeError::LeaderChanged) if question.repeat == Repeat::Harmless => {
@@ -493,7 +379,7 @@ impl Inner {
                 self.leader.lost(leader);
                 return self.unknown(question, ProposeError::LeaderChanged);
             }
-            Outcome::Answered(Response::Failure(failure)) => codec::decode_failure(failure),
+            Outcome::Answered(write_response::Response::Failure(failure)) => codec::decode_failure(failure),
             Outcome::Answered(response) => {
                 self.leader.hint(leader);
                 let answer = (question.decode)(response);
@@ -547,15 +433,6 @@ impl Inner {
 /// Sends one request per batch of waiting barriers, until none are left.
 async fn ask_barriers(inner: Arc<Inner>) {
     while let Some(waiters) = inner.barriers.next() {
-        let question = Question {
-            remote: &|| Request::Barrier(pb::Barrier {}),
-            repeat: Repeat::Harmless,
-            local: &|replica| replica.barrier(),
-            decode: |response| match response {
-                Response::Barrier(passed) => Some(Position(passed.position)),
-                _ => None,
-            },
-        };
-        answer_all(waiters, inner.ask(question).await);
+        answer_all(waiters, inner.ask_leader(Request::Barrier).await.and_then(Position::try_from));
     }
 }

@@ -1,5 +1,6 @@
 //! The leader's side of the write plane: handles requests from other nodes while this member leads.
 
+use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,12 +13,13 @@ use tailwater_api::write::write_plane_server::{WritePlane as WritePlaneRpc, Writ
 use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
-use tailwater_consensus::{ProposeError, Right, WritePlane};
-use tailwater_model::{LeaseId, MemberId, Revision};
+use tailwater_consensus::ProposeError;
+use tailwater_consensus::plane::{Plane, Proposal};
+use tailwater_model::Revision;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::codec;
+use super::{codec, requests};
 use crate::{Greeter, Router};
 
 /// How long to wait for a stream's hello.
@@ -55,7 +57,7 @@ pub struct WriteService {
 }
 
 struct Shared {
-    replica: Arc<dyn WritePlane>,
+    replica: Arc<dyn Plane>,
     greeter: Greeter,
     config: WriteServiceConfig,
     /// Whether requests are forwarded to the leader.
@@ -66,7 +68,7 @@ struct Shared {
 impl WriteService {
     /// Creates a service backed by this member's replica.
     #[must_use]
-    pub fn new(replica: Arc<dyn WritePlane>, greeter: Greeter, config: WriteServiceConfig) -> Self {
+    pub fn with_plane(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig) -> Self {
         Self::serving(replica, greeter, config, false)
     }
 
@@ -76,7 +78,7 @@ impl WriteService {
         Self::serving(Arc::new(router), greeter, config, true)
     }
 
-    fn serving(replica: Arc<dyn WritePlane>, greeter: Greeter, config: WriteServiceConfig, forwards: bool) -> Self {
+    fn serving(replica: Arc<dyn Plane>, greeter: Greeter, config: WriteServiceConfig, forwards: bool) -> Self {
         Self { shared: Arc::new(Shared { replica, greeter, config, forwards, stopping: watch::channel(false).0 }) }
     }
 
@@ -205,41 +207,19 @@ async fn answer(shared: &Shared, request: WriteRequest) -> WriteResponse {
     WriteResponse { request_id: request.request_id, response: Some(response) }
 }
 
-async fn ask(replica: &dyn WritePlane, request: Option<write_request::Request>) -> write_response::Response {
+async fn ask(replica: &dyn Plane, request: Option<write_request::Request>) -> write_response::Response {
     use write_request::Request;
     use write_response::Response;
     let answered: Result<Response, ProposeError> = match request {
         Some(Request::Propose(pb::Command { command: Some(command), caller, floor, .. })) => {
-            let applied = replica.propose_above(Revision(floor), caller, command).await;
+            let applied =
+                replica.propose(Proposal { command: Cow::Owned(command), caller, floor: Revision(floor) }).await;
             applied.map(|applied| Response::Applied(codec::encode_applied(applied)))
         }
-        Some(Request::Barrier(pb::Barrier {})) => {
-            replica.barrier().await.map(|position| Response::Barrier(pb::BarrierPassed { position: position.0 }))
-        }
-        Some(Request::KeepAlive(pb::LeaseKeepAlive { id })) => {
-            let renewed = replica.lease_keep_alive(LeaseId(id)).await;
-            renewed.map(|granted_ttl_seconds| Response::KeepAlive(pb::LeaseRenewed { granted_ttl_seconds }))
-        }
-        Some(Request::TimeToLive(pb::LeaseTimeToLive { id, keys })) => {
-            let lease = replica.lease_time_to_live(LeaseId(id), keys).await;
-            lease.map(|lease| Response::TimeToLive(pb::LeaseRemaining { lease: lease.map(codec::encode_lease) }))
-        }
-        Some(Request::Leases(pb::ListLeases {})) => {
-            let leases = replica.leases().await;
-            leases.map(|ids| Response::Leases(pb::LeaseIds { ids: ids.into_iter().map(|id| id.0).collect() }))
-        }
-        Some(Request::CheckLease(pb::CheckLease { caller, id, write })) => {
-            let right = if write { Right::Write } else { Right::Read };
-            let checked = replica.check_lease(caller.unwrap_or_default(), right, id.map(LeaseId)).await;
-            checked.map(|()| Response::Checked(pb::LeaseChecked {}))
-        }
-        Some(Request::MoveLeader(pb::MoveLeader { to })) => {
-            replica.move_leader(MemberId(to)).await.map(|()| Response::Moved(pb::LeaderMoved {}))
-        }
-        Some(Request::Move(request)) => replica.steer_move(request).await.map(|told| Response::Move(Box::new(told))),
-        Some(Request::Cells(request)) => replica.ask_cells(*request).await.map(|told| Response::Cells(Box::new(told))),
-        Some(Request::Notes(request)) => replica.read_notes(*request).await.map(|told| Response::Notes(Box::new(told))),
-        None | Some(Request::Propose(pb::Command { command: None, .. })) => return codec::unknown_request(),
+        request => match request.and_then(requests::decode_request) {
+            Some(request) => replica.ask_leader(request).await.map(requests::encode_response),
+            None => return codec::unknown_request(),
+        },
     };
     answered.unwrap_or_else(|error| codec::failure(&error))
 }

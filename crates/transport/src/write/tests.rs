@@ -1,4 +1,5 @@
 //! Tests routers against leaders, with real sockets on loopback.
+#![expect(deprecated, reason = "these tests also show that code for the released `WritePlane` still works")]
 
 mod codec;
 
@@ -560,4 +561,12 @@ async fn a_leader_of_another_cluster_is_never_asked() {
     assert!(matches!(outcome, ProposeError::NoLeader | ProposeError::Timeout), "{outcome:?}");
     assert!(two.keys().is_empty());
     served.stop().await;
+}
+
+#[tokio::test]
+async fn a_released_write_plane_refuses_a_floor_that_it_would_drop() {
+    let replica = Replica::with_leader(GATEWAY.0);
+    let router = router(Some(replica.clone()), &[], |_| {});
+    let refused = router.propose_above(tailwater_model::Revision(64), None, put("a")).await.expect_err("refused");
+    assert!(refused.to_string().contains("several cells") && replica.keys().is_empty(), "{refused}");
 }

@@ -1,68 +1,102 @@
 //! Linearizable reads. The leader confirms its leadership once for all waiting reads, and responds with the confirmed
 //! position after applying it. A read only joins a confirmation that starts after the read arrived.
 
-use raft::StateRole;
+use std::collections::VecDeque;
+
+use raft::eraftpb::Message;
+use raft::{RawNode, ReadState, StateRole};
 use tailwater_model::Position;
 
-use super::{BarrierWaiter, ReplicaCore};
+use super::BarrierWaiter;
+use super::store::RaftStore;
+use crate::ProposeError;
 
-impl ReplicaCore {
-    /// Queues a request for the position that a linearizable read must wait for.
-    pub(crate) fn barrier(&mut self, waiter: BarrierWaiter) {
-        self.barriers.push(waiter);
+/// Everything that waits for a confirmation of leadership. At most one confirmation is in flight.
+#[derive(Default)]
+pub(super) struct Barriers {
+    waiting: Batch,
+    /// The batch that is being confirmed, and the tick at which raft was asked.
+    in_flight: Option<(Batch, u64)>,
+    /// The number of the newest confirmation.
+    sequence: u64,
+    /// Confirmed reads, by the index that must be applied first.
+    confirmed: VecDeque<(u64, Vec<BarrierWaiter>)>,
+}
+
+#[derive(Default)]
+struct Batch {
+    reads: Vec<BarrierWaiter>,
+    /// Requests from members that may have lost entries.
+    recovering: Vec<Message>,
+}
+
+impl Barriers {
+    pub(super) fn add_read(&mut self, waiter: BarrierWaiter) {
+        self.waiting.reads.push(waiter);
     }
 
-    /// Starts a leadership confirmation for all waiting requests, unless one is already in flight.
-    pub(super) fn start_confirmation(&mut self) {
-        let asked = !self.barriers.is_empty() || !self.doubters.is_empty();
-        if self.in_flight.is_none() && asked && self.serves() {
-            let waiters = std::mem::take(&mut self.barriers);
-            self.ask(waiters);
+    /// Queues a recovering member's request in place of its earlier one.
+    pub(super) fn add_recovering(&mut self, request: Message) {
+        self.waiting.recovering.retain(|waiting| waiting.from != request.from);
+        self.waiting.recovering.push(request);
+    }
+
+    /// Whether a confirmation should start.
+    pub(super) fn is_due(&self) -> bool {
+        self.in_flight.is_none() && !(self.waiting.reads.is_empty() && self.waiting.recovering.is_empty())
+    }
+
+    pub(super) fn awaits_applied(&self) -> bool {
+        !self.confirmed.is_empty()
+    }
+
+    /// Starts a confirmation for everything that waits. This member must be the leader.
+    pub(super) fn confirm(&mut self, node: &mut RawNode<RaftStore>, ticks: u64) {
+        self.sequence += 1;
+        self.in_flight = Some((std::mem::take(&mut self.waiting), ticks));
+        node.read_index(self.sequence.to_be_bytes().to_vec());
+    }
+
+    /// Repeats an overdue confirmation, adding any new waiters. Raft silently drops reads around an election.
+    pub(super) fn retry(&mut self, node: &mut RawNode<RaftStore>, ticks: u64, retry_ticks: u64) {
+        let Some((overdue, _)) = self.in_flight.take_if(|(_, asked)| ticks - *asked >= retry_ticks) else { return };
+        self.waiting.reads.splice(..0, overdue.reads);
+        self.waiting.recovering.splice(..0, overdue.recovering);
+        self.waiting.reads.retain(|waiter| !waiter.is_closed());
+        // A follower would forward the request to the leader, with a sequence number that isn't that leader's. The
+        // driver is about to notice the leader change, and will fail these waiters.
+        if self.is_due() && node.raft.state == StateRole::Leader {
+            self.confirm(node, ticks);
         }
     }
 
-    fn ask(&mut self, waiters: Vec<BarrierWaiter>) {
-        if self.node.raft.state != StateRole::Leader {
-            // Raft would forward the request to the leader, with a sequence number that isn't that leader's. The driver
-            // is about to notice the leader change, and will fail these waiters.
-            self.barriers.extend(waiters);
-            return;
-        }
-        self.barrier_seq += 1;
-        self.doubters_in_flight.append(&mut self.doubters);
-        self.in_flight = Some((self.barrier_seq, self.ticks, waiters));
-        self.node.read_index(self.barrier_seq.to_be_bytes().to_vec());
-    }
-
-    /// Retries an unanswered confirmation, adding any new waiters. Raft silently drops reads around an election.
-    pub(super) fn ask_again(&mut self) {
-        let Some((_, _, mut waiters)) = self.in_flight.take() else { return };
-        waiters.append(&mut self.barriers);
-        waiters.retain(|waiter| !waiter.is_closed());
-        if !waiters.is_empty() || !self.doubters.is_empty() || !self.doubters_in_flight.is_empty() {
-            self.ask(waiters);
-        }
-    }
-
-    /// Handles raft's leadership confirmation for the request identified by `context`.
-    pub(super) fn on_read_index(&mut self, context: &[u8], index: u64) {
-        let asked = self.in_flight.as_ref().is_some_and(|(seq, _, _)| seq.to_be_bytes() == context);
-        if let Some((_, _, waiters)) = self.in_flight.take_if(|_| asked) {
-            self.confirmed.push_back((index, waiters));
-            self.answer_confirmed();
-            let doubters = std::mem::take(&mut self.doubters_in_flight);
-            self.answer_doubters(doubters);
-        }
+    /// Handles raft's confirmation. Returns the requests of recovering members that can now be answered.
+    pub(super) fn on_read_index(&mut self, state: &ReadState, applied: Position) -> Vec<Message> {
+        let is_newest = state.request_ctx == self.sequence.to_be_bytes();
+        let Some((batch, _)) = self.in_flight.take_if(|_| is_newest) else { return Vec::new() };
+        self.confirmed.push_back((state.index, batch.reads));
+        self.answer(applied);
+        batch.recovering
     }
 
     /// Responds to the confirmed reads whose position has been applied.
-    pub(super) fn answer_confirmed(&mut self) {
-        while self.confirmed.front().is_some_and(|(index, _)| *index <= self.applied.0) {
-            let (index, waiters) = self.confirmed.pop_front().expect("just seen");
-            for waiter in waiters {
-                // The caller may have stopped waiting.
-                let _ = waiter.send(Ok(Position(index)));
-            }
+    pub(super) fn answer(&mut self, applied: Position) {
+        while let Some((index, reads)) = self.confirmed.pop_front_if(|(index, _)| *index <= applied.0) {
+            send_all(reads, || Ok(Position(index)));
         }
+    }
+
+    /// Fails all unconfirmed reads.
+    pub(super) fn abandon(&mut self) {
+        let (in_flight, _) = self.in_flight.take().unwrap_or_default();
+        send_all(in_flight.reads, || Err(ProposeError::LeaderChanged));
+        send_all(std::mem::take(&mut self.waiting).reads, || Err(ProposeError::NoLeader));
+    }
+}
+
+fn send_all(reads: Vec<BarrierWaiter>, result: impl Fn() -> Result<Position, ProposeError>) {
+    for read in reads {
+        // The caller may have stopped waiting.
+        let _ = read.send(result());
     }
 }

@@ -114,7 +114,7 @@ impl ReplicaCore {
     /// * A sole voter wins immediately, and raft assumes that a new leader's log is fully synced. With other voters,
     ///   the log is synced before the vote requests are sent.
     fn can_campaign(&self) -> bool {
-        if self.stands_aside || self.lacks_known() {
+        if self.divergence.is_quarantined() || self.lacks_known() {
             return false;
         }
         let raft = &self.node.raft;

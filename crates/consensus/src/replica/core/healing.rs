@@ -13,14 +13,14 @@ use tailwater_model::MemberId;
 
 use super::{Change, Pending, ReplicaCore};
 use crate::ProposeError;
-use crate::reach::quorum;
+use crate::reconfig_check::quorum;
 
 /// A member may be replaced after this many election timeouts of silence.
 pub(crate) const SILENT_TIMEOUTS: u64 = 2;
 
 /// What a leader has seen in its term.
 #[derive(Debug, Default)]
-pub(super) struct Reign {
+pub(super) struct LeaderState {
     term: u64,
     /// The tick at which this member began to lead.
     since: u64,
@@ -46,12 +46,12 @@ impl ReplicaCore {
         if raft.state != StateRole::Leader {
             return;
         }
-        if self.reign.term != raft.term {
-            self.reign = Reign { term: raft.term, since: self.ticks, commits: VecDeque::new() };
+        if self.leader_state.term != raft.term {
+            self.leader_state = LeaderState { term: raft.term, since: self.ticks, commits: VecDeque::new() };
         }
-        self.reign.commits.push_back(raft.raft_log.committed);
-        if self.reign.commits.len() > self.config.election_ticks {
-            self.reign.commits.pop_front();
+        self.leader_state.commits.push_back(raft.raft_log.committed);
+        if self.leader_state.commits.len() > self.config.election_ticks {
+            self.leader_state.commits.pop_front();
         }
         let is_free = self.serves() && !raft.has_pending_conf() && self.changes.is_empty();
         let ready = self.successors.iter().copied().find(|id| self.is_caught_up(*id) && self.knows_cell(*id));
@@ -79,23 +79,27 @@ impl ReplicaCore {
             Health {
                 spare: fit as i64 - quorum(self.voters().count()) as i64,
                 silent_ticks: others.map(|member| (member.id, self.silent_ticks(member.id))).collect(),
-                led_ticks: if self.reign.term == self.node.raft.term { self.ticks - self.reign.since } else { 0 },
+                led_ticks: if self.leader_state.term == self.node.raft.term {
+                    self.ticks - self.leader_state.since
+                } else {
+                    0
+                },
             }
         })
     }
 
     /// Followers don't talk to each other, so silence counts only from this member's election.
     fn silent_ticks(&self, id: MemberId) -> u64 {
-        if id == self.config.member_id || self.reign.term != self.node.raft.term {
+        if id == self.config.member_id || self.leader_state.term != self.node.raft.term {
             return 0;
         }
-        self.ticks - self.heard.get(&id.0).map_or(self.reign.since, |heard| self.reign.since.max(*heard))
+        self.ticks - self.heard.get(&id.0).map_or(self.leader_state.since, |heard| self.leader_state.since.max(*heard))
     }
 
     /// Whether a member is heard, and has stored and applied what was committed an election timeout ago.
     fn is_caught_up(&self, id: MemberId) -> bool {
         let Some(peer) = self.node.raft.prs().get(id.0) else { return false };
-        let wanted = self.reign.commits.front().copied().unwrap_or(0);
+        let wanted = self.leader_state.commits.front().copied().unwrap_or(0);
         self.is_active(id) && peer.state != ProgressState::Snapshot && peer.matched.min(self.applied_at(id)) >= wanted
     }
 

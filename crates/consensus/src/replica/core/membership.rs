@@ -4,11 +4,11 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 use tailwater_api::write::command::Command;
 use tailwater_model::MemberId;
+use tailwater_state::machine::Cell;
 
 use super::{Pending, ReplicaCore};
 use crate::ProposeError;
-use crate::machine::Cell;
-use crate::reach::{self, quorum};
+use crate::reconfig_check::{self, quorum};
 
 /// The percentage of the leader's log that a learner must have before it can be promoted, as in etcd.
 const READY_PERCENT: u64 = 90;
@@ -95,7 +95,7 @@ impl ReplicaCore {
             Change::Replace { old, .. } => self.check_replace(old),
             Change::Add { .. } | Change::Remove(_) if self.config.strict_reconfig_check => {
                 let is_active = |id| self.is_active(id);
-                reach::check(change, &self.members, is_active, is_active)
+                reconfig_check::check(change, &self.members, is_active, is_active)
             }
             Change::Remove(id) if self.is_last_voter(id) => Err(ProposeError::NotEnoughStarted),
             Change::Add { .. } | Change::Remove(_) => Ok(()),
@@ -114,7 +114,7 @@ impl ReplicaCore {
         {
             return Err(ProposeError::LearnerNotReady);
         }
-        let (started, voters) = reach::started_voters(&self.members, None);
+        let (started, voters) = reconfig_check::started_voters(&self.members, None);
         match self.config.strict_reconfig_check && started + 1 < quorum(voters + 1) {
             true => Err(ProposeError::NotEnoughStarted),
             false => Ok(()),
@@ -161,7 +161,7 @@ impl ReplicaCore {
         store.conf_state = cell.conf_state;
         let is_member = |id: &u64| cell.members.iter().any(|member| member.id.0 == *id);
         self.heard.retain(|id, _| is_member(id));
-        self.snapshots.retain(|id, _| is_member(id));
+        self.installs.retain_members(is_member);
         (self.members, self.successors) = (cell.members, cell.successors);
     }
 

@@ -1,24 +1,11 @@
 //! Handles messages from other members, and tracks their progress on the leader.
 
-use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
+use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, SnapshotStatus, StateRole};
-use tailwater_model::{MemberId, Position, Term};
+use tailwater_model::MemberId;
 
 use super::ReplicaCore;
-
-/// A peer that hasn't finished copying the state is asked again after this many election timeouts.
-const SNAPSHOT_TIMEOUTS: u64 = 2;
-
-/// A request to copy another member's state, because the leader no longer has the entries that this member needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CatchUp {
-    /// The minimum position that the copy must have.
-    pub position: Position,
-    /// The leader's term.
-    pub term: Term,
-    /// The leader.
-    pub from: MemberId,
-}
+use super::divergence::limit_commit;
 
 impl ReplicaCore {
     /// Handles a message from another member. Raft errors are only logged: they mean that the message doesn't apply to
@@ -36,17 +23,20 @@ impl ReplicaCore {
         match message.msg_type() {
             // Raft's forwarding to the leader is unused. The write plane's streams do that instead.
             MessageType::MsgPropose | MessageType::MsgTransferLeader => return,
-            MessageType::MsgReadIndex => return self.on_doubter(message),
-            MessageType::MsgReadIndexResp => return self.on_doubt_answer(&message),
+            MessageType::MsgReadIndex => return self.on_recovery_request(message),
+            MessageType::MsgReadIndexResp => return self.on_recovery_answer(&message),
             _ => {}
         }
-        if self.is_refused(&message) || self.is_of_stray(&message) {
+        if self.peer_commits.outdates(&message)
+            || self.divergence.refuses(&mut self.node.raft, &message)
+            || self.divergence.ignores(&mut self.node, &message)
+        {
             return;
         }
         if self.node.raft.prs().get(message.from).is_some() {
             self.heard.insert(message.from, self.ticks);
         }
-        if message.msg_type() == MessageType::MsgSnapshot && (self.install.is_some() || self.needs_copy(&message)) {
+        if self.installs.intercepts(&self.node.raft, &message) {
             return;
         }
         if message.msg_type() == MessageType::MsgHeartbeat {
@@ -55,11 +45,13 @@ impl ReplicaCore {
             if self.failure.is_some() {
                 return;
             }
-            self.limit_commit(&mut message);
+            limit_commit(&self.node.raft, &mut message);
         }
         self.recount(&message);
         self.note_applied(&message);
-        let Some(mut message) = self.doubted(message).and_then(|message| self.told_to_campaign(message)) else {
+        let Some(mut message) =
+            self.filter_while_recovering(message).and_then(|message| self.told_to_campaign(message))
+        else {
             return;
         };
         if message.msg_type() == MessageType::MsgRequestPreVoteResponse && message.reject {
@@ -89,7 +81,7 @@ impl ReplicaCore {
         // Any entry above the commit index may differ from the one that was acknowledged.
         let hint = if is_replaced { committed } else { last };
         let hint_term = log.term(hint).unwrap_or(0);
-        if self.doubt.is_none() {
+        if self.recovery.is_none() {
             if committed == 0 && !is_replaced {
                 self.failure = Some(format!(
                     "this member acknowledged entry {named} to its leader, but its log ends at {last}: its data was lost; \
@@ -104,7 +96,7 @@ impl ReplicaCore {
                  them from its leader, and doesn't vote until it has them"
             );
         }
-        self.begin_doubt(named);
+        self.begin_recovery(named);
         heartbeat.commit = committed;
         // The leader believes that this member has these entries, and would send only those that follow.
         let mut refusal = Message {
@@ -157,48 +149,6 @@ impl ReplicaCore {
             && message.reject_hint < peer.matched
         {
             peer.matched = message.reject_hint;
-        }
-    }
-
-    /// Intercepts a snapshot message that raft would accept, because the state must be copied first.
-    fn needs_copy(&mut self, message: &Message) -> bool {
-        let raft = &self.node.raft;
-        let SnapshotMetadata { index, term, conf_state } = message.get_snapshot().get_metadata().clone();
-        let conf_state = conf_state.unwrap_or_default();
-        let named = conf_state.voters.contains(&raft.id) || conf_state.learners.contains(&raft.id);
-        let known = raft.raft_log.match_term(index, term);
-        if message.term < raft.term || raft.state == StateRole::Leader || !named || known || index <= self.committed() {
-            return false;
-        }
-        self.catch_up =
-            Some(CatchUp { position: Position(index), term: Term(message.term), from: MemberId(message.from) });
-        true
-    }
-
-    /// Returns the state copy that this member needs; `None` while log replication is enough.
-    pub(crate) fn catch_up(&mut self) -> Option<CatchUp> {
-        // Drop the request if the copy is done, or a new leader has supplied the entries.
-        let reached = self.committed().max(self.applied.0);
-        self.catch_up.take_if(|wanted| wanted.position.0 <= reached);
-        self.catch_up
-    }
-
-    /// Repeats overdue requests to copy the state. The peer may have missed the message or restarted.
-    pub(super) fn retry_snapshots(&mut self) {
-        if self.node.raft.state != StateRole::Leader {
-            self.snapshots.clear();
-            return;
-        }
-        let copying = |(id, peer): (&u64, &raft::Progress)| (peer.state == ProgressState::Snapshot).then_some(*id);
-        let copying: Vec<u64> = self.node.raft.prs().iter().filter_map(copying).collect();
-        self.snapshots.retain(|id, _| copying.contains(id));
-        let timeout = SNAPSHOT_TIMEOUTS * self.config.election_ticks as u64;
-        for id in copying {
-            let since = *self.snapshots.entry(id).or_insert(self.ticks);
-            if self.ticks - since >= timeout {
-                self.snapshots.remove(&id);
-                self.node.report_snapshot(id, SnapshotStatus::Failure);
-            }
         }
     }
 

@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::{wire, write};
+use tailwater_state::entry::ENTRY_FORMAT;
 
 use super::{Change, ReplicaCore};
 use crate::ProposeError;
 
-/// First byte of a normal entry's data: an encoded `CommandBatch` follows.
-pub(crate) const ENTRY_FORMAT: u8 = 1;
 /// A batch with fewer commands than this is never delayed to wait for more.
 const GATHERED_MIN: usize = 64;
 
@@ -138,9 +137,4 @@ pub(super) fn entry_data(batch: &[Pending]) -> Vec<u8> {
         data.extend_from_slice(&pending.command);
     }
     data
-}
-
-/// The data of an entry that holds one command.
-pub(crate) fn one_command(command: &write::Command) -> Vec<u8> {
-    entry_data(&[Pending { proposal_id: 0, command: command.encode_to_vec().into(), change: None }])
 }

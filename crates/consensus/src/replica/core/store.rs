@@ -2,8 +2,7 @@
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage};
-
-use crate::raft_log::RaftLogView;
+use tailwater_raft_log::RaftLogView;
 
 /// The log and the applied configuration.
 pub(super) struct RaftStore {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::EntryType;
+use tailwater_raft_log::{FoundLog, RaftLog, RaftLogConfig, RealDisk};
+use tailwater_state::machine::conf_state_of;
 
 use super::proposals::entry_data;
 use super::*;
-use crate::machine::conf_state_of;
-use crate::raft_log::{FoundLog, RaftLog, RaftLogConfig, RealDisk};
 
 mod grace;
 mod past;
@@ -110,7 +110,7 @@ fn node_at(id: u64, dir: tempfile::TempDir, doubtful: bool) -> Node {
         initial_voters: Vec::new(),
     };
     let members: Vec<_> = (1..=3).map(|id| Member { id: MemberId(id), ..Default::default() }).collect();
-    let cell = crate::machine::Cell {
+    let cell = tailwater_state::machine::Cell {
         successors: Vec::new(),
         conf_state: conf_state_of(&members),
         members,
@@ -145,7 +145,7 @@ impl Node {
         let mut messages = Vec::new();
         while let Some(outputs) = self.core.take_ready() {
             messages.extend(outputs.messages);
-            outputs.doubts.into_iter().for_each(|committed| self.log.doubt(committed).unwrap());
+            outputs.lost_commit.into_iter().for_each(|committed| self.log.doubt(committed).unwrap());
             if let Some(append) = outputs.append {
                 self.log.append(&append.entries, append.hard_state.as_ref()).unwrap();
                 messages.extend(append.messages);
@@ -220,7 +220,7 @@ fn the_only_voter_that_is_left_leads_and_commits_what_is_synced() {
     let conf_state = conf_state_of(&members);
     node.core.reconfigure(
         node.core.applied().0,
-        crate::machine::Cell { successors: Vec::new(), conf_state, members, removed },
+        tailwater_state::machine::Cell { successors: Vec::new(), conf_state, members, removed },
     );
     let mut campaign = Message { from: 1, to: 2, term: 1, ..Default::default() };
     campaign.set_msg_type(raft::eraftpb::MessageType::MsgTimeoutNow);
@@ -250,7 +250,7 @@ fn a_leader_with_a_learner_must_confirm_reads() {
         let conf_state = conf_state_of(&members);
         core.reconfigure(
             core.applied().0,
-            crate::machine::Cell { successors: Vec::new(), conf_state, members, removed: Vec::new() },
+            tailwater_state::machine::Cell { successors: Vec::new(), conf_state, members, removed: Vec::new() },
         );
         core.serves_alone()
     };
@@ -458,12 +458,12 @@ fn a_member_in_doubt_gets_back_what_it_had_acknowledged_and_lost() {
     cell.node(2).connected = false;
     cell.node(1).propose(b"d");
     cell.settle();
-    assert!(cell.nodes[2].core.doubt.is_some());
+    assert!(cell.nodes[2].core.recovery.is_some());
     cell.node(3).core.node.campaign().unwrap();
     cell.ticks(30);
     assert_eq!(cell.nodes[2].applied, cell.nodes[0].applied);
     assert_eq!(cell.nodes[2].applied.len(), 4);
-    assert!(cell.nodes[2].core.doubt.is_none());
+    assert!(cell.nodes[2].core.recovery.is_none());
     assert_eq!(cell.nodes[0].core.standing(), Standing { leader: MemberId(1), term, is_leader: true });
 }
 
@@ -480,7 +480,7 @@ fn a_member_in_doubt_does_not_vote() {
     // The leader returns and brings member 3 up to date. After that, its vote counts.
     cell.node(1).connected = true;
     cell.ticks(100);
-    assert!(cell.leader().is_some() && cell.nodes[2].core.doubt.is_none());
+    assert!(cell.leader().is_some() && cell.nodes[2].core.recovery.is_none());
     let leader = cell.leader().unwrap();
     cell.nodes[if leader == 2 { 0 } else { leader }].connected = false;
     cell.ticks(100);

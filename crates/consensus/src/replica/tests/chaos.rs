@@ -6,13 +6,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::write;
 use tailwater_model::{History, HistoryPoint};
+use tailwater_state::machine::member_message;
 use tailwater_testkit::acceptance;
 
 use super::cluster::{Call, Cluster, Node, member};
 use super::*;
 use crate::InstallError;
-use crate::machine::member_message;
-use crate::replica::driver::REMOVED;
+use crate::error::REMOVED;
 
 const SEEDS: u64 = 6;
 /// The number of seeds with `ACCEPTANCE=1`.

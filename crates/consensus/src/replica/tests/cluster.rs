@@ -13,10 +13,10 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use tailwater_eventlog::{CopyStep, EventLog, LogState, Staged};
 use tailwater_model::{Position, Tail};
+use tailwater_raft_log::{Disk, SimDisk, SyncMode};
 use tailwater_testkit::PATIENCE;
 
 use super::*;
-use crate::raft_log::{Disk, SimDisk, SyncMode};
 use crate::{Chosen, FORMAT_LEVEL, Parts, PeerTransport, SourceReady, assemble};
 
 /// Messages that were sent but not delivered yet.
@@ -30,7 +30,7 @@ struct Wire {
     mail: Mail,
     members: Arc<Mutex<Vec<Member>>>,
     /// Members that have sent a message, which makes their address known.
-    strangers: Arc<Mutex<BTreeSet<u64>>>,
+    diverged_peers: Arc<Mutex<BTreeSet<u64>>>,
     leader: Option<u64>,
     levels: Levels,
 }
@@ -42,7 +42,7 @@ impl PeerTransport for Wire {
         let is_append = read.msg_type() == MessageType::MsgAppend;
         assert!(!is_append || read.index == 0 || read.log_term > 0, "the entry before was trimmed: {read:?}");
         let is_member = self.members.lock().iter().any(|member| member.id == to);
-        if is_member || self.strangers.lock().contains(&to.0) {
+        if is_member || self.diverged_peers.lock().contains(&to.0) {
             self.mail.lock().push_back((self.from, to.0, message));
         }
     }
@@ -87,7 +87,7 @@ pub(super) struct Node {
     source: Option<LocalSource>,
     /// The member list last passed to the transport.
     pub(super) told: Arc<Mutex<Vec<Member>>>,
-    strangers: Arc<Mutex<BTreeSet<u64>>>,
+    diverged_peers: Arc<Mutex<BTreeSet<u64>>>,
     /// Why the member stopped.
     pub(super) reason: Option<String>,
 }
@@ -239,12 +239,12 @@ impl Cluster {
         };
         adjust(&mut config);
         let told = Arc::new(Mutex::new(Vec::new()));
-        let strangers = Arc::default();
+        let diverged_peers = Arc::default();
         let wire = Wire {
             from: id,
             mail: Arc::clone(&self.mail),
             members: Arc::clone(&told),
-            strangers: Arc::clone(&strangers),
+            diverged_peers: Arc::clone(&diverged_peers),
             leader: self.leading(),
             levels: Arc::clone(&self.levels),
         };
@@ -252,8 +252,10 @@ impl Cluster {
         let chosen = Chosen { salt: run, proposer_id: run, history_id: run, seed: run };
         let (consensus, parts, ready) = assemble(config, Arc::new(disk.clone()), Arc::new(wire), chosen)?;
         let (parts, source, reason) = (Some(parts), ready.poll(), None);
-        self.nodes
-            .insert(id, Node { consensus, disk, interrupted: None, parts, ready, source, told, strangers, reason });
+        self.nodes.insert(
+            id,
+            Node { consensus, disk, interrupted: None, parts, ready, source, told, diverged_peers, reason },
+        );
         Ok(())
     }
 
@@ -330,7 +332,7 @@ impl Cluster {
     fn deliver(&mut self, mail: VecDeque<(u64, u64, Bytes)>) {
         for (from, to, message) in mail {
             if let Some(node) = self.nodes.get(&to).filter(|_| !self.broken.contains(&(from, to))) {
-                node.strangers.lock().insert(from);
+                node.diverged_peers.lock().insert(from);
                 node.consensus.receive(&message);
                 let is_removed =
                     node.consensus.is_removed(MemberId(from)) && !node.consensus.has_left_behind(MemberId(from));

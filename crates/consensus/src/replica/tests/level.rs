@@ -2,11 +2,11 @@
 
 use tailwater_api::write;
 use tailwater_model::{Position, TailError};
+use tailwater_state::machine::member_message;
 
 use super::cluster::{self, Cluster, member};
 use super::*;
-use crate::Past;
-use crate::machine::member_message;
+use crate::LogHistory;
 
 /// More ticks than the leader waits before it raises the format level.
 const LONG: usize = 70;
@@ -151,7 +151,7 @@ fn members_share_a_term_table_and_reject_mismatched_cursors_after_a_trim() {
             assert_eq!(follow(other).err(), Some(TailError::OtherHistory), "member {id}, {other:?}");
             // So is a member that returns with such entries.
             let agrees = |Cursor { position, term, .. }| {
-                let past = Past { committed: position, term, ..Past::default() };
+                let past = LogHistory { committed: position, term, ..LogHistory::default() };
                 cluster.nodes[&id].consensus.compare(MemberId(9), &past, false)
             };
             assert!(agrees(*cursor) && !agrees(other), "member {id}, {other:?}");

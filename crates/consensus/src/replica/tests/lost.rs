@@ -1,11 +1,11 @@
 //! Tests logs that have lost acknowledged entries, for example through a file system repair or an incomplete copy.
 
 use tailwater_api::write;
+use tailwater_raft_log::{Disk, SimDisk};
+use tailwater_state::machine::member_message;
 
 use super::cluster::{Cluster, member};
 use super::*;
-use crate::machine::member_message;
-use crate::raft_log::{Disk, SimDisk};
 
 fn all(members: u64) -> Vec<Member> {
     (1..=members).map(member).collect()

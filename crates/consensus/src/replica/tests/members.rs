@@ -3,14 +3,14 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tailwater_api::write;
+use tailwater_raft_log::Disk;
+use tailwater_state::machine::member_message;
 use tailwater_testkit::PATIENCE;
 
 use super::cluster::{self, Cluster, Direct, member};
 use super::*;
 use crate::ApplyError;
-use crate::machine::member_message;
-use crate::raft_log::Disk;
-use crate::replica::driver::REMOVED;
+use crate::error::REMOVED;
 
 fn add(id: u64, is_learner: bool) -> Command {
     let member = Member { name: String::new(), is_learner, ..member(id) };
@@ -158,8 +158,8 @@ fn leadership_moves_to_the_member_that_was_named() {
     let to = old % 3 + 1;
     cluster.put(old, "a");
     let consensus = cluster.node(old).consensus.clone();
-    let stranger = consensus.clone();
-    let mut refused = cluster::Call::new(async move { stranger.move_leader(MemberId(8)).await });
+    let peer = consensus.clone();
+    let mut refused = cluster::Call::new(async move { peer.move_leader(MemberId(8)).await });
     assert!(matches!(refused.poll(), Some(Err(ProposeError::BadTransferee))));
     drop(cluster.call(async move { consensus.move_leader(MemberId(to)).await }));
     cluster.ticks(2);

@@ -1,11 +1,11 @@
 //! Tests tail readers and members whose data has diverged from the cell's committed log.
 
 use tailwater_model::{Position, TailError};
+use tailwater_raft_log::SimDisk;
 
 use super::cluster::{Cluster, member};
 use super::*;
-use crate::raft_log::SimDisk;
-use crate::{Past, Rank};
+use crate::{LogHistory, Rank};
 
 fn follow(cluster: &mut Cluster, member: u64, cursor: Cursor) -> Result<usize, TailError> {
     cluster.node(member).source().clone().follow(cursor, 1 << 20, Duration::ZERO).map(|frames| frames.len())
@@ -133,7 +133,7 @@ fn a_member_stands_aside_for_others_that_have_gone_further() {
         assert!(!cluster.node(from).consensus.compare(MemberId(to), &answer, !agrees));
         assert!(cluster.node(3).consensus.rival().is_some(), "{from} asked {to}");
     }
-    let electing = Past { rank: Rank::default(), ..cluster.node(leader).consensus.past() };
+    let electing = LogHistory { rank: Rank::default(), ..cluster.node(leader).consensus.past() };
     assert!(!cluster.node(3).consensus.compare(MemberId(leader), &electing, true));
     assert!(cluster.node(3).consensus.rival().is_some(), "it goes on standing aside while the others elect a leader");
     // The others are gone, and no report arrives for more than five seconds.
@@ -152,7 +152,11 @@ fn a_member_that_only_seemed_to_be_ahead_does_not_block_elections() {
         cluster.put(leader, "old");
         cluster.ticks(2);
         let own = cluster.node(leader).consensus.past();
-        let other = Past { committed: Position(own.committed.0 + 1), term: Term(own.term.0 + 1), ..Past::default() };
+        let other = LogHistory {
+            committed: Position(own.committed.0 + 1),
+            term: Term(own.term.0 + 1),
+            ..LogHistory::default()
+        };
         cluster.stop(3);
         for id in 1..=2 {
             cluster.start(id, &all, |_| {});

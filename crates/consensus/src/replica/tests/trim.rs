@@ -3,10 +3,10 @@
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use tailwater_api::write;
+use tailwater_state::machine::member_message;
 
 use super::cluster::{Cluster, member};
 use super::*;
-use crate::machine::member_message;
 
 const LOG_BYTES: u64 = 64 << 10;
 

@@ -4,7 +4,7 @@ use tailwater_model::Position;
 
 use super::cluster::Cluster;
 use super::*;
-use crate::{Difference, Misfit, Past, Rank};
+use crate::{Difference, LogHistory, Rank, RejectReason};
 
 #[test]
 fn the_smaller_side_is_turned_away() {
@@ -14,14 +14,14 @@ fn the_smaller_side_is_turned_away() {
     let consensus = &cluster.node(leader).consensus;
     assert!(consensus.turned_away().is_empty(), "a healthy cell turns nobody away");
     let (own, own_rank) = (consensus.past(), consensus.past().rank);
-    let restored = |rank| Past { restored: "backup".into(), committed: Position(99), term: own.term, rank };
+    let restored = |rank| LogHistory { restored: "backup".into(), committed: Position(99), term: own.term, rank };
     let (larger, smaller) = (Rank { voters: 5, ..own_rank }, Rank { voters: 1, ..own_rank });
     for (rank, away, goes_on) in [(larger, leader, true), (smaller, 9, true), (own_rank, 9, false)] {
         assert!(!consensus.compare(MemberId(9), &restored(rank), false));
         let told = consensus.turned_away();
         assert_eq!(told.len(), 1, "{told:?}");
         assert_eq!((told[0].member, told[0].other_goes_on), (MemberId(away), goes_on), "{rank:?}");
-        assert_eq!(told[0].misfit, Misfit::Differs(Difference::Backup));
+        assert_eq!(told[0].misfit, RejectReason::Differs(Difference::Backup));
         let positions = [told[0].position, told[0].other_position];
         assert_eq!(positions, if away == 9 { [Position(99), own.committed] } else { [own.committed, Position(99)] });
     }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 use tailwater_api::write;
+use tailwater_raft_log::{RaftLog, RaftLogConfig};
+use tailwater_state::entry::{ENTRY_FORMAT, one_command};
+use tailwater_state::machine::fuzzing::nested_txn;
 
 use super::cluster::{Cluster, member};
 use super::*;
-use crate::raft_log::{RaftLog, RaftLogConfig};
-use crate::replica::core::{ENTRY_FORMAT, one_command};
-use crate::replica::entry::tests::nested_txn;
 
 /// Returns a single-member cell whose member stored the key "before" and was then killed. Its log ends with an entry
 /// containing `data`, followed by a put of "after".

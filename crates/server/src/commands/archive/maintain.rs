@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use tailwater_archive::{Archive, Retention};
+use tailwater_text::size;
 
 use super::{remark, say};
-use crate::commands::snapshot::human_bytes;
 use crate::flags::PruneFlags;
 
 const NOTHING: &str =
@@ -42,6 +42,6 @@ pub(super) async fn prune(archive: &Archive, flags: &PruneFlags) -> anyhow::Resu
     match (expiry.earlier_lives(), expiry.bytes()) {
         (0, 0) => say(NOTHING),
         (_, 0) => Ok(()),
-        (_, bytes) => say(&format!("{verb} {} of life {life} before {point}.", human_bytes(bytes))),
+        (_, bytes) => say(&format!("{verb} {} of life {life} before {point}.", size::decimal(bytes))),
     }
 }

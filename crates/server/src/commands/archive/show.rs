@@ -4,9 +4,9 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 use tailwater_archive::{Archive, Change, LifeSummary, Point, Stretch, format_time};
 use tailwater_model::{EventKind, Revision};
+use tailwater_text::size;
 
 use super::{escaped, say, say_difference, with_prefix};
-use crate::commands::snapshot::human_bytes;
 use crate::flags::{DiffFlags, HistoryFlags};
 
 pub(super) async fn list(archive: &Archive, as_json: bool) -> anyhow::Result<()> {
@@ -24,7 +24,7 @@ pub(super) async fn list(archive: &Archive, as_json: bool) -> anyhow::Result<()>
             if index > 0 {
                 say("  a gap")?;
             }
-            let size = human_bytes(*bytes);
+            let size = size::decimal(*bytes);
             say(&format!("  from {first}\n  to   {last}\n       {size}; bases: {bases}, segments: {segments}"))?;
         }
     }
@@ -54,7 +54,7 @@ pub(super) async fn history(archive: &Archive, flags: &HistoryFlags) -> anyhow::
         let what = match event.kind() {
             EventKind::Delete => "delete".to_owned(),
             EventKind::Put if flags.values => format!("put  {}", escaped(event.value())),
-            EventKind::Put => format!("put  {}", human_bytes(event.value().len() as u64)),
+            EventKind::Put => format!("put  {}", size::decimal(event.value().len() as u64)),
         };
         let time = time(clock_ms).unwrap_or_else(|| "earlier".into());
         is_found = true;

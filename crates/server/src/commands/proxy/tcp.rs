@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use parking_lot::Mutex;
+use tailwater_text::duration;
 use tailwater_tls::{Target, with_scheme};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Common;
-use crate::config::duration;
 use crate::startup::open_files;
 use crate::telemetry::{self, LogConfig};
 

@@ -5,8 +5,8 @@ use std::fs::File;
 use anyhow::Context as _;
 use tailwater_ctl::without_controls;
 use tailwater_snapshot::{Limits, SnapshotReader, SnapshotStatus};
+use tailwater_text::size;
 
-use super::human_bytes;
 use crate::flags::SnapshotStatusFlags;
 
 /// Checks the whole file (pages, rows, and the checksum if present) and prints its status.
@@ -35,21 +35,19 @@ fn render(status: &SnapshotStatus, format: &str) -> String {
             "{{\"hash\":{hash},\"revision\":{revision},\"totalKey\":{keys},\"totalSize\":{database_bytes},\"version\":\"{version}\"}}"
         );
     }
-    let fields =
-        [format!("{hash:x}"), revision.to_string(), keys.to_string(), human_bytes(*database_bytes), version.to_owned()];
+    let fields = [
+        format!("{hash:x}"),
+        revision.to_string(),
+        keys.to_string(),
+        size::decimal(*database_bytes),
+        version.to_owned(),
+    ];
     if format == "table" { table(&fields) } else { fields.join(", ") }
 }
 
 fn table(fields: &[String; 5]) -> String {
     const HEADS: [&str; 5] = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
-    let widths: Vec<usize> = HEADS.iter().zip(fields).map(|(head, field)| head.len().max(field.len())).collect();
-    let line = widths.iter().fold("+".to_owned(), |line, width| line + &"-".repeat(width + 2) + "+");
-    // Headers are centered and values are right-aligned, as in etcd's tables.
-    let heads =
-        HEADS.iter().zip(&widths).fold("|".to_owned(), |row, (head, width)| row + &format!(" {head:^width$} |"));
-    let row =
-        fields.iter().zip(&widths).fold("|".to_owned(), |row, (field, width)| row + &format!(" {field:>width$} |"));
-    format!("{line}\n{heads}\n{line}\n{row}\n{line}")
+    tailwater_text::table::bordered(&HEADS.map(String::from), &[fields.to_vec()]).trim_end().to_owned()
 }
 
 #[cfg(test)]

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tailwater_api::{etcdserverpb as pb, mvccpb};
 use tailwater_client::{Client, Error, KeyRange, TlsFiles};
+use tailwater_text::duration;
 use tailwater_transport::Backoff;
 
-use crate::config::duration;
 use crate::flags::DiscoveryFlags;
 use crate::startup::ids;
 

@@ -21,13 +21,13 @@ fn a_rolled_back_member_catches_up_before_it_votes() {
     node.core.tick();
     let heartbeat = node.work().into_iter().find(|message| message.to == 3).unwrap();
     cell.node(3).core.step(heartbeat);
-    assert!(cell.nodes[2].core.doubt.is_some(), "it doesn't vote");
+    assert!(cell.nodes[2].core.recovery.is_some(), "it doesn't vote");
     assert!(cell.nodes[2].core.missing() >= Some(Position(3)), "{:?}", cell.nodes[2].core.missing());
     assert!(cell.nodes[2].core.failure.is_none(), "it doesn't stop");
     // The member catches up without any new writes.
     cell.ticks(12);
     assert_eq!(cell.nodes[2].applied, cell.nodes[0].applied);
-    assert!(cell.nodes[2].core.doubt.is_none() && cell.nodes[2].core.missing().is_none());
+    assert!(cell.nodes[2].core.recovery.is_none() && cell.nodes[2].core.missing().is_none());
 }
 
 #[test]
@@ -136,12 +136,12 @@ fn a_leader_ignores_responses_from_a_member_that_has_committed_more() {
     cell.node(1).core.step(answer(append, 5, 5));
     cell.node(1).core.step(answer(heartbeat, 0, 5));
     assert_eq!(cell.nodes[0].core.committed(), 1);
-    assert_eq!(cell.nodes[0].core.strays(), [(MemberId(3), Position(5))]);
+    assert_eq!(cell.nodes[0].core.diverged(), [(MemberId(3), Position(5))]);
     // Member 3 returns with a different disk.
     cell.node(1).core.step(answer(heartbeat, 0, 1));
     cell.node(1).core.step(answer(append, 7, 1));
     assert_eq!(cell.nodes[0].core.committed(), 7);
-    assert!(cell.nodes[0].core.strays().is_empty());
+    assert!(cell.nodes[0].core.diverged().is_empty());
 }
 
 #[test]

@@ -4,10 +4,10 @@ use super::*;
 
 impl Cell {
     /// Returns the committed entry that a member would report.
-    fn known(&self, id: usize) -> Known {
+    fn known(&self, id: usize) -> PeerCommit {
         let core = &self.nodes[id - 1].core;
         let (index, log) = (core.committed(), &core.node.raft.raft_log);
-        Known { from: id as u64, index, term: log.term(index).unwrap() }
+        PeerCommit { from: id as u64, index, term: log.term(index).unwrap() }
     }
 }
 
@@ -64,12 +64,12 @@ fn reported_commit_indexes_never_block_an_election_in_a_healthy_cell() {
 #[test]
 fn a_member_that_stands_aside_neither_leads_nor_votes() {
     let mut cell = Cell::new();
-    cell.node(1).core.stand_aside(true);
+    cell.node(1).core.quarantine(true);
     assert!(!cell.nodes[0].core.standing().is_leader);
     cell.node(2).connected = false;
     cell.ticks(60);
     assert_eq!(cell.leader(), None, "the third member gets no vote");
-    cell.node(1).core.stand_aside(false);
+    cell.node(1).core.quarantine(false);
     cell.ticks(60);
     assert!(cell.leader().is_some());
 }
@@ -77,10 +77,10 @@ fn a_member_that_stands_aside_neither_leads_nor_votes() {
 #[test]
 fn forgetting_one_report_keeps_the_others() {
     let mut cell = Cell::new();
-    let Known { index, term, .. } = cell.known(1);
+    let PeerCommit { index, term, .. } = cell.known(1);
     let core = &mut cell.node(1).core;
-    core.learn_committed(Known { from: 2, index: index + 9, term: term + 1 });
-    core.learn_committed(Known { from: 3, index: index + 5, term });
+    core.learn_committed(PeerCommit { from: 2, index: index + 9, term: term + 1 });
+    core.learn_committed(PeerCommit { from: 3, index: index + 5, term });
     core.forget_committed(2);
     assert!(core.lacks_known());
     core.forget_committed(3);

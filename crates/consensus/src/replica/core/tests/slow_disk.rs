@@ -97,7 +97,7 @@ fn a_leader_is_elected_when_all_disks_are_slow() {
         let mut slow = Slow::new();
         slow.delays = [12, 14, 13];
         slow.cell.nodes.iter_mut().for_each(|node| node.core.config.seed += 10 * seed);
-        slow.cell.nodes[0].core.stand_aside(true);
+        slow.cell.nodes[0].core.quarantine(true);
         slow.ticks(150);
         assert!(slow.cell.leader().is_some() && slow.write(80), "seed {seed}");
     }

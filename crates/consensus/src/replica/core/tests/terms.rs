@@ -70,7 +70,7 @@ fn a_leadership_transfer_uses_a_unique_term() {
 #[test]
 fn the_only_voter_takes_a_new_term_too() {
     let members = vec![Member { id: MemberId(1), ..Default::default() }];
-    let alone = crate::machine::Cell {
+    let alone = tailwater_state::machine::Cell {
         successors: Vec::new(),
         conf_state: conf_state_of(&members),
         members,

@@ -1,0 +1,39 @@
+//! Sets up a gRPC channel. The caller's connector dials the socket, with TLS if the origin needs it.
+
+use std::time::Duration;
+
+use http::Uri;
+use tonic::transport::Endpoint;
+
+/// The HTTP/2 settings of a channel.
+#[derive(Clone, Copy, Debug)]
+pub struct ChannelConfig {
+    /// Time without traffic before a ping is sent.
+    pub ping_interval: Duration,
+    /// The connection fails if a ping isn't answered within this time.
+    pub ping_timeout: Duration,
+    /// Whether to ping while no call is open. A client port disconnects clients that do.
+    pub pings_while_idle: bool,
+    /// Bytes that the server may send ahead of the reader on one stream.
+    pub stream_window_bytes: u32,
+    /// How many streams may have a full window before the whole connection waits.
+    pub full_streams: u32,
+}
+
+impl ChannelConfig {
+    /// Returns the endpoint for an origin such as `https://m1:2380`.
+    ///
+    /// # Errors
+    /// Fails if `origin` is not a URL.
+    pub fn endpoint(&self, origin: &str) -> Result<Endpoint, http::uri::InvalidUri> {
+        // If another crate enables tonic's TLS feature, tonic rejects an https: URL without its own TLS settings.
+        let plain: Uri = origin.replacen("https://", "http://", 1).parse()?;
+        Ok(Endpoint::from(plain)
+            .origin(origin.parse()?)
+            .http2_keep_alive_interval(self.ping_interval)
+            .keep_alive_timeout(self.ping_timeout)
+            .keep_alive_while_idle(self.pings_while_idle)
+            .initial_stream_window_size(self.stream_window_bytes)
+            .initial_connection_window_size(self.stream_window_bytes.saturating_mul(self.full_streams)))
+    }
+}

@@ -1,0 +1,121 @@
+//! What the leader tells the writer of an archive: the notes, and the rows of leases, users and roles.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use prost::Message as _;
+use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
+use tailwater_api::write::{Clock, command::Command};
+use tailwater_model::{Position, StorageError, Term};
+use tailwater_state::machine::{ARCHIVED, NOTE, NOTES_LEVEL, archived, note_key};
+use tailwater_state::restored_digest;
+
+use super::Consensus;
+use crate::{ApplyError, ProposeError};
+
+/// Approximate size of a response. It is read on the thread that also carries heartbeats.
+const PAGE_BYTES: usize = 128 << 10;
+/// A cell may have several archives, and writers that have stopped.
+const REPORTS_MAX: usize = 4;
+/// A node with an archive asks for notes at least every 5 s. After this much silence, the archive counts as switched off.
+const ASKED_WITHIN: Duration = Duration::from_secs(10);
+
+impl Consensus {
+    /// See [`crate::plane::Request::Journal`].
+    pub(crate) async fn read_notes(&self, request: NotesRequest) -> Result<NotesResponse, ProposeError> {
+        let refused = |refusal: String| Ok(NotesResponse { refusal, ..NotesResponse::default() });
+        self.barrier().await?;
+        *self.shared.notes_asked.lock() = Some(self.shared.ticks.load(Ordering::Relaxed));
+        if self.table().borrow().is_some() {
+            return refused("a cluster of several cells can't be archived; take snapshots instead".into());
+        }
+        if let Err(members) = self.want_level(NOTES_LEVEL, None) {
+            return refused(super::healing::level_reason(&members));
+        }
+        if self.shared.mark.lock().is_none() {
+            // The next batch gets the real time.
+            self.propose(Command::Clock(Clock { unix_ms: 0 })).await?;
+        }
+        let Some(end) = *self.shared.mark.lock() else { return Err(ProposeError::LeaderChanged) };
+        let (cluster_id, restored) = (self.shared.config.cluster_id, restored_digest(&self.events)?);
+        let mut response = NotesResponse { end: Some(end), cluster_id, restored, ..NotesResponse::default() };
+        match request.report {
+            Some(report) => self.keep_report(report),
+            None => response.reports.clone_from(&self.shared.writer_reports.lock()),
+        }
+        if let Some(after) = request.after {
+            let sequel = self.notes_between(after, end, &mut response.notes)?;
+            response.set_sequel(sequel);
+        }
+        if let Some(from) = request.rows_from {
+            self.rows_from(&from, &mut response)?;
+        }
+        Ok(response)
+    }
+
+    /// Fails if this cell stands alone and has an archive, which a table of cells would stop.
+    pub(super) async fn check_no_archive(&self) -> Result<(), ProposeError> {
+        self.barrier().await?;
+        if self.table().borrow().is_some() {
+            return Ok(());
+        }
+        let shared = &self.shared;
+        let is_recent =
+            |ticks: u64| u128::from(ticks) * shared.config.heartbeat_interval.as_nanos() < ASKED_WITHIN.as_nanos();
+        let now = shared.ticks.load(Ordering::Relaxed);
+        if shared.notes_asked.lock().is_some_and(|asked| is_recent(now.saturating_sub(asked))) {
+            let reason = format!(
+                "this cluster has an archive, which would stop because cells can't be archived; set up snapshots \
+                 instead, restart its nodes without --archive, wait {ASKED_WITHIN:?}, and try again"
+            );
+            return Err(ApplyError::TableRefused(reason).into());
+        }
+        // The cell once had an archive, whose writer may not have found a new leader yet. Callers retry a timeout.
+        let is_new = shared.health.lock().as_ref().is_none_or(|health| is_recent(health.led_ticks));
+        if is_new && shared.keeps_notes.load(Ordering::Relaxed) { Err(ProposeError::Timeout) } else { Ok(()) }
+    }
+
+    fn keep_report(&self, report: WriterReport) {
+        let writer = |report: &WriterReport| report.head.as_ref().map(|head| head.writer_id);
+        let mut reports = self.shared.writer_reports.lock();
+        reports.retain(|other| writer(other) != writer(&report));
+        reports.insert(0, report);
+        reports.truncate(REPORTS_MAX);
+    }
+
+    fn notes_between(&self, after: Mark, end: Mark, notes: &mut Vec<Note>) -> Result<Sequel, StorageError> {
+        let terms = self.log.terms();
+        let begun = terms.partition_point(|(first, _)| *first <= Position(after.position));
+        let term = begun.checked_sub(1).map_or(Term(0), |at| terms[at].1);
+        let has_other_term = term != Term(0) && after.term != 0 && term.0 != after.term;
+        let is_ahead = after.position > end.position || after.revision > end.revision || after.notes > end.notes;
+        if after.history_id != end.history_id || is_ahead || has_other_term {
+            return Ok(Sequel::OtherPast);
+        }
+        if after.notes == end.notes {
+            return Ok(Sequel::Follows);
+        }
+        let rows = self.events.state_page(NOTE, &note_key(after.notes), PAGE_BYTES)?;
+        if rows.first().is_none_or(|(key, _)| *key != note_key(after.notes)) {
+            return Ok(Sequel::Lost);
+        }
+        for (number, (_, value)) in (after.notes..end.notes).zip(rows) {
+            let unreadable = |error| StorageError::Inconsistent(format!("note {number} can't be read: {error}"));
+            // Skip the format byte.
+            notes.push(Note::decode(value.get(1..).unwrap_or_default()).map_err(unreadable)?);
+        }
+        Ok(Sequel::Follows)
+    }
+
+    fn rows_from(&self, from: &[u8], response: &mut NotesResponse) -> Result<(), StorageError> {
+        for prefix in ARCHIVED {
+            let rows = self.events.state_page(prefix, from, PAGE_BYTES)?;
+            if let Some((last, _)) = rows.last() {
+                response.rows_next = Some([last, &[0][..]].concat().into());
+                response.rows = rows.iter().map(|(key, value)| archived(key, value)).collect();
+                break;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,34 @@
+//! Lets a feature ask for the format level that it needs.
+
+use std::sync::atomic::Ordering;
+
+use tailwater_model::{Member, MemberId};
+
+use super::Consensus;
+
+/// How many election timeouts a wish lasts unless it is repeated.
+const WISH_TIMEOUTS: u64 = 2;
+
+impl Consensus {
+    /// Asks the leader's driver to raise the format level to `level`, without regard to the member `excused`.
+    ///
+    /// # Errors
+    /// Fails until the level is reached. The error names the members that aren't known to support it.
+    pub(crate) fn want_level(&self, level: u32, excused: Option<MemberId>) -> Result<(), Vec<String>> {
+        let shared = &self.shared;
+        if shared.level.load(Ordering::Relaxed) >= level {
+            return Ok(());
+        }
+        let until = shared.ticks.load(Ordering::Relaxed) + WISH_TIMEOUTS * shared.config.election_ticks as u64;
+        let excused: Vec<MemberId> = {
+            let mut wishes = shared.level_wishes.lock();
+            wishes.levels.insert(level, until);
+            wishes.excused.extend(excused.map(|id| (id, until)));
+            wishes.excused.keys().copied().chain([shared.config.member_id]).collect()
+        };
+        let (members, peers) = (shared.cell.lock().members.clone(), self.peers.upgrade());
+        let is_behind = |member: &Member| peers.as_ref().is_some_and(|peers| peers.format_level(member.id) < level);
+        let behind = members.into_iter().filter(|member| !excused.contains(&member.id) && is_behind(member));
+        Err(behind.map(|one| if one.name.is_empty() { format!("{:x}", one.id.0) } else { one.name }).collect())
+    }
+}

@@ -1,0 +1,41 @@
+//! The write plane of the local replica. It answers only while it leads.
+
+use std::future::ready;
+
+use tailwater_api::write::command::Command;
+use tailwater_state::Applied;
+
+use super::Consensus;
+use crate::plane::{Plane, Proposal, Reply, Request, Response, reply};
+use crate::status::ConsensusStatus;
+
+impl Plane for Consensus {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        Box::pin(self.submit(proposal.floor, proposal.caller, proposal.command))
+    }
+
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        match request {
+            Request::Barrier => reply(self.barrier(), Response::Barrier),
+            Request::KeepAlive(ids) => reply(self.lease_keep_alive_all(ids), Response::KeepAlive),
+            Request::TimeToLive { id, keys } => reply(self.lease_time_to_live(id, keys), Response::TimeToLive),
+            Request::CheckLease(caller, right, id) => {
+                reply(self.check_lease(caller, right, id), |()| Response::CheckLease)
+            }
+            Request::Leases => reply(ready(Ok(self.leases())), Response::Leases),
+            Request::MoveLeader(to) => reply(self.move_leader(to), |()| Response::MoveLeader),
+            // A replica by itself runs no move.
+            Request::Move(_) => reply(ready(Ok(Box::default())), Response::Move),
+            Request::Cells(request) => reply(self.ask_cells(*request), |it| Response::Cells(it.into())),
+            Request::Journal(request) => reply(self.read_notes(*request), |it| Response::Journal(it.into())),
+        }
+    }
+
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        Self::alarm_instead_of(self, command)
+    }
+
+    fn status(&self) -> ConsensusStatus {
+        Self::status(self)
+    }
+}

@@ -1,0 +1,81 @@
+//! Reports which members are known to be excluded from the cell because their data is missing or has diverged. The
+//! report is for operators, and affects no decisions.
+
+use tailwater_model::{MemberId, Position};
+
+use crate::{Consensus, Difference, DivergedPeer};
+
+/// Why a member's data excludes it from the cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectReason {
+    /// A comparison showed that the member's committed log has diverged.
+    Differs(Difference),
+    /// The member has committed entries that its leader lacks. The leader ignores its responses.
+    Ahead,
+    /// The member's log may lack entries that it had acknowledged. The member votes again once it has recovered them.
+    Doubtful,
+}
+
+/// A member that is excluded from the cell because its data is missing or has diverged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RejectedMember {
+    /// The excluded member, which may be the reporting member itself.
+    pub member: MemberId,
+    /// The reason.
+    pub misfit: RejectReason,
+    /// The member's commit index; 0 if unknown.
+    pub position: Position,
+    /// A member on the other side of the data mismatch; 0 if unknown.
+    pub other: MemberId,
+    /// The other side's commit index; 0 if unknown.
+    pub other_position: Position,
+    /// Whether the other side of the mismatch continues to serve. If `false`, neither side has prevailed yet.
+    pub other_goes_on: bool,
+}
+
+impl Consensus {
+    /// Returns the members that are excluded because of their data. When the members have split into two sides with
+    /// diverged logs, reports the outranked side, or the remote side if neither has prevailed.
+    #[must_use]
+    pub fn turned_away(&self) -> Vec<RejectedMember> {
+        let mismatches = self.shared.mismatches.lock().clone();
+        let diverged_peers = self.strangers();
+        if diverged_peers.is_empty() && mismatches.diverged.is_empty() && mismatches.missing.is_none() {
+            return Vec::new();
+        }
+        let (own, past) = (self.shared.config.member_id, self.past());
+        let has_diverged = |member: MemberId| diverged_peers.iter().any(|peer| peer.member == member);
+        let diverged = mismatches.diverged.iter().filter(|(member, _)| !has_diverged(*member));
+        let diverged = diverged.map(|(member, position)| RejectedMember {
+            member: *member,
+            misfit: RejectReason::Ahead,
+            position: *position,
+            other: own,
+            other_position: past.committed,
+            other_goes_on: true,
+        });
+        let leader = self.status().leader;
+        let doubtful = mismatches.missing.map(|missing| RejectedMember {
+            member: own,
+            misfit: RejectReason::Doubtful,
+            position: past.committed,
+            other: leader,
+            other_position: missing,
+            other_goes_on: leader != MemberId(0),
+        });
+        let differing = diverged_peers.iter().map(|peer| {
+            let DivergedPeer { member, past: other, difference } = peer;
+            let (this, that) = ((own, past.committed), (*member, other.committed));
+            let (away, against) = if other.rank > past.rank { (this, that) } else { (that, this) };
+            RejectedMember {
+                member: away.0,
+                misfit: RejectReason::Differs(*difference),
+                position: away.1,
+                other: against.0,
+                other_position: against.1,
+                other_goes_on: other.rank != past.rank,
+            }
+        });
+        differing.chain(diverged).chain(doubtful).collect()
+    }
+}

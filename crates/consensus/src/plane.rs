@@ -1,0 +1,138 @@
+//! The write plane: how a node reaches the leader, whether that is local or remote.
+//!
+//! There are two verbs. [`Plane::propose`] changes the state through the log, and [`Plane::ask_leader`] asks for
+//! something that only the leader knows or does. A new feature adds a command or a [`Request`], not a method.
+
+use std::borrow::Cow;
+use std::pin::Pin;
+
+use tailwater_api::archive::{NotesRequest, NotesResponse};
+use tailwater_api::cells::{LeaderRequest, LeaderResponse};
+use tailwater_api::mirror::{MoveRequest, MoveResponse};
+use tailwater_api::write::{Caller, command::Command};
+use tailwater_model::{LeaseId, MemberId, Position, Revision};
+use tailwater_state::{Applied, Right};
+
+use crate::error::ProposeError;
+use crate::status::{ConsensusStatus, LeaseInfo};
+
+/// A pending response. Dropping it doesn't cancel the request.
+pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, ProposeError>> + Send + 'a>>;
+
+/// Access to the leader. No method has a default, so a wrapper can't forget to pass something on.
+pub trait Plane: Send + Sync {
+    /// Proposes a command, and resolves once the leader has applied it.
+    ///
+    /// A command is handed to a leader at most once. After `LeaderChanged`, `Timeout` and `Stopped` its outcome is
+    /// unknown; after any other error it has no effect.
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied>;
+
+    /// Asks the leader. The response is the variant with the request's name, and `try_into` takes its content.
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response>;
+
+    /// Returns this process's current view of the write plane. Cheap to call.
+    fn status(&self) -> ConsensusStatus;
+
+    /// If a command would exceed this process's storage quota, returns the alarm to propose in its place. Members may
+    /// have different quotas, so each checks its own clients' commands, even if another member is the leader.
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command>;
+}
+
+/// A command on its way to the log.
+#[derive(Clone, Debug)]
+pub struct Proposal<'a> {
+    /// Borrowed if the sender may have to try again.
+    pub command: Cow<'a, Command>,
+    /// The client, whose permissions are checked when the command is applied. `None` for an internal command.
+    pub caller: Option<Caller>,
+    /// In a cluster of several cells, the cell first raises its revision to this.
+    pub floor: Revision,
+}
+
+impl Proposal<'_> {
+    /// A command of the cluster itself, for which no permissions are checked.
+    #[must_use]
+    pub fn internal(command: Command) -> Self {
+        Self { command: Cow::Owned(command), caller: None, floor: Revision(0) }
+    }
+}
+
+/// A request that only the leader can answer. All but `MoveLeader` are safe to repeat.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Asks for the position that a linearizable read must wait for, if the read arrived before this request.
+    Barrier,
+    /// Renews leases.
+    KeepAlive(Vec<LeaseId>),
+    /// Asks what the leader knows about a lease.
+    TimeToLive {
+        /// The lease.
+        id: LeaseId,
+        /// Whether to list its keys.
+        keys: bool,
+    },
+    /// Checks that a client has a right to the keys of a lease, or of all leases (`None`). A denial is `Refused`.
+    CheckLease(Caller, Right, Option<LeaseId>),
+    /// Lists the leases. A local replica answers if it can, even if it doesn't lead.
+    Leases,
+    /// Transfers leadership to a voter, and waits until that voter leads.
+    MoveLeader(MemberId),
+    /// Asks the leader of a mirror about the move, or starts a job there.
+    Move(MoveRequest),
+    /// Asks the home's leader for the home state, or another cell's leader to apply it.
+    Cells(Box<LeaderRequest>),
+    /// Reads the metadata journal. The first request makes the cell keep one.
+    Journal(Box<NotesRequest>),
+}
+
+macro_rules! responses {
+    ($($(#[$doc:meta])* $name:ident($content:ty),)*) => {
+        /// The answer to a [`Request`].
+        #[derive(Debug)]
+        pub enum Response {
+            $($(#[$doc])* $name($content),)*
+            /// `CheckLease` has passed.
+            CheckLease,
+            /// The other voter leads.
+            MoveLeader,
+        }
+
+        $(impl TryFrom<Response> for $content {
+            type Error = ProposeError;
+
+            #[inline]
+            fn try_from(response: Response) -> Result<Self, ProposeError> {
+                match response {
+                    Response::$name(content) => Ok(content),
+                    // An answer to another question leaves the outcome unknown.
+                    _ => Err(ProposeError::LeaderChanged),
+                }
+            }
+        })*
+    };
+}
+
+responses! {
+    /// The confirmed position.
+    Barrier(Position),
+    /// The granted TTLs in seconds, in request order. `None` for a lease that doesn't exist.
+    KeepAlive(Vec<Option<i64>>),
+    /// `None` if the lease doesn't exist.
+    TimeToLive(Option<LeaseInfo>),
+    /// The leases in order of expiry.
+    Leases(Vec<LeaseId>),
+    /// The state of the move. Empty in a cell that is no mirror.
+    Move(Box<MoveResponse>),
+    /// The home state, or the position at which it was applied.
+    Cells(Box<LeaderResponse>),
+    /// The entries, or why there are none.
+    Journal(Box<NotesResponse>),
+}
+
+/// Boxes one request's work. Each kind is boxed on its own, so that a barrier doesn't pay for the largest kind's state.
+pub fn reply<'a, T: 'a>(
+    work: impl Future<Output = Result<T, ProposeError>> + Send + 'a,
+    respond: fn(T) -> Response,
+) -> Reply<'a, Response> {
+    Box::pin(futures_util::TryFutureExt::map_ok(work, respond))
+}

@@ -1,0 +1,9 @@
+//! What happens to a raft log before its replica runs.
+//!
+//! * `log_end`: checks that the log and the state fit together.
+//! * `force_new_cluster`: continues with this member alone.
+//! * `offline`: reads the data of a member that isn't running.
+
+pub(crate) mod force_new_cluster;
+pub(crate) mod log_end;
+pub(crate) mod offline;

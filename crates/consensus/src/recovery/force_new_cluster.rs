@@ -1,0 +1,145 @@
+//! Implements `--force-new-cluster`: after its cell is lost, a member continues alone with the entries in its log.
+//!
+//! A `ForceNewCluster` entry is appended to the log. All earlier entries are kept, because this member may not know yet
+//! that an acknowledged entry is committed: the commit index is only recorded with the next batch or tick. Before the
+//! member serves anything, it applies the log up to the new entry and flushes the state, so a crash can't bring back
+//! the old cell or the old history. Nothing changes until the new entry is durable. If a restarted member finds that
+//! entry above its applied position, it finishes the work.
+
+use raft::eraftpb::{Entry, HardState};
+use tailwater_api::write::{self, command::Command};
+use tailwater_eventlog::EventLog;
+use tailwater_model::{Position, Term};
+use tailwater_raft_log::{LogPoint, RaftLog, RaftLogError, RaftLogView, Recovered};
+use tailwater_state::entry::{commands, one_command, readable_commands, unreadable};
+use tailwater_state::machine::{Machine, MachineError};
+
+use crate::config::Chosen;
+use crate::error::raft_log_error;
+use crate::replica::core::next_term;
+use crate::{ConsensusConfig, StartError};
+
+/// Maximum bytes of entries per read, and of events per write.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// Applies the whole log, then appends and applies an entry that makes this member the only one in its cell. The log
+/// and the state are both durable on return.
+pub(crate) fn go_on_alone(
+    log: &mut RaftLog,
+    recovered: &mut Recovered,
+    machine: &mut Machine,
+    events: &EventLog,
+    config: &ConsensusConfig,
+    chosen: Chosen,
+    now: u64,
+) -> Result<(), StartError> {
+    let view = log.view();
+    let skips = config.skip_unreadable_entries;
+    replay(machine, events, &view, recovered.last_index, skips)?;
+    if !machine.cell().members.iter().any(|member| member.id == config.member_id) {
+        return Err(StartError::Config("--force-new-cluster found no cluster data for this member".to_owned()));
+    }
+    let last_term = view.term(recovered.last_index).map_err(raft_log_error)?;
+    let term = next_term(recovered.hard_state.term.max(last_term), now, chosen.seed);
+    let forced = write::ForceNewCluster { history_id: chosen.history_id, member_id: config.member_id.0 };
+    let command = write::Command { command: Some(Command::ForceNewCluster(forced)), ..Default::default() };
+    let entry = Entry { index: recovered.last_index + 1, term, data: one_command(&command), ..Default::default() };
+    let hard_state = HardState { term, vote: config.member_id.0, commit: entry.index };
+    tracing::warn!(member = config.member_id.0, at = entry.index, "the cluster continues with this member alone");
+    let members = machine.cell().members.into_iter().map(|member| member.id.0);
+    let others: Vec<u64> = members.filter(|id| *id != config.member_id.0).collect();
+    log.note_left_behind(&others).map_err(raft_log_error)?;
+    recovered.last_index = entry.index;
+    view.stage(std::slice::from_ref(&entry));
+    log.append(&[entry], Some(&hard_state)).map_err(raft_log_error)?;
+    log.sync().map_err(raft_log_error)?;
+    // No remaining member can depend on this member's earlier acknowledgements.
+    log.settle().map_err(raft_log_error)?;
+    recovered.hard_state = hard_state;
+    recovered.doubtful = false;
+    finish(&view, recovered, machine, events, skips)?;
+    if skips {
+        // New members would fail on the same entries. Dropping the log makes them copy the state instead.
+        let point = LogPoint { index: recovered.last_index, term };
+        log.reset_to_snapshot(point).map_err(raft_log_error)?;
+        recovered.first_index = point.index + 1;
+    }
+    Ok(())
+}
+
+/// Finishes a `--force-new-cluster` start that was killed midway: applies the log up to the newest `ForceNewCluster`
+/// entry above the applied position, if there is one. Durable on return.
+pub(crate) fn finish(
+    view: &RaftLogView,
+    recovered: &Recovered,
+    machine: &mut Machine,
+    events: &EventLog,
+    skips: bool,
+) -> Result<(), StartError> {
+    let applied = machine.state().applied.0;
+    let committed = recovered.hard_state.commit.min(recovered.last_index);
+    let decided = (applied + 1..=committed).rev().find_map(|index| decides(view, index).transpose());
+    if let Some(index) = decided.transpose().map_err(raft_log_error)? {
+        replay(machine, events, view, index, skips)?;
+        events.flush()?;
+    }
+    Ok(())
+}
+
+/// Returns `index` if that entry is a `ForceNewCluster`. Such an entry is always the first of its term. A leader's
+/// first entry is empty, so the two can't be confused.
+fn decides(view: &RaftLogView, index: u64) -> Result<Option<u64>, RaftLogError> {
+    if view.term(index - 1).ok() == Some(view.term(index)?) {
+        return Ok(None);
+    }
+    let entries = view.entries(index, index + 1, None)?;
+    let all = entries.first().and_then(|entry| commands(entry).ok()).unwrap_or_default();
+    Ok(all.iter().any(|command| matches!(command.command, Some(Command::ForceNewCluster(_)))).then_some(index))
+}
+
+/// Applies the log up to and including `to`, as the apply thread would. The result is not yet durable on return. With
+/// `skips`, unreadable and unknown commands are skipped with a warning.
+pub(crate) fn replay(
+    machine: &mut Machine,
+    events: &EventLog,
+    view: &RaftLogView,
+    to: u64,
+    skips: bool,
+) -> Result<(), StartError> {
+    let skip = |error: MachineError| match skips {
+        true => {
+            tracing::warn!(%error, "skipped a command");
+            Ok(())
+        }
+        false => Err(start_error(error)),
+    };
+    let mut next = machine.state().applied.0 + 1;
+    while next <= to {
+        let entries = view.entries(next, to + 1, Some(BATCH_BYTES_MAX as u64)).map_err(raft_log_error)?;
+        next += entries.len() as u64;
+        for entry in &entries {
+            machine.advance(Position(entry.index), Term(entry.term));
+            let (commands, errors) = readable_commands(entry);
+            errors.into_iter().try_for_each(skip)?;
+            for command in commands {
+                match machine.apply(events, command.caller.as_ref(), command.command, false) {
+                    Ok(_) | Err(MachineError::Refused(_)) => {}
+                    Err(error @ MachineError::Unknown) => skip(unreadable(entry, &error))?,
+                    Err(error) => return Err(start_error(error)),
+                }
+            }
+            machine.adopt_copy(events)?;
+        }
+        // Raft starts with the final membership, so it doesn't need the individual changes.
+        machine.take_cell_changed();
+        events.write(&machine.take_output().write)?;
+    }
+    Ok(())
+}
+
+fn start_error(error: MachineError) -> StartError {
+    match error {
+        MachineError::Storage(error) => StartError::Storage(error),
+        error => StartError::RaftLog(error.to_string()),
+    }
+}

@@ -1,0 +1,101 @@
+//! Reads the data directory of a member that isn't running: to decide whether it may be deleted, or to recover its data.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tailwater_eventlog::{EventLog, EventLogConfig, KeyIndex, LogState};
+use tailwater_model::Position;
+use tailwater_raft_log::{FoundLog, RaftLogConfig, RaftLogView, RealDisk};
+use tailwater_state::machine::Machine;
+
+use crate::error::raft_log_error;
+use crate::recovery::force_new_cluster::replay;
+use crate::{Consensus, StartError};
+
+/// The memtable and the cache of a store that is only read once.
+const STORE_MEMORY_BYTES: usize = 16 << 20;
+
+/// Why a data directory may hold writes that the cell lacks.
+#[derive(Debug, thiserror::Error)]
+pub enum Unproved {
+    /// Files are damaged or missing, so their contents are unknown.
+    #[error("it can't be read completely: {0}")]
+    Unreadable(#[from] StartError),
+    /// The cell has another entry at this position or none, or no longer knows its term.
+    #[error("its last entry, at position {0}, isn't known to be in the cluster's log")]
+    OtherEntry(Position),
+    /// The history IDs differ.
+    #[error("the cluster has begun another history since")]
+    OtherHistory,
+}
+
+/// The result of [`salvage`].
+pub struct Salvaged {
+    /// The store, with every entry that could be read.
+    pub events: EventLog,
+    /// Why later entries may be missing.
+    pub damage: Option<String>,
+}
+
+impl Consensus {
+    /// Proves that this member has applied every entry in a stopped member's data directory. Blocks while it reads
+    /// that directory.
+    ///
+    /// The proof covers the whole raft log, because an entry may have been acknowledged although that member never
+    /// learned of its commit. Terms are never reused, so two logs with the same term at a position are equal up to there.
+    ///
+    /// # Errors
+    /// See [`Unproved`]. The directory must then be kept.
+    pub fn prove_contains(&self, data_dir: &Path) -> Result<(), Unproved> {
+        let found = read_log(data_dir)?;
+        if let Some(lost) = found.lost() {
+            return Err(raft_log_error(&lost.reason).into());
+        }
+        let (log, own) = (found.view(), self.events.state());
+        let last = log.last_index();
+        if last > own.applied.0 || log.term_at(last).is_none_or(|term| self.log.term_at(last) != Some(term)) {
+            return Err(Unproved::OtherEntry(Position(last)));
+        }
+        let state = open_state(data_dir)?.0.state();
+        check_continues(&log, state)?;
+        if state.history == own.history { Ok(()) } else { Err(Unproved::OtherHistory) }
+    }
+}
+
+/// Applies all readable entries of a data directory's raft log to its state, whether or not they were committed. No
+/// member may run on the directory afterwards, so pass a copy.
+///
+/// # Errors
+/// Fails if the state can't be opened, or an entry can't be applied.
+pub fn salvage(data_dir: &Path) -> Result<Salvaged, StartError> {
+    let (events, index) = open_state(data_dir)?;
+    let mut machine = Machine::open(&events, index)?;
+    let found = read_log(data_dir).and_then(|found| check_continues(&found.view(), events.state()).map(|()| found));
+    let damage = match found {
+        Ok(found) => {
+            let log = found.view();
+            replay(&mut machine, &events, &log, log.last_index(), false)?;
+            found.lost().map(|lost| lost.reason.clone())
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    Ok(Salvaged { events, damage })
+}
+
+fn read_log(data_dir: &Path) -> Result<FoundLog, StartError> {
+    let disk = RealDisk::new(data_dir.join("raft")).map_err(raft_log_error)?;
+    FoundLog::read(Arc::new(disk), RaftLogConfig { accepts_damage: true, ..Default::default() }).map_err(raft_log_error)
+}
+
+fn open_state(data_dir: &Path) -> Result<(EventLog, KeyIndex), StartError> {
+    let (memtable_bytes, block_cache_bytes) = (STORE_MEMORY_BYTES, STORE_MEMORY_BYTES);
+    Ok(EventLog::open(&EventLogConfig { path: data_dir.join("state"), memtable_bytes, block_cache_bytes })?)
+}
+
+/// Checks that the log has the last entry that the state has applied.
+fn check_continues(log: &RaftLogView, state: LogState) -> Result<(), StartError> {
+    match log.term(state.applied.0) {
+        Ok(term) if term == state.applied_term.0 => Ok(()),
+        _ => Err(raft_log_error(format!("it lacks entry {}, which the state has applied", state.applied))),
+    }
+}

@@ -1,0 +1,110 @@
+//! Checks the size of a command, encodes it, and queues it for the replica thread.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use prost::Message as _;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::write::{self, Caller, command::Command};
+use tailwater_eventlog::EventLog;
+use tailwater_model::{MemberId, Revision};
+use tailwater_state::entry::is_readable;
+use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
+use tokio::sync::oneshot;
+
+use crate::replica::core::{Change, Pending};
+use crate::replica::shared::{Shared, Waiter};
+use crate::{Applied, ConsensusConfig, ProposeError};
+
+/// Maximum bytes that a command's envelope adds to a request: proposer and proposal IDs, the floor, tags, lengths and
+/// a generated lease ID.
+const ENVELOPE_BYTES_MAX: usize = 64;
+
+/// Whether a command with this cost would exhaust the quota.
+pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
+    quota > 0 && events.disk_bytes().0 + cost >= quota
+}
+
+/// Proposes this member's NOSPACE alarm without waiting for the result.
+pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
+    if let Err(error) = enqueue(shared, Revision(0), None, &no_space_alarm(shared.config.member_id)) {
+        tracing::warn!(%error, "NOSPACE could not be raised");
+    }
+}
+
+pub(crate) fn no_space_alarm(member: MemberId) -> Command {
+    Command::Alarm(pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate as i32,
+        member_id: member.0,
+        alarm: pb::AlarmType::Nospace as i32,
+    })
+}
+
+pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
+
+/// Adds a command to the inbox, unless that would exceed a limit.
+pub(crate) fn enqueue(
+    shared: &Arc<Shared>,
+    floor: Revision,
+    caller: Option<Caller>,
+    command: &Command,
+) -> Result<AnswerReceiver, ProposeError> {
+    let config = &shared.config;
+    let proposal_id = shared.next_proposal.fetch_add(1, Ordering::Relaxed);
+    let change = Change::of(command);
+    check_size(shared, command)?;
+    // The source has accepted what a mirror's step holds, and the home what its word holds, so our own limit
+    // for requests doesn't apply.
+    let bytes_max = if matches!(command, Command::Mirror(_) | Command::Cells(_)) {
+        REQUEST_BYTES_MAX
+    } else {
+        config.request_bytes_max
+    };
+    let envelope_bytes = ENVELOPE_BYTES_MAX + caller.as_ref().map_or(0, prost::Message::encoded_len);
+    let envelope =
+        write::Command { proposal_id, proposer_id: shared.proposer_id, caller, floor: floor.0, command: None };
+    let bytes = envelope.encoded_len() + command.encoded_len();
+    if bytes > bytes_max.saturating_add(envelope_bytes) || !is_readable(command) {
+        return Err(ProposeError::TooLarge);
+    }
+    let lag = shared.committed.load(Ordering::Relaxed).saturating_sub(shared.applied.get());
+    if lag > config.apply_lag_max {
+        return Err(ProposeError::TooManyRequests);
+    }
+    if shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > config.proposal_queue_bytes_max {
+        shared.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        return Err(ProposeError::TooManyRequests);
+    }
+    let (answer, receiver) = oneshot::channel();
+    let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
+    shared.waiters.lock().insert(proposal_id, Waiter { answer, deadline, bytes });
+    let mut encoded = Vec::with_capacity(bytes);
+    envelope.encode_raw(&mut encoded);
+    command.encode(&mut encoded);
+    shared.inbox.lock().proposals.push(Pending { proposal_id, command: encoded.into(), change });
+    shared.wake();
+    if shared.stopping() {
+        shared.fail_waiter(proposal_id, ProposeError::Stopped);
+    }
+    Ok(receiver)
+}
+
+/// Rejects commands that could be applied, but whose data couldn't be copied or backed up later. Current gateways check
+/// the same limits and give clients the reason. Older gateways don't, but they understand `TooLarge`.
+fn check_size(shared: &Shared, command: &Command) -> Result<(), ProposeError> {
+    if let Err(error) = check_limits(command) {
+        tracing::warn!(%error, "refused a write of an older gateway");
+        return Err(ProposeError::TooLarge);
+    }
+    let auth_bytes = shared.auth_bytes.load(Ordering::Relaxed);
+    if auth_bytes >= AUTH_BYTES_MAX && grows_auth(command) {
+        tracing::warn!(auth_bytes, limit = AUTH_BYTES_MAX, "users and roles take too much space; nothing is added");
+        return Err(ProposeError::TooLarge);
+    }
+    Ok(())
+}
+
+pub(crate) fn timeout_ticks(config: &ConsensusConfig) -> u64 {
+    let ticks = config.request_timeout.as_nanos().div_ceil(config.heartbeat_interval.as_nanos().max(1));
+    u64::try_from(ticks).unwrap_or(u64::MAX / 2).max(1)
+}

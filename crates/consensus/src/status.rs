@@ -1,0 +1,77 @@
+//! What a replica reports about itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_api::mirror::State;
+use tailwater_eventlog::LogState;
+use tailwater_model::{LeaseId, MemberId, Position, Term};
+
+/// The state of the write plane, for `Maintenance.Status` and the metrics.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConsensusStatus {
+    /// The current leader; 0 if unknown.
+    pub leader: MemberId,
+    /// The current term.
+    pub term: Term,
+    /// The committed raft index.
+    pub committed: u64,
+    /// The applied raft index.
+    pub applied: Position,
+    /// Bytes on disk.
+    pub disk_bytes: u64,
+    /// Estimated bytes of live data on disk.
+    pub disk_bytes_in_use: u64,
+    /// Whether this member has no vote.
+    pub is_learner: bool,
+    /// The cell's format level as applied on this member; 0 if unknown.
+    pub format_level: u32,
+}
+
+/// A lease as the leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseInfo {
+    /// The lease ID.
+    pub id: LeaseId,
+    /// The granted TTL in seconds.
+    pub granted_ttl: i64,
+    /// The remaining TTL in seconds, rounded down.
+    pub remaining_ttl: i64,
+    /// Attached keys, sorted; empty unless asked for.
+    pub keys: Vec<bytes::Bytes>,
+}
+
+/// The mirror's state on this member.
+#[derive(Clone, Debug, Default)]
+pub struct MirrorView {
+    /// The replicated state. Its phase is NONE in an ordinary cell, and before the cell is founded.
+    pub state: Arc<State>,
+    /// The store's counters at the same position. They aren't updated in the phases NONE and FINISHED.
+    pub log: LogState,
+}
+
+/// How far a mirror's leader is behind its etcd.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpstreamLag {
+    /// The leader has everything that the etcd had this long ago. `None` if unknown.
+    pub age: Option<Duration>,
+    /// How long the leader has been behind without progress.
+    pub stalled: Duration,
+    /// Whether the etcd doesn't answer. Readers of the tail are then told that there is no leader.
+    pub is_unreachable: bool,
+}
+
+impl UpstreamLag {
+    /// The lag of a cell that takes writes itself.
+    pub const NONE: Self = Self { age: Some(Duration::ZERO), stalled: Duration::ZERO, is_unreachable: false };
+}
+
+/// The newest report of a leader, which may be this member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LeaderReport {
+    /// Counts the reports, so that a reader can tell a new one from a repeated one.
+    pub(crate) number: u64,
+    pub(crate) term: Term,
+    pub(crate) committed: Position,
+    pub(crate) upstream: UpstreamLag,
+}

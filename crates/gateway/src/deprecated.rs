@@ -1,0 +1,47 @@
+//! Released functions that take the deprecated `WritePlane`.
+#![expect(deprecated, reason = "these adapt it")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tailwater_consensus::{WritePlane, adapt};
+use tailwater_eventlog::EventLog;
+use tailwater_fanout::Fanout;
+use tailwater_model::{MemberId, Revision};
+
+use crate::{AuthConfig, AuthTeller, AutoCompaction, Gateway, GatewayConfig, Voucher, auto_compact};
+
+impl Gateway {
+    /// See [`Gateway::with_plane`].
+    #[deprecated(note = "use `with_plane`")]
+    #[must_use]
+    pub fn new(
+        write_plane: Arc<dyn WritePlane>,
+        fanout: Fanout,
+        storage: Option<EventLog>,
+        config: GatewayConfig,
+        render_metrics: Box<dyn Fn() -> String + Send + Sync>,
+    ) -> Self {
+        Self::with_plane(adapt(write_plane), fanout, storage, config, render_metrics)
+    }
+}
+
+impl Voucher {
+    /// See [`Voucher::with_plane`].
+    #[deprecated(note = "use `with_plane`")]
+    #[must_use]
+    pub fn new(config: &AuthConfig, state: AuthTeller, write_plane: Arc<dyn WritePlane>, patience: Duration) -> Self {
+        Self::with_plane(config, state, adapt(write_plane), patience)
+    }
+}
+
+/// See [`auto_compact`].
+#[deprecated(note = "use `auto_compact`")]
+pub async fn run_auto_compaction(
+    mode: AutoCompaction,
+    write_plane: Arc<dyn WritePlane>,
+    own: MemberId,
+    newest: impl Fn() -> Revision,
+) {
+    auto_compact(mode, adapt(write_plane), own, newest).await;
+}

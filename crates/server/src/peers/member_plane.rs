@@ -1,0 +1,52 @@
+//! A member's own write plane. Requests pass through the mirror only if the cell is one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tailwater_api::write::command::Command;
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
+use tailwater_consensus::{Applied, Consensus, ConsensusStatus, Reply};
+use tailwater_mirror::Mirror;
+
+pub(crate) struct MemberPlane {
+    consensus: Consensus,
+    pub(super) mirror: Mirror,
+    /// A joining member serves its peer port before it can know this.
+    is_ordinary: AtomicBool,
+}
+
+impl MemberPlane {
+    pub(crate) fn new(consensus: Consensus, mirror: Mirror) -> Self {
+        Self { consensus, mirror, is_ordinary: AtomicBool::new(false) }
+    }
+
+    /// Records that the cell has nothing to do with an etcd. It can't become a mirror later.
+    pub(crate) fn bypass_mirror(&self) {
+        self.is_ordinary.store(true, Ordering::Relaxed);
+    }
+
+    fn next(&self) -> &dyn Plane {
+        if self.is_ordinary.load(Ordering::Relaxed) { &self.consensus } else { &self.mirror }
+    }
+}
+
+impl Plane for MemberPlane {
+    fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        self.next().propose(proposal)
+    }
+
+    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+        match request {
+            // The mirror also reports on a move that is finished.
+            Request::Move(_) => self.mirror.ask_leader(request),
+            _ => self.next().ask_leader(request),
+        }
+    }
+
+    fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
+        self.next().alarm_instead_of(command)
+    }
+
+    fn status(&self) -> ConsensusStatus {
+        self.consensus.status()
+    }
+}

@@ -1,0 +1,312 @@
+//! The leader's lease timers. Time is counted in processed ticks, so pausing the process expires no leases.
+//!
+//! Invariants: `by_expiry` contains exactly the leases in `leases`, keyed by expiry; `by_checkpoint` contains the
+//! leases with a scheduled checkpoint, and is empty unless this member is the leader; a lease isn't proposed for expiry
+//! while a pending keepalive can still renew it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tailwater_model::LeaseId;
+use tokio::sync::oneshot;
+
+use crate::machine::LeaseChange;
+
+/// Maximum number of expired leases per proposal.
+const EXPIRE_MAX: usize = 500;
+/// Maximum number of checkpoints per proposal, as in etcd.
+const CHECKPOINT_MAX: usize = 1000;
+/// Seconds between checkpoints of a lease, as in etcd. A lease with less time left isn't checkpointed.
+const CHECKPOINT_SECONDS: i64 = 300;
+
+#[derive(Debug, Default)]
+struct Lease {
+    ttl: i64,
+    /// Seconds left at the last checkpoint; 0 means the full TTL. A new leader starts from this value.
+    checkpointed: i64,
+    expiry: u64,
+    /// Orders leases that expire in the same tick by when they were granted or renewed.
+    turn: u64,
+    /// Tick of the next checkpoint.
+    checkpoint: Option<u64>,
+    /// The tick at which the lease's expiry was proposed.
+    expiring: Option<u64>,
+    /// Notified when the lease is gone.
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+/// The keepalives for one lease that are waiting for a leadership confirmation.
+#[derive(Debug)]
+struct Announced {
+    count: u32,
+    /// The tick by which the last of these keepalives will have succeeded or failed.
+    until: u64,
+}
+
+/// The result of a keepalive.
+#[derive(Debug)]
+pub enum Renewal {
+    /// Renewed for its granted TTL.
+    Renewed {
+        /// The granted TTL in seconds.
+        ttl: i64,
+        /// Whether the lease has a checkpoint with less than the full TTL. The checkpoint must be cleared before the
+        /// keepalive is answered, or a new leader would expire the lease too early.
+        checkpointed: bool,
+    },
+    /// The lease has expired and is being revoked. The receiver resolves once it is gone. If the sender is dropped, the
+    /// outcome is unknown.
+    Expiring(oneshot::Receiver<()>),
+    /// The lease doesn't exist.
+    Unknown,
+    /// This member is no longer the leader.
+    NotLeader,
+}
+
+/// All leases and their timers. Guarded by a lock that is held for one call.
+#[derive(Debug)]
+pub struct Lessor {
+    leases: BTreeMap<LeaseId, Lease>,
+    /// Ordered by expiry tick, turn and ID.
+    by_expiry: BTreeSet<(u64, u64, LeaseId)>,
+    by_checkpoint: BTreeSet<(u64, LeaseId)>,
+    /// Keepalives that are waiting for a leadership confirmation. They take priority over expiry. They are stored
+    /// separately from the leases, so that the count stays correct if a lease is granted or revoked while a keepalive
+    /// is pending.
+    announced: BTreeMap<LeaseId, Announced>,
+    /// The last `turn` value assigned.
+    turns: u64,
+    now: u64,
+    tick_ms: u64,
+    /// Whether this member is the leader, and so decides when leases expire.
+    primary: bool,
+    /// Whether an etcd decides when leases expire, because the cell mirrors it.
+    is_resting: bool,
+}
+
+impl Lessor {
+    /// Creates a lessor without leases. A tick lasts `tick_ms` milliseconds.
+    pub fn new(tick_ms: u64) -> Self {
+        Self {
+            leases: BTreeMap::new(),
+            by_expiry: BTreeSet::new(),
+            by_checkpoint: BTreeSet::new(),
+            announced: BTreeMap::new(),
+            turns: 0,
+            now: 0,
+            tick_ms: tick_ms.max(1),
+            primary: false,
+            is_resting: false,
+        }
+    }
+
+    /// Updates the timers for a change that the machine has applied.
+    pub fn apply(&mut self, change: LeaseChange) {
+        match change {
+            LeaseChange::Granted(id, ttl) => {
+                self.leases.insert(id, Lease { ttl, ..Default::default() });
+                self.schedule(id, self.now.saturating_add(self.ticks(ttl)));
+            }
+            LeaseChange::Checkpointed(id, remaining) => {
+                if let Some(lease) = self.leases.get_mut(&id) {
+                    lease.checkpointed = remaining;
+                }
+            }
+            LeaseChange::Gone(id) => {
+                let Some(lease) = self.leases.remove(&id) else { return };
+                self.by_expiry.remove(&(lease.expiry, lease.turn, id));
+                unschedule(&mut self.by_checkpoint, lease.checkpoint, id);
+                for waiting in lease.waiting {
+                    // The caller may have stopped waiting.
+                    let _ = waiting.send(());
+                }
+            }
+        }
+    }
+
+    /// Replaces all leases after a state is loaded or installed. Each item is an ID, a TTL and the seconds left at the
+    /// last checkpoint. Pending keepalives are kept.
+    pub fn replace(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
+        // A mirror's leader stays in office when it takes over a copy of its source.
+        if !self.is_resting {
+            self.demote();
+        }
+        self.leases.clear();
+        self.by_expiry.clear();
+        self.by_checkpoint.clear();
+        for (id, ttl, checkpointed) in leases {
+            self.apply(LeaseChange::Granted(id, ttl));
+            self.apply(LeaseChange::Checkpointed(id, checkpointed));
+        }
+    }
+
+    /// Called when this member becomes the leader. Each lease gets its checkpointed time or its full TTL, plus an
+    /// election timeout, because the old leader may have renewed it without a log entry. Leases with equal times keep
+    /// their order.
+    pub fn promote(&mut self, election_ticks: u64) {
+        self.demote();
+        self.primary = true;
+        for id in self.ids() {
+            let lease = &self.leases[&id];
+            let left = if lease.checkpointed > 0 { lease.checkpointed.min(lease.ttl) } else { lease.ttl };
+            self.schedule(id, self.now.saturating_add(self.ticks(left)).saturating_add(election_ticks));
+        }
+    }
+
+    /// Called when this member stops being the leader. Callers waiting for a revocation must retry with the next
+    /// leader.
+    pub fn demote(&mut self) {
+        self.primary = false;
+        self.by_checkpoint.clear();
+        for lease in self.leases.values_mut() {
+            lease.checkpoint = None;
+            lease.expiring = None;
+            lease.waiting.clear();
+        }
+    }
+
+    /// Stops or resumes expiries and checkpoints. Resuming restarts the timers as an election does, because renewals
+    /// went elsewhere meanwhile.
+    pub fn set_resting(&mut self, is_resting: bool, election_ticks: u64) {
+        if std::mem::replace(&mut self.is_resting, is_resting) && !is_resting && self.primary {
+            self.promote(election_ticks);
+        }
+    }
+
+    /// Advances the timers by one tick.
+    pub fn tick(&mut self) {
+        self.now += 1;
+    }
+
+    /// Returns a bounded number of expired leases that aren't being revoked yet, and marks them as expiring. A lease is
+    /// returned again if it still exists after `retry_ticks`.
+    pub fn take_expired(&mut self, retry_ticks: u64) -> Vec<i64> {
+        let mut expired = Vec::new();
+        if !self.primary || self.is_resting {
+            return expired;
+        }
+        for (expiry, _, id) in &self.by_expiry {
+            // The lease was granted or renewed partway through a tick, so its expiry tick must have fully passed.
+            if *expiry >= self.now || expired.len() == EXPIRE_MAX {
+                break;
+            }
+            let lease = self.leases.get_mut(id).expect("each scheduled lease is known");
+            let proposed = lease.expiring.is_some_and(|at| self.now - at < retry_ticks);
+            let may_be_renewed = self.announced.get(id).is_some_and(|announced| announced.until > self.now);
+            if !proposed && !may_be_renewed {
+                lease.expiring = Some(self.now);
+                expired.push(id.0);
+            }
+        }
+        expired
+    }
+
+    /// Returns a bounded number of due checkpoints, as lease and seconds left, and schedules each lease's next
+    /// checkpoint.
+    pub fn take_checkpoints(&mut self) -> Vec<(LeaseId, i64)> {
+        let mut due = Vec::new();
+        while due.len() < CHECKPOINT_MAX && !self.is_resting {
+            let Some((_, id)) = self.by_checkpoint.first().copied().filter(|(at, _)| *at <= self.now) else { break };
+            let left = self.left(self.leases[&id].expiry, u64::div_ceil);
+            let lease = self.leases.get_mut(&id).expect("each scheduled lease is known");
+            // Set this now rather than on apply, because a renewal in between must clear the checkpoint.
+            lease.checkpointed = left;
+            due.push((id, left));
+            self.schedule_checkpoint(id);
+        }
+        due
+    }
+
+    /// Protects a lease for at most `ticks_max` while a keepalive waits for its leadership confirmation.
+    /// [`Lessor::give_up`] must follow, but may come much later, because a keepalive only makes progress while its
+    /// client reads responses.
+    pub fn announce(&mut self, id: LeaseId, ticks_max: u64) {
+        let announced = self.announced.entry(id).or_insert(Announced { count: 0, until: 0 });
+        announced.count += 1;
+        announced.until = self.now.saturating_add(ticks_max);
+    }
+
+    /// Ends a keepalive that was registered with `announce`, whether or not it renewed the lease.
+    pub fn give_up(&mut self, id: LeaseId) {
+        let announced = self.announced.get_mut(&id).expect("given up as often as announced");
+        announced.count -= 1;
+        if announced.count == 0 {
+            self.announced.remove(&id);
+        }
+    }
+
+    /// Renews a lease. The caller must have confirmed leadership.
+    pub fn renew(&mut self, id: LeaseId) -> Renewal {
+        if !self.primary {
+            return Renewal::NotLeader;
+        }
+        let Some(lease) = self.leases.get_mut(&id) else { return Renewal::Unknown };
+        if lease.expiring.is_some() {
+            let (told, gone) = oneshot::channel();
+            lease.waiting.retain(|waiting| !waiting.is_closed());
+            lease.waiting.push(told);
+            return Renewal::Expiring(gone);
+        }
+        let (ttl, checkpointed, scheduled) = (lease.ttl, lease.checkpointed > 0, lease.expiry);
+        let expiry = self.now.saturating_add(self.ticks(ttl));
+        match expiry == scheduled {
+            // The lease was already renewed in this tick, so its next checkpoint is still correct.
+            true => self.place(id, expiry),
+            false => self.schedule(id, expiry),
+        }
+        Renewal::Renewed { ttl, checkpointed }
+    }
+
+    /// Returns the granted TTL and the whole seconds left, or `None` if the lease doesn't exist. Part of the current
+    /// tick has passed, so a 100 s lease immediately has 99 s left, as in etcd.
+    pub fn time_to_live(&self, id: LeaseId) -> Option<(i64, i64)> {
+        let lease = self.leases.get(&id)?;
+        Some((lease.ttl, self.left(lease.expiry, |ms, second| ms.saturating_sub(1) / second)))
+    }
+
+    /// Returns all lease IDs in order of expiry.
+    pub fn ids(&self) -> Vec<LeaseId> {
+        self.by_expiry.iter().map(|(_, _, id)| *id).collect()
+    }
+
+    fn ticks(&self, seconds: i64) -> u64 {
+        u64::try_from(seconds).unwrap_or(0).saturating_mul(1000).div_ceil(self.tick_ms)
+    }
+
+    /// Returns the seconds until tick `expiry`.
+    fn left(&self, expiry: u64, seconds_of: impl Fn(u64, u64) -> u64) -> i64 {
+        let ms = expiry.saturating_sub(self.now).saturating_mul(self.tick_ms);
+        i64::try_from(seconds_of(ms, 1000)).unwrap_or(i64::MAX)
+    }
+
+    fn schedule(&mut self, id: LeaseId, expiry: u64) {
+        self.place(id, expiry);
+        self.schedule_checkpoint(id);
+    }
+
+    /// Schedules a lease after all others that expire in the same tick.
+    fn place(&mut self, id: LeaseId, expiry: u64) {
+        self.turns += 1;
+        let lease = self.leases.get_mut(&id).expect("only known leases are scheduled");
+        self.by_expiry.remove(&(lease.expiry, lease.turn, id));
+        (lease.expiry, lease.turn) = (expiry, self.turns);
+        self.by_expiry.insert((expiry, self.turns, id));
+    }
+
+    fn schedule_checkpoint(&mut self, id: LeaseId) {
+        let next = self.now.saturating_add(self.ticks(CHECKPOINT_SECONDS));
+        let primary = self.primary;
+        let lease = self.leases.get_mut(&id).expect("only known leases are scheduled");
+        unschedule(&mut self.by_checkpoint, lease.checkpoint, id);
+        lease.checkpoint = Some(next).filter(|next| primary && lease.expiry > *next);
+        self.by_checkpoint.extend(lease.checkpoint.map(|at| (at, id)));
+    }
+}
+
+fn unschedule(schedule: &mut BTreeSet<(u64, LeaseId)>, at: Option<u64>, id: LeaseId) {
+    if let Some(at) = at {
+        schedule.remove(&(at, id));
+    }
+}
+
+#[cfg(test)]
+mod tests;

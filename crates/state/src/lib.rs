@@ -1,0 +1,31 @@
+//! etcd's state machine: keys, leases, users, alarms and members, as committed commands change them.
+//!
+//! This crate knows nothing of elections, replication or threads. Start at [`machine::Machine`]. For each committed
+//! entry, the caller decodes its commands with [`entry`], calls `advance` and `apply`, and then writes and publishes
+//! what `take_output` returns.
+//!
+//! Three features have a substate of their own in the machine. Each is empty in a cluster that doesn't use it:
+//!
+//! | substate | holds |
+//! |---|---|
+//! | `machine/mirror.rs` | which side takes writes while the cell mirrors an etcd |
+//! | `machine/cells.rs` | the cell's place among several raft groups |
+//! | `machine/journal.rs` | the metadata journal: the changes without a revision that an archive needs |
+//!
+//! [`lessor`] has the leader's lease timers, which aren't replicated. [`check_limits`] says what may be proposed.
+
+mod answer;
+mod auth;
+pub mod entry;
+pub mod lessor;
+mod limits;
+pub mod machine;
+mod stored;
+
+pub use answer::{Answer, Applied, ApplyError};
+pub use auth::{Auth, AuthError, LeaseKeys, LoginMark, ROOT, Right, Shown, Vouched};
+pub use limits::{
+    AUTH_BYTES_MAX, LimitError, MEMBER_URL_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES_MAX, TXN_LEVELS_MAX, check_limits,
+    grows_auth,
+};
+pub use stored::{RestoredState, StoredLease, StoredRow, StoredState, restored_digest};

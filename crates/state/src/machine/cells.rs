@@ -1,0 +1,234 @@
+//! A cell among several: its table, the keys and revisions that are its own, and the steps that change the table.
+//!
+//! Raising the cell's revision to R *closes* R: every later write gets a higher revision. A floor does that as part of a
+//! command, so a closed revision is durable and equal on all members.
+
+mod home_state;
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use tailwater_api::cells::{self, Add, Cell, Init, Join, Table, step::Change};
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::write::command::Command;
+use tailwater_model::{CellTable, Fact, HistoryId, KeyRange, Position, Revision, Slot, Slots};
+
+use super::{LeaseChange, Machine, MachineError, encode};
+use crate::{Answer, ApplyError};
+use home_state::Delta;
+
+/// A floor may be at most this far above the revision, so that a broken node can't use up all numbers.
+const FLOOR_STEP_MAX: i64 = 1 << 48;
+
+/// The machine's substate for a cluster of several cells.
+#[derive(Debug)]
+pub(super) struct Cells {
+    /// `None` in a cell that stands alone.
+    pub(super) membership: Option<Membership>,
+    pub(super) delta: Delta,
+}
+
+/// What a cell knows of its cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Membership {
+    table: Arc<CellTable>,
+    /// `None` from the time when the cell joins until it hears that it was added.
+    slot: Option<Slot>,
+    /// The home's position up to which this cell has its word, and the history of that position.
+    heard: (HistoryId, Position),
+}
+
+impl Membership {
+    /// Reads the stored row. The slot is found by [`Machine::find_slot`].
+    pub(super) fn load(state: cells::State) -> Option<Self> {
+        let table = Arc::new(CellTable::new(state.table?).ok()?);
+        Some(Self { table, slot: None, heard: (HistoryId(state.heard_history), Position(state.heard)) })
+    }
+}
+
+impl Machine {
+    /// The table, if the cell belongs to a cluster of several.
+    pub fn table(&self) -> Option<&Arc<CellTable>> {
+        self.cells.membership.as_ref().map(|cells| &cells.table)
+    }
+
+    /// Whether this cell grants and expires leases, and keeps users. Otherwise it has copies of the home's.
+    pub(super) fn is_home(&self) -> bool {
+        self.cells.membership.as_ref().is_none_or(|cells| cells.slot == Some(Slot::HOME))
+    }
+
+    /// The revision of the next write.
+    #[inline]
+    pub(super) fn next_revision(&self) -> Revision {
+        match self.cells.membership.as_ref().and_then(|cells| cells.slot) {
+            Some(slot) => slot.revision_after(self.state.revision),
+            None => self.state.revision.next(),
+        }
+    }
+
+    /// Raises the revision to a command's floor. A cell that stands alone stays dense.
+    #[inline]
+    pub fn raise_to(&mut self, floor: Revision) -> Result<(), ApplyError> {
+        if floor > self.state.revision && self.cells.membership.is_some() {
+            self.state.revision = self.checked(floor)?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a command that is another cell's business.
+    #[inline]
+    pub(super) fn check_cell(&self, command: &Command) -> Result<(), ApplyError> {
+        let Some(Membership { table, slot, .. }) = &self.cells.membership else { return Ok(()) };
+        let owners = match command {
+            Command::Put(put) => Slots::of(table.owner(&put.key)),
+            Command::DeleteRange(delete) => table.owners(&delete.key, &delete.range_end),
+            Command::Txn(txn) => table.owners_of_txn(txn),
+            command if super::changes_data(command) || super::changes_auth(command) => Slots::of(Slot::HOME),
+            _ => return Ok(()),
+        };
+        if owners.is_within(*slot) { Ok(()) } else { Err(ApplyError::OtherCell) }
+    }
+
+    pub(super) fn cells_step(&mut self, step: cells::Step) -> Result<Answer, MachineError> {
+        if self.mirror.state.involves_etcd() {
+            return Err(refused("a mirror can't be one of several cells; finish the move first").into());
+        }
+        match step.change.ok_or(MachineError::Unknown)? {
+            Change::Init(init) => self.init(init)?,
+            Change::Join(join) => self.join(join)?,
+            Change::Add(add) => self.add_cell(add)?,
+            Change::Locate(cell) => self.locate(cell)?,
+            Change::Hear(word) => self.hear(word)?,
+            Change::Close(_) => {}
+        }
+        Ok(Answer::Done)
+    }
+
+    /// Call this once all rows are loaded.
+    pub(super) fn find_slot(&mut self) {
+        if let Some(cells) = &mut self.cells.membership {
+            cells.slot = cells.table.slot_of(self.cluster_id);
+        }
+    }
+
+    fn init(&mut self, Init { name, secret }: Init) -> Result<(), ApplyError> {
+        if self.cells.membership.is_some() {
+            return self.home_table().map(drop);
+        }
+        let home = Cell { cluster_id: self.cluster_id, name, peer_urls: self.peer_urls(), ..Cell::default() };
+        self.cells.delta = Delta::from(self.state.applied);
+        self.set_table(checked_table(Table { cells: vec![home], secret })?);
+        Ok(())
+    }
+
+    fn join(&mut self, Join { home, spans, revision }: Join) -> Result<(), ApplyError> {
+        let home = home.unwrap_or_default();
+        if home.cluster_id == self.cluster_id || self.cells.membership.is_some() && self.is_home() {
+            return Err(refused("this cell is a home; name a cell that was founded separately, with other peer URLs"));
+        }
+        let own = Cell { cluster_id: self.cluster_id, spans, ..Cell::default() };
+        let planned = checked_table(Table { cells: vec![home.clone(), own], ..Table::default() })?;
+        let others = planned.split(&KeyRange::all()).into_iter().filter(|(slot, _)| *slot == Slot::HOME);
+        if let Some(key) = others.into_iter().find_map(|(_, range)| self.first_key(&range)) {
+            return Err(refused(format!("the new cell has the key \"{key}\", which is outside of its ranges")));
+        }
+        match &self.cells.membership {
+            Some(Membership { table, slot: Some(_), .. }) if table.cells()[0].cluster_id == home.cluster_id => {
+                return Ok(());
+            }
+            Some(Membership { slot: Some(_), .. }) => return Err(refused("the new cell belongs to another cluster")),
+            _ => {}
+        }
+        // A cell that was restored from a backup may lack revisions that it once told clients.
+        let since = self.fresh_revision(Revision(revision))?;
+        self.output.leases.extend(self.leases.keys().map(|id| LeaseChange::Gone(*id)));
+        self.cells.membership = None;
+        self.set_table(checked_table(Table { cells: vec![home], ..Table::default() })?);
+        self.compact_at(since);
+        Ok(())
+    }
+
+    fn add_cell(&mut self, Add { cell, revision }: Add) -> Result<(), ApplyError> {
+        let (mut table, mut cell) = (self.home_table()?, cell.unwrap_or_default());
+        if let Some(known) = table.cells.iter().find(|it| it.cluster_id == cell.cluster_id || it.name == cell.name) {
+            let is_same = (known.cluster_id, &known.spans) == (cell.cluster_id, &cell.spans);
+            let text = format!("the table has the cell {} already, with other members or other ranges", known.name);
+            return if is_same { Ok(()) } else { Err(refused(text)) };
+        }
+        let (since, held) = (self.fresh_revision(Revision(revision))?, cell.spans.iter());
+        let held = held.into_iter().find_map(|span| self.first_key(&span.into()));
+        cell.since = since.0;
+        table.cells.push(cell);
+        let table = checked_table(table)?;
+        if let Some(key) = held {
+            let remedy = "only empty ranges can be given to a cell; restore a snapshot to split existing keys";
+            return Err(refused(format!("the home has the key \"{key}\": {remedy}")));
+        }
+        self.set_table(table);
+        self.state.revision = self.state.revision.max(since);
+        Ok(())
+    }
+
+    fn locate(&mut self, cell: Cell) -> Result<(), ApplyError> {
+        let mut table = self.home_table()?;
+        if let Some(known) = table.cells.iter_mut().find(|known| known.cluster_id == cell.cluster_id) {
+            known.peer_urls = cell.peer_urls;
+        }
+        self.set_table(checked_table(table)?);
+        Ok(())
+    }
+
+    /// Returns a revision above ours and `other`, at which no cell has a record. Returns 0 if nothing was ever written.
+    fn fresh_revision(&self, other: Revision) -> Result<Revision, ApplyError> {
+        let newest = self.checked(other)?.max(self.state.revision);
+        Ok(if newest > Revision(1) { newest.next() } else { Revision(0) })
+    }
+
+    fn checked(&self, floor: Revision) -> Result<Revision, ApplyError> {
+        let is_near = floor.0.saturating_sub(self.state.revision.0) <= FLOOR_STEP_MAX;
+        if is_near { Ok(floor) } else { Err(ApplyError::FutureRevision) }
+    }
+
+    /// Closes a revision and compacts there, unless that has happened.
+    fn compact_at(&mut self, revision: Revision) {
+        if revision > self.state.compacted {
+            self.state.revision = self.state.revision.max(revision);
+            self.compact(pb::CompactionRequest { revision: revision.0, physical: false }).expect("within the history");
+        }
+    }
+
+    fn first_key(&self, range: &KeyRange) -> Option<String> {
+        let found = self.index.range(range, self.state.revision, 1);
+        found.first().map(|meta| meta.key[..meta.key.len().min(200)].escape_ascii().to_string())
+    }
+
+    fn peer_urls(&self) -> Vec<String> {
+        self.members.values().flat_map(|member| member.peer_urls.clone()).collect()
+    }
+
+    fn home_table(&self) -> Result<Table, ApplyError> {
+        self.table().filter(|_| self.is_home()).map(|table| table.message().clone()).ok_or(ApplyError::OtherCell)
+    }
+
+    fn set_table(&mut self, table: CellTable) {
+        let (table, heard) =
+            (Arc::new(table), self.cells.membership.as_ref().map(|cells| cells.heard).unwrap_or_default());
+        self.output.facts.push(Fact::Cells(table.clone()));
+        self.cells.membership = Some(Membership { slot: table.slot_of(self.cluster_id), table, heard });
+        self.store_cells();
+    }
+
+    fn store_cells(&mut self) {
+        let Some(Membership { table, heard: (history, heard), .. }) = &self.cells.membership else { return };
+        let state = cells::State { table: Some(table.message().clone()), heard: heard.0, heard_history: history.0 };
+        self.store(encode::CELLS.to_vec(), Some(encode::sealed(state.encode_to_vec())));
+    }
+}
+
+fn checked_table(table: Table) -> Result<CellTable, ApplyError> {
+    CellTable::new(table).map_err(ApplyError::TableRefused)
+}
+
+fn refused(reason: impl Into<String>) -> ApplyError {
+    ApplyError::TableRefused(reason.into())
+}

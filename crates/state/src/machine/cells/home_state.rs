@@ -1,0 +1,141 @@
+//! The home state (`Word`): the table, the compacted revision, users and leases, as of one position of the home.
+//!
+//! A cell applies it only if it was made for the position that the cell has heard last. So the cell hears every end
+//! of a lease in order, and every lease that it has a copy of was alive at that position.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tailwater_api::cells::{Cell, Grant, Leases, Word, WordRequest};
+use tailwater_model::{AuthFacts, HistoryId, LeaseId, Position, Revision, Slot};
+
+use super::{checked_table, refused};
+use crate::machine::{LeaseRecord, Machine, encode, rows_of};
+use crate::{ApplyError, Auth};
+
+/// The home remembers this many ended leases. A cell that has missed more gets a list of all leases.
+const ENDED_MAX: usize = 1 << 16;
+
+/// What has changed at the home lately. It isn't stored, and never affects the replicated state of the home.
+#[derive(Debug, Default)]
+pub(in crate::machine) struct Delta {
+    /// Everything after this position is known.
+    since: Position,
+    ended: VecDeque<(Position, LeaseId)>,
+    /// The last change of users or roles, or `since` if none is known.
+    pub(in crate::machine) auth: Position,
+}
+
+impl From<Position> for Delta {
+    fn from(since: Position) -> Self {
+        Self { since, auth: since, ..Self::default() }
+    }
+}
+
+impl Machine {
+    /// Remembers the end of a lease for the other cells.
+    pub(in crate::machine) fn note_ended(&mut self, id: LeaseId) {
+        if self.cells.membership.is_none() || !self.is_home() {
+            return;
+        }
+        let delta = &mut self.cells.delta;
+        delta.ended.push_back((self.state.applied, id));
+        if delta.ended.len() > ENDED_MAX
+            && let Some((position, _)) = delta.ended.pop_front()
+        {
+            delta.since = position;
+        }
+    }
+
+    /// Returns the question that this cell's leader asks the home, or `None` if the cell has no home to listen to.
+    pub fn word_request(&self) -> Option<WordRequest> {
+        let (history, heard) = self.cells.membership.as_ref().filter(|_| !self.is_home())?.heard;
+        Some(WordRequest {
+            heard: heard.0,
+            heard_history: history.0,
+            leases: Vec::new(),
+            cluster_id: self.cluster_id,
+            peer_urls: self.peer_urls(),
+        })
+    }
+
+    /// Answers a cell's question. Also returns the cells whose peer URLs in the table are out of date.
+    pub fn word(&self, request: &WordRequest) -> Result<(Word, Vec<Cell>), ApplyError> {
+        let (table, after) = (self.home_table()?, Position(request.heard));
+        let is_known = HistoryId(request.heard_history) == self.state.history
+            && (self.cells.delta.since..=self.state.applied).contains(&after);
+        let ended = self.cells.delta.ended.iter().rev().take_while(|(position, _)| is_known && *position > after);
+        // A cell that has heard nothing yet got its leases from a backup, so it can match them only by ID.
+        let granted = |lease: &LeaseRecord| if after == Position(0) { 0 } else { lease.granted.0 };
+        let grant = |(id, lease): (&LeaseId, &LeaseRecord)| Grant { id: id.0, position: granted(lease) };
+        let now = [(self.cluster_id, self.peer_urls()), (request.cluster_id, request.peer_urls.clone())];
+        let is_moved =
+            |(id, urls): &(u64, _)| table.cells.iter().any(|it| it.cluster_id == *id && it.peer_urls != *urls);
+        let moved = now.into_iter().filter(is_moved);
+        let moved = moved.map(|(cluster_id, peer_urls)| Cell { cluster_id, peer_urls, ..Cell::default() }).collect();
+        let word = Word {
+            after: after.0,
+            position: self.state.applied.0,
+            history: self.state.history.0,
+            table: Some(table),
+            revision: self.state.revision.0,
+            compacted: self.state.compacted.0,
+            auth: (!is_known || self.cells.delta.auth > after).then(|| self.auth.to_facts().into()),
+            ended: ended.map(|(_, id)| id.0).collect(),
+            all: (!is_known).then(|| Leases { grants: self.leases.iter().map(grant).collect() }),
+            opened: request.leases.iter().copied().filter(|id| self.leases.contains_key(&LeaseId(*id))).collect(),
+        };
+        Ok((word, moved))
+    }
+
+    /// Applies the home state.
+    pub(super) fn hear(&mut self, word: Word) -> Result<(), ApplyError> {
+        let cells = self.cells.membership.as_ref().filter(|cells| cells.slot != Some(Slot::HOME));
+        let cells = cells.filter(|cells| cells.heard.1 == Position(word.after)).ok_or(ApplyError::OtherCell)?;
+        let (table, compacted) =
+            (checked_table(word.table.unwrap_or_default())?, self.checked(Revision(word.compacted))?);
+        let auth = word.auth.map(AuthFacts::from);
+        let auth_rows = auth.as_ref().map(rows_of::auth).transpose().map_err(|error| refused(error.to_string()))?;
+        let floor = self.checked(Revision(word.revision))?;
+        let since = table.slot_of(self.cluster_id).map(|slot| Revision(table.cells()[slot.0].since));
+        if table != *cells.table {
+            self.set_table(table);
+        }
+        // A cell that wasn't added yet has no revisions of its own to delete keys with.
+        let Some(since) = since else { return Ok(()) };
+        self.state.revision = self.state.revision.max(floor);
+        self.compact_at(since.max(compacted));
+        if let Some((auth, rows)) = auth.zip(auth_rows) {
+            self.replace_auth(&auth, rows);
+        }
+        let ended = match word.all {
+            Some(all) => self.ended_among(&all, Position(word.after)),
+            None => word.ended.into_iter().rev().map(LeaseId).collect(),
+        };
+        for id in ended {
+            self.revoke(id);
+        }
+        for id in word.opened.into_iter().map(LeaseId) {
+            self.leases.entry(id).or_default();
+            self.store(encode::lease_key(id), Some(encode::lease(&LeaseRecord::default())));
+        }
+        self.cells.membership.as_mut().expect("checked above").heard =
+            (HistoryId(word.history), Position(word.position));
+        self.store_cells();
+        Ok(())
+    }
+
+    /// Returns our copies that the home no longer has. A lease that it granted after `heard` only has the same ID.
+    fn ended_among(&self, all: &Leases, heard: Position) -> Vec<LeaseId> {
+        let granted: BTreeMap<i64, u64> = all.grants.iter().map(|grant| (grant.id, grant.position)).collect();
+        self.leases.keys().copied().filter(|id| granted.get(&id.0).is_none_or(|position| *position > heard.0)).collect()
+    }
+
+    fn replace_auth(&mut self, auth: &AuthFacts, rows: Vec<rows_of::Row>) {
+        let before = std::mem::replace(&mut self.auth, Auth::from_facts(auth));
+        let users = before.user_names().map(|name| encode::user_key(name.as_bytes()));
+        let roles = before.role_names().map(|name| encode::role_key(name.as_bytes()));
+        users.chain(roles).for_each(|key| self.store(key, None));
+        rows.into_iter().for_each(|(key, value)| self.store(key, Some(value)));
+        self.auth_fact = true;
+    }
+}

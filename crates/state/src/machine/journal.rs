@@ -1,0 +1,90 @@
+//! The metadata journal: a numbered record of the changes that have no revision. An archive needs them.
+//!
+//! Each of its entries, a `Note`, holds a changed row of a lease, a user or a role, or only the leader's clock.
+//! Notes are rows of the state, so they are stored atomically with their entry and reach a member that copies it.
+//! A cell keeps them from its first `Clock` command on, and drops the oldest above [`BYTES_MAX`].
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::archive::{Mark, Note, Row};
+use tailwater_api::write::Clock;
+
+use super::level::NOTES_LEVEL;
+use super::{Machine, encode};
+use crate::Answer;
+
+/// The size limit of all notes. Members must agree on it, so a change needs a format level.
+const BYTES_MAX: usize = 32 << 20;
+/// What a note costs besides its value.
+const OVERHEAD_BYTES: usize = 32;
+
+/// The notes that the state holds.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    /// The size of each note, oldest first. Empty until the cell keeps notes.
+    sizes: VecDeque<usize>,
+    bytes: usize,
+    /// The number of the next note.
+    next: u64,
+    clock_ms: u64,
+}
+
+impl Journal {
+    /// Accounts for a stored note of `len` bytes.
+    pub(super) fn count(&mut self, number: u64, note: &Note, len: usize) {
+        self.sizes.push_back(len + OVERHEAD_BYTES);
+        self.bytes += len + OVERHEAD_BYTES;
+        if number >= self.next {
+            (self.next, self.clock_ms) = (number.saturating_add(1), note.clock_ms);
+        }
+    }
+}
+
+impl Machine {
+    /// Notes the leader's clock, and begins to keep notes.
+    pub(super) fn set_clock(&mut self, clock: Clock) -> Answer {
+        if self.level() >= NOTES_LEVEL && (clock.unix_ms != 0 || self.journal.sizes.is_empty()) {
+            self.journal.clock_ms = clock.unix_ms;
+            self.add_note(None);
+        }
+        Answer::Done
+    }
+
+    /// Notes the change of a row, if it belongs in an archive.
+    pub(super) fn note_row(&mut self, key: &[u8], value: Option<&[u8]>) {
+        if !self.journal.sizes.is_empty() && encode::ARCHIVED.iter().any(|prefix| key.starts_with(prefix)) {
+            self.add_note(Some(archived(key, value.unwrap_or_default())));
+        }
+    }
+
+    /// Returns the current point in history, if the cell keeps notes.
+    pub fn mark(&self) -> Option<Mark> {
+        (!self.journal.sizes.is_empty()).then_some(Mark {
+            history_id: self.state.history.0,
+            revision: self.state.revision.0,
+            position: self.state.applied.0,
+            term: self.state.applied_term.0,
+            notes: self.journal.next,
+            clock_ms: self.journal.clock_ms,
+        })
+    }
+
+    fn add_note(&mut self, row: Option<Row>) {
+        let (notes, rows) = (&mut self.journal, &mut self.output.write.state);
+        let note = Note { revision: self.state.revision.0, clock_ms: notes.clock_ms, row };
+        rows.push((encode::note_key(notes.next), Some(encode::sealed(note.encode_to_vec()))));
+        notes.count(notes.next, &note, note.encoded_len());
+        while notes.bytes > BYTES_MAX && notes.sizes.len() > 1 {
+            rows.push((encode::note_key(notes.next.saturating_sub(notes.sizes.len() as u64)), None));
+            notes.bytes -= notes.sizes.pop_front().expect("there are at least two");
+        }
+    }
+}
+
+/// Returns a row as an archive stores it: without the secret that signs tokens.
+pub fn archived(key: &[u8], value: &[u8]) -> Row {
+    let len = if key == encode::AUTH { value.len().min(encode::AUTH_BYTES_BEFORE_SECRET) } else { value.len() };
+    Row { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(&value[..len]) }
+}

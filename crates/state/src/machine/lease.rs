@@ -1,0 +1,117 @@
+//! Replicated lease state: the granted leases and their attached keys. Expiry is decided by the leader's timers, not by
+//! the machine.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::write;
+use tailwater_model::{LeaseId, Position};
+
+use super::{Machine, MachineError, encode, header};
+use crate::{Answer, ApplyError};
+
+/// Maximum TTL in seconds, as in etcd.
+const TTL_MAX: i64 = 9_000_000_000;
+
+/// A lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LeaseRecord {
+    /// The granted TTL in seconds.
+    pub(crate) ttl: i64,
+    /// Seconds left at the last checkpoint; 0 if there is no checkpoint.
+    pub(crate) remaining: i64,
+    /// The position of the grant, if the cell was the home of several then; otherwise 0.
+    pub(crate) granted: Position,
+    /// Attached keys.
+    pub(crate) keys: BTreeSet<Bytes>,
+}
+
+/// A change that affects the leader's lease timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseChange {
+    /// The lease was granted with this TTL in seconds.
+    Granted(LeaseId, i64),
+    /// The lease had this many seconds left at the leader's checkpoint; 0 means its full TTL.
+    Checkpointed(LeaseId, i64),
+    /// The lease was revoked or has expired.
+    Gone(LeaseId),
+}
+
+impl Machine {
+    pub(super) fn lease_grant(&mut self, request: &pb::LeaseGrantRequest) -> Result<Answer, MachineError> {
+        let id = LeaseId(request.id);
+        // The proposer chooses the ID, and 0 means no lease.
+        if id == LeaseId(0) {
+            return Err(ApplyError::LeaseNotFound.into());
+        }
+        if request.ttl > TTL_MAX {
+            return Err(ApplyError::LeaseTtlTooLarge.into());
+        }
+        if self.leases.contains_key(&id) {
+            return Err(ApplyError::LeaseExists.into());
+        }
+        let granted = if self.cells.membership.is_some() { self.state.applied } else { Position(0) };
+        let lease = LeaseRecord { ttl: request.ttl, granted, ..Default::default() };
+        self.store(encode::lease_key(id), Some(encode::lease(&lease)));
+        self.leases.insert(id, lease);
+        self.output.leases.push(LeaseChange::Granted(id, request.ttl));
+        let header = header(self.state.revision);
+        Ok(Answer::LeaseGrant(pb::LeaseGrantResponse { header, id: id.0, ttl: request.ttl, error: String::new() }))
+    }
+
+    pub(super) fn lease_revoke(&mut self, request: &pb::LeaseRevokeRequest) -> Result<Answer, MachineError> {
+        if !self.revoke(LeaseId(request.id)) {
+            return Err(ApplyError::LeaseNotFound.into());
+        }
+        Ok(Answer::LeaseRevoke(pb::LeaseRevokeResponse { header: header(self.state.revision) }))
+    }
+
+    pub(super) fn lease_expire(&mut self, request: &write::LeaseExpire) -> Answer {
+        for id in &request.ids {
+            self.revoke(LeaseId(*id));
+        }
+        Answer::Done
+    }
+
+    pub(super) fn lease_checkpoint(&mut self, request: &pb::LeaseCheckpointRequest) -> Answer {
+        for checkpoint in &request.checkpoints {
+            let id = LeaseId(checkpoint.id);
+            let Some(lease) = self.leases.get_mut(&id) else { continue };
+            lease.remaining = checkpoint.remaining_ttl;
+            let row = encode::lease(lease);
+            self.store(encode::lease_key(id), Some(row));
+            self.output.leases.push(LeaseChange::Checkpointed(id, checkpoint.remaining_ttl));
+        }
+        Answer::Done
+    }
+
+    /// Removes the lease and deletes its keys in one revision, in key order. Returns `false` if the lease doesn't
+    /// exist.
+    pub(super) fn revoke(&mut self, id: LeaseId) -> bool {
+        let Some(lease) = self.leases.remove(&id) else { return false };
+        let mut step = self.begin();
+        for key in lease.keys {
+            let meta = self.index.latest(&key).expect("an attached key is live");
+            self.delete_key(&mut step, &meta);
+        }
+        self.end(&step);
+        self.store(encode::lease_key(id), None);
+        self.output.leases.push(LeaseChange::Gone(id));
+        self.note_ended(id);
+        true
+    }
+
+    /// Moves a key from one lease to another. ID 0 means no lease.
+    pub(super) fn attach(&mut self, key: &[u8], old: LeaseId, new: LeaseId) {
+        if old == new {
+            return;
+        }
+        if let Some(lease) = self.leases.get_mut(&old) {
+            lease.keys.remove(key);
+        }
+        if let Some(lease) = self.leases.get_mut(&new) {
+            lease.keys.insert(Bytes::copy_from_slice(key));
+        }
+    }
+}

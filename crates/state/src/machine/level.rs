@@ -1,0 +1,112 @@
+//! The format level: a number in the state that says which formats every member of the cell can read. New commands and
+//! rows are used only after the cell reaches the level that introduced them.
+//!
+//! | level | introduced |
+//! |---|---|
+//! | 1 | the formats of the first release |
+//! | 2 | the command that raises the level, the table of terms, the revision at which a password was set, the refusal of reads below revision -1 in txns that write, and more than one learner |
+//! | 3 | the state and the steps of a mirror |
+//! | 4 | the table of cells, floors, and revisions that jump |
+//! | 5 | the command that replaces a member, the successors that wait for their promotion, the leader's clock, and notes |
+//! | 6 | auth in a mirror: the step that replaces users and roles, and copies, token secrets and returns with auth enabled |
+//!
+//! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
+//! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
+//! never decreases, and a program refuses to open a state whose level it doesn't support.
+//!
+//! The table of terms starts at the position where the level became 2. At any given position, it is the same on all
+//! members.
+
+use bytes::Bytes;
+use tailwater_api::write;
+use tailwater_model::StorageError;
+use tailwater_model::TermTable;
+
+use super::{Machine, MachineError, encode};
+use crate::Answer;
+
+/// The highest format level that this program supports.
+pub const FORMAT_LEVEL: u32 = 6;
+/// The level that introduced mirrors with auth.
+pub const MIRROR_AUTH_LEVEL: u32 = 6;
+/// The level that introduced members that replace themselves.
+pub const HEALING_LEVEL: u32 = 5;
+/// The level that introduced the notes that an archive needs.
+pub const NOTES_LEVEL: u32 = 5;
+/// The level that introduced clusters of several cells.
+pub const CELLS_LEVEL: u32 = 4;
+
+/// The highest level that a cell needs unless it uses a later feature. Staying there keeps a rollback possible.
+pub const USUAL_LEVEL: u32 = 2;
+
+/// The level that introduced mirrors.
+pub(super) const MIRROR_LEVEL: u32 = 3;
+
+/// The level that introduced the table of terms.
+const TERMS_LEVEL: u32 = 2;
+
+/// From this level onwards, a txn that writes can't read at a revision below -1. This needs a level because all members
+/// must apply a txn in the same way.
+pub(super) const NEGATIVE_LEVEL: u32 = 2;
+
+/// From this level onwards, a cell may have more than one learner.
+pub(super) const LEARNERS_LEVEL: u32 = 2;
+
+/// The level that introduced the `password_revision` of users.
+pub(super) const PASSWORDS_LEVEL: u32 = 2;
+
+/// Checks the format level of a stored state before any other row is decoded.
+///
+/// # Errors
+/// Fails if a newer release wrote the state at an unsupported level. The message gives the level and the remedy.
+pub(super) fn check_supported(rows: &[(Bytes, Bytes)]) -> Result<(), StorageError> {
+    let row = rows.iter().find(|(key, _)| key == encode::LEVEL);
+    // Skip the format byte.
+    let level = row.and_then(|(_, value)| value.get(1..5)?.try_into().ok()).map(u32::from_be_bytes);
+    match level {
+        Some(level) if level > FORMAT_LEVEL => Err(StorageError::Inconsistent(format!(
+            "the data has format level {level}, and this program supports levels up to {FORMAT_LEVEL}: start the newest \
+             release that has run in this cluster"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+impl Machine {
+    /// The cell's format level.
+    pub fn level(&self) -> u32 {
+        self.level
+    }
+
+    /// Raises the level by one. A duplicate proposal changes nothing.
+    pub(super) fn raise_level(&mut self, request: &write::RaiseLevel) -> Result<Answer, MachineError> {
+        if request.level > FORMAT_LEVEL {
+            return Err(MachineError::Unknown);
+        }
+        if request.level == self.level + 1 {
+            self.level = request.level;
+            self.store(encode::LEVEL.to_vec(), Some(encode::level(self.level)));
+            if self.level == TERMS_LEVEL {
+                self.note_term();
+            }
+        }
+        Ok(Answer::Done)
+    }
+
+    /// Adds a row to the table of terms, starting at the last applied entry.
+    pub(super) fn note_term(&mut self) {
+        if self.level < TERMS_LEVEL {
+            return;
+        }
+        let (first, term) = (self.state.applied, self.state.applied_term);
+        self.store(encode::term_key(first), Some(encode::number(term.0)));
+        if let Some(oldest) = self.terms.begin(first, term) {
+            self.store(encode::term_key(oldest), None);
+        }
+    }
+
+    /// The terms of applied entries; empty before format level 2.
+    pub fn terms(&self) -> &TermTable {
+        &self.terms
+    }
+}

@@ -1,0 +1,83 @@
+//! Converts requests to the leader, and their responses, to and from the wire format.
+
+use tailwater_api::write as pb;
+use tailwater_api::write::write_request::Request as WireRequest;
+use tailwater_api::write::write_response::Response as WireResponse;
+use tailwater_consensus::Right;
+use tailwater_consensus::plane::{Request, Response};
+use tailwater_model::{LeaseId, MemberId, Position};
+
+use super::codec::{decode_lease, encode_lease};
+
+/// # Panics
+/// If a renewal is not of exactly one lease.
+pub(super) fn encode_request(request: Request) -> WireRequest {
+    match request {
+        Request::Barrier => WireRequest::Barrier(pb::Barrier {}),
+        Request::KeepAlive(ids) => {
+            let [LeaseId(id)] = ids[..] else { unreachable!("the router sends one request for each lease") };
+            WireRequest::KeepAlive(pb::LeaseKeepAlive { id })
+        }
+        Request::TimeToLive { id, keys } => WireRequest::TimeToLive(pb::LeaseTimeToLive { id: id.0, keys }),
+        Request::CheckLease(caller, right, id) => {
+            let (id, write) = (id.map(|id| id.0), right == Right::Write);
+            WireRequest::CheckLease(pb::CheckLease { caller: Some(caller), id, write })
+        }
+        Request::Leases => WireRequest::Leases(pb::ListLeases {}),
+        Request::MoveLeader(to) => WireRequest::MoveLeader(pb::MoveLeader { to: to.0 }),
+        Request::Move(request) => WireRequest::Move(request),
+        Request::Cells(request) => WireRequest::Cells(request),
+        Request::Journal(request) => WireRequest::Notes(request),
+    }
+}
+
+/// Returns `None` for a proposal.
+pub(super) fn decode_request(request: WireRequest) -> Option<Request> {
+    Some(match request {
+        WireRequest::Propose(_) => return None,
+        WireRequest::Barrier(_) => Request::Barrier,
+        WireRequest::KeepAlive(pb::LeaseKeepAlive { id }) => Request::KeepAlive(vec![LeaseId(id)]),
+        WireRequest::TimeToLive(pb::LeaseTimeToLive { id, keys }) => Request::TimeToLive { id: LeaseId(id), keys },
+        WireRequest::CheckLease(pb::CheckLease { caller, id, write }) => {
+            let right = if write { Right::Write } else { Right::Read };
+            Request::CheckLease(caller.unwrap_or_default(), right, id.map(LeaseId))
+        }
+        WireRequest::Leases(_) => Request::Leases,
+        WireRequest::MoveLeader(pb::MoveLeader { to }) => Request::MoveLeader(MemberId(to)),
+        WireRequest::Move(request) => Request::Move(request),
+        WireRequest::Cells(request) => Request::Cells(request),
+        WireRequest::Notes(request) => Request::Journal(request),
+    })
+}
+
+pub(super) fn encode_response(response: Response) -> WireResponse {
+    match response {
+        Response::Barrier(position) => WireResponse::Barrier(pb::BarrierPassed { position: position.0 }),
+        Response::KeepAlive(mut ttls) => {
+            WireResponse::KeepAlive(pb::LeaseRenewed { granted_ttl_seconds: ttls.pop().flatten() })
+        }
+        Response::TimeToLive(lease) => WireResponse::TimeToLive(pb::LeaseRemaining { lease: lease.map(encode_lease) }),
+        Response::CheckLease => WireResponse::Checked(pb::LeaseChecked {}),
+        Response::Leases(ids) => WireResponse::Leases(pb::LeaseIds { ids: ids.into_iter().map(|id| id.0).collect() }),
+        Response::MoveLeader => WireResponse::Moved(pb::LeaderMoved {}),
+        Response::Move(response) => WireResponse::Move(response),
+        Response::Cells(response) => WireResponse::Cells(response),
+        Response::Journal(response) => WireResponse::Notes(response),
+    }
+}
+
+/// Returns `None` for a failure, and for the answer to a proposal.
+pub(super) fn decode_response(response: WireResponse) -> Option<Response> {
+    Some(match response {
+        WireResponse::Applied(_) | WireResponse::Failure(_) => return None,
+        WireResponse::Barrier(passed) => Response::Barrier(Position(passed.position)),
+        WireResponse::KeepAlive(renewed) => Response::KeepAlive(vec![renewed.granted_ttl_seconds]),
+        WireResponse::TimeToLive(remaining) => Response::TimeToLive(remaining.lease.map(decode_lease)),
+        WireResponse::Checked(_) => Response::CheckLease,
+        WireResponse::Leases(leases) => Response::Leases(leases.ids.into_iter().map(LeaseId).collect()),
+        WireResponse::Moved(_) => Response::MoveLeader,
+        WireResponse::Move(response) => Response::Move(response),
+        WireResponse::Cells(response) => Response::Cells(response),
+        WireResponse::Notes(response) => Response::Journal(response),
+    })
+}
