@@ -219,7 +219,7 @@ impl Archive {
     /// Returns the number that the next base of a life gets.
     pub(crate) async fn next_base(&self, life: u64) -> Result<u64, ArchiveError> {
         match self.first_kept(life).await? {
-            NONE_KEPT => Err(ArchiveError::Refused(format!("life {life} of the archive has expired"))),
+            NONE_KEPT => Err(ArchiveError::Refused(format!("incarnation {life} of the archive has expired"))),
             first => Ok(first.max(self.last(&folder(life, "bases"), 0).await?.saturating_add(1))),
         }
     }

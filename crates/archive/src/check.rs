@@ -117,7 +117,9 @@ impl Archive {
             self.check_last_base(life, found).await?;
         }
         if found.0.len() == before && whole.is_empty() && restored.is_some() {
-            found.0.push(ArchiveError::Refused(format!("life {life} has no base, although it was once restored")));
+            found
+                .0
+                .push(ArchiveError::Refused(format!("incarnation {life} has no base, although it was once restored")));
         }
         Ok(())
     }

@@ -76,7 +76,7 @@ pub enum ArchiveError {
     },
     /// An object can't be used, but the history before it can.
     #[error(
-        "{cause}. Everything up to {reached} can still be restored, with --life={life} --revision={}",
+        "{cause}. Everything up to {reached} can still be restored, with --incarnation={life} --revision={}",
         reached.revision
     )]
     Stopped {

@@ -53,9 +53,9 @@ impl Archive {
     /// Returns the numbers of all lives, or only that of `life`.
     pub(crate) async fn lives(&self, life: Option<u64>) -> Result<RangeInclusive<u64>, ArchiveError> {
         match (life, self.last_life().await?) {
-            (Some(life), last) if life > last && !self.has_data(life).await? => {
-                Err(ArchiveError::Refused(format!("the archive has no life {life}; its last is life {last}")))
-            }
+            (Some(life), last) if life > last && !self.has_data(life).await? => Err(ArchiveError::Refused(format!(
+                "the archive has no incarnation {life}; its last is incarnation {last}"
+            ))),
             (Some(life), _) => Ok(life..=life),
             (None, last) => Ok(1..=last),
         }

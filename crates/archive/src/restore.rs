@@ -147,7 +147,9 @@ impl Archive {
                 match replayed {
                     Ok((mut replayed, short)) => {
                         if target == Target::Latest && life < last {
-                            replayed.warnings.push(format!("life {last} has no base, so its writes can't be restored"));
+                            replayed
+                                .warnings
+                                .push(format!("incarnation {last} has no base, so its writes can't be restored"));
                         }
                         if let Target::Time(time) = target {
                             replayed.warnings.extend(self.doubt_about(life, time).await?);

@@ -235,7 +235,7 @@ impl Writer {
 
     /// Asks the leader. The answer has an end.
     async fn ask(&self, request: NotesRequest) -> Result<NotesResponse, ArchiveError> {
-        let refused = |reason| ArchiveError::Refused(format!("the leader gives no notes: {reason}"));
+        let refused = |reason| ArchiveError::Refused(format!("the metadata journal is unavailable: {reason}"));
         let has_verdict = self.has_written_head() && (self.is_restorable() || self.is_lost.get());
         let head = has_verdict.then(|| self.head.borrow().message.clone());
         let report = head.map(|head| WriterReport { head: Some(head), is_restorable: self.is_restorable() });

@@ -138,7 +138,8 @@ pub fn assemble_at(
     follow_state(&mut raft_log, &mut recovered, machine.state())?;
     if recovered.doubtful {
         tracing::warn!(
-            "this member's log was cut: it will not vote until the other members confirm that nothing is missing"
+            "this member's log was cut, so it is recovering: it will not vote until the others confirm that nothing \
+             is missing"
         );
     }
     if let Some(cut) = &recovered.cut {

@@ -320,8 +320,8 @@ impl Gateway {
             tracing::error!(
                 %shown,
                 %confirmed,
-                "this node has entries that the leader lacks, and answers no linearizable reads: the members' disks were \
-                 put back to an earlier state, or this node's"
+                "this node has entries that the leader lacks, and answers no linearizable reads: the members' disks \
+                 were rolled back to an earlier state, or this node's"
             );
         }
         let text = "tailwater: this node has entries that the leader lacks; ask another node";

@@ -17,7 +17,7 @@ const CREDIT_MIN: usize = 32 << 10;
 
 /// The client disconnected or cancelled the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the client gave up the call")]
+#[error("the client cancelled the call")]
 pub struct Abandoned;
 
 /// The body of a request.

@@ -106,7 +106,10 @@ impl CellTable {
             }
             if start < from || *owner != Slot::HOME {
                 let (_, other) = rows.iter().rfind(|(_, slot)| *slot != Slot::HOME).expect("a range ends there");
-                return Err(format!("\"{shown}\" would be in the cells {} and {name}", message.cells[other.0].name));
+                return Err(format!(
+                    "\"{shown}\" overlaps: it would belong to both cells {} and {name}",
+                    message.cells[other.0].name
+                ));
             }
             rows.pop_if(|(from, _)| from == start);
             rows.push((start.clone(), slot));
@@ -252,8 +255,14 @@ mod tests {
 
     #[test]
     fn empty_and_overlapping_ranges_are_refused() {
-        assert_eq!(table(&[&[("a", "c")], &[("b", "d")]]).unwrap_err(), "\"b\" would be in the cells c1 and c2");
-        assert_eq!(table(&[&[("x", "y")], &[("a", "")]]).unwrap_err(), "\"x\" would be in the cells c2 and c1");
+        assert_eq!(
+            table(&[&[("a", "c")], &[("b", "d")]]).unwrap_err(),
+            "\"b\" overlaps: it would belong to both cells c1 and c2"
+        );
+        assert_eq!(
+            table(&[&[("x", "y")], &[("a", "")]]).unwrap_err(),
+            "\"x\" overlaps: it would belong to both cells c2 and c1"
+        );
         for span in [("b", "b"), ("b", "a"), ("", "a")] {
             assert!(table(&[&[span]]).unwrap_err().contains("must have a first key"));
         }

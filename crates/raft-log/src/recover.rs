@@ -311,7 +311,7 @@ fn replay_record(
             }
         }
         Record::Mark { synced } if synced > at as u64 => {
-            return Err(corrupt(format!("sync mark vouches for {synced} bytes, beyond itself")));
+            return Err(corrupt(format!("sync mark covers {synced} bytes, beyond itself")));
         }
         Record::Mark { .. } => {}
         Record::Trim(point) => replay_trim(shared, point).map_err(corrupt)?,

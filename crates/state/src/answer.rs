@@ -79,7 +79,7 @@ pub enum ApplyError {
     #[error("not in this phase of the mirror")]
     WrongPhase,
     /// Another cell holds the keys, or keeps what the command changes.
-    #[error("another cell's business")]
+    #[error("the request belongs to another cell")]
     OtherCell,
     /// The table of cells can't be changed in this way.
     #[error("{0}")]

@@ -167,7 +167,7 @@ pub(crate) fn pair(
     }
     // Only a warning, because the other side may not verify it.
     if let Err(invalid) = own.verify(&own.certificates[0], &[], OffsetDateTime::now_utc().unix_timestamp(), purpose) {
-        tracing::warn!(file = %cert.display(), error = invalid.message, "whoever verifies this certificate will refuse it");
+        tracing::warn!(file = %cert.display(), error = invalid.message, "clients and peers will reject this certificate");
     }
     Ok(Some(Arc::new(CertifiedKey::new(chain, key).into())))
 }

@@ -18,7 +18,7 @@ impl Archive {
         for life in self.lives(None).await? {
             match self.last_revision(life).await {
                 Err(reason) if reason.is_unreadable() => {
-                    tracing::warn!(life, %reason, "a life's revisions are unknown")
+                    tracing::warn!(life, %reason, "an incarnation's revisions are unknown")
                 }
                 last => highest = highest.max(last?.unwrap_or(0)),
             }

@@ -96,11 +96,15 @@ impl Writer {
         loop {
             match self.rolled_back_from(earlier).await {
                 Ok(None) => break,
-                Ok(Some(revision)) => self.health.show(Task::Rollback, format!(
-                    "the cluster's disks were rolled back, and only life {earlier} of the archive has its writes up to \
-                     revision {revision}. Read them with `tailwater archive restore --life={earlier}` before they \
-                     expire. `tailwater archive prune --keep-latest` deletes them"
-                )),
+                Ok(Some(revision)) => self.health.show(
+                    Task::Rollback,
+                    format!(
+                        "the cluster's disks were rolled back, and only incarnation {earlier} of the archive has its \
+                     writes up to revision {revision}. Read them with `tailwater archive restore \
+                     --incarnation={earlier}` before they expire. `tailwater archive prune --keep-latest` deletes \
+                     them"
+                    ),
+                ),
                 // The other loops report a store that fails.
                 Err(_) => {}
             }

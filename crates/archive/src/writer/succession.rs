@@ -95,13 +95,17 @@ impl Writer {
         let next =
             Life { origin: Some(Origin { life, revision, ..Origin::default() }), ..self.new_life(last + 1, cell) };
         if !is_restored {
-            return self.await_hand_over(next, format!("another cluster has begun life {last} of the archive")).await;
+            return self
+                .await_hand_over(next, format!("another cluster has begun incarnation {last} of the archive"))
+                .await;
         }
         if self.fence(last, cell).await? {
-            return self.refuse(format!(
-                "another cluster has begun life {last} of the archive, so this one has raised CORRUPT. Stop one of the \
-                 two. To keep this one, then run `tailwater alarm disarm`"
-            )).await;
+            return self
+                .refuse(format!(
+                    "another cluster has begun incarnation {last} of the archive, so this one has raised CORRUPT. Stop \
+                 one of the two. To keep this one, then run `tailwater alarm disarm`"
+                ))
+                .await;
         }
         self.take_over(next).await
     }
@@ -144,8 +148,8 @@ impl Writer {
     async fn take_over(&self, next: Life) -> Result<u64, ArchiveError> {
         let (last, quiet) = (next.number - 1, self.archive.intervals.quiet);
         let reason = format!(
-            "life {last} of the archive has another history, and this cluster takes over once that hasn't grown for \
-             {} s. If both clusters run, stop one or give it another --archive",
+            "incarnation {last} of the archive has another history, and this cluster takes over once that hasn't \
+             grown for {} s. If both clusters run, stop one or give it another --archive",
             quiet.as_secs()
         );
         tracing::warn!(
@@ -164,7 +168,7 @@ impl Writer {
     async fn begin_life(&self, life: Life) -> Result<u64, ArchiveError> {
         self.check_store().await?;
         if !self.archive.begin_life(&life).await? {
-            return Err(ArchiveError::Refused("another writer has just begun a life".into()));
+            return Err(ArchiveError::Refused("another writer has just begun an incarnation".into()));
         }
         let number = life.number;
         self.life.replace(life);

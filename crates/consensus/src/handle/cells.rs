@@ -64,7 +64,7 @@ impl Consensus {
             match heard {
                 _ if failure == last_failure => {}
                 Ok(_) => tracing::info!("the home cell answers again"),
-                Err(error) => tracing::warn!(%error, "no word from the home cell: leases and compactions wait"),
+                Err(error) => tracing::warn!(%error, "the home cell is unreachable: leases and compactions wait"),
             }
             last_failure = failure;
         }
@@ -148,7 +148,7 @@ impl Consensus {
             .ask_leader(plane::Request::Cells(request.into()))
             .await
             .and_then(Box::<LeaderResponse>::try_from)
-            .inspect_err(|error| tracing::debug!(%error, "the home gave no word"));
+            .inspect_err(|error| tracing::debug!(%error, "the home cell didn't answer"));
         let word = answer.ok().and_then(|answer| answer.word).ok_or(ProposeError::Timeout)?;
         if self.is_from_another_home(&word) {
             return Err(ApplyError::TableRefused(OTHER_HOME.into()).into());

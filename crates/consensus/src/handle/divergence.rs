@@ -62,7 +62,7 @@ impl Consensus {
             member = format!("{:x}", member.0),
             position = past.committed.0,
             own_position = own.committed.0,
-            "another member has {why}: nothing passes between the two. See \"A disk came back or was lost\" in \
+            "another member has {why}: their histories have diverged. See \"A disk came back or was lost\" in \
              docs/operating/runbook.md"
         );
     }

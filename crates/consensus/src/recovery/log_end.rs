@@ -44,7 +44,7 @@ pub(crate) fn refuse_loss(
     let (applied, last) = (machine.state().applied.0, valid_end(&found.view(), machine.state()));
     if let Some(lost) = found.lost() {
         let (reason, synced) = (&lost.reason, lost.last_index);
-        tracing::warn!(reason, last, synced, applied, "the raft log has lost its end");
+        tracing::warn!(reason, last, synced, applied, "the raft log is truncated");
     }
     if config.force_new_cluster || events.installed().is_some() {
         return Ok(());

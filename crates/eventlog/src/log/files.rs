@@ -68,8 +68,8 @@ pub(super) fn check_flushed(path: &Path, found: &LogState) -> Result<(), Storage
     let manifest = read_if_there(&path.join(CURRENT_FILE))?.unwrap_or_default();
     let manifest = path.join(manifest.trim_end());
     Err(StorageError::Inconsistent(format!(
-        "{} leads to applied position {} and fold point {}, but {applied} and {fold_point} were flushed: it is damaged \
-         or was replaced by an older one",
+        "{} leads to applied position {} and merge point {}, but {applied} and {fold_point} were flushed: it is \
+         damaged or was replaced by an older one",
         manifest.display(),
         found.applied,
         found.fold_point,

@@ -25,7 +25,7 @@ pub fn state_values(data: &[u8]) -> bool {
             true
         }),
         1 => decode_fold_point(rest).is_ok_and(|fold_point| {
-            assert_eq!(encode_revision(fold_point), rest, "a fold point has one encoding");
+            assert_eq!(encode_revision(fold_point), rest, "a merge point has one encoding");
             true
         }),
         2 => decode_progress(&Bytes::copy_from_slice(rest)).is_ok_and(|progress| {

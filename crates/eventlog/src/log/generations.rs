@@ -166,7 +166,7 @@ pub(super) fn remove_others(path: &Path, current: u64) {
         } else if number < current
             && let Err(error) = remove_if_disposable(&directory)
         {
-            tracing::warn!(path = %directory.display(), %error, "a replaced state can't be removed");
+            tracing::warn!(path = %directory.display(), %error, "the old state directory can't be deleted");
         }
     }
 }

@@ -248,7 +248,7 @@ impl Staging {
                 return Err(row_error(place(), RowError::Malformed("out of order")));
             }
             if event.revision() > progress.point.fold_point {
-                return Err(row_error(place(), RowError::Malformed("above the fold point")));
+                return Err(row_error(place(), RowError::Malformed("above the merge point")));
             }
             base::put(&self.engine, &mut batch, &event, row);
             progress.base_last = Some(Bytes::copy_from_slice(event.key()));

@@ -43,7 +43,7 @@ async fn command(flags: &ArchiveFlags) -> anyhow::Result<()> {
     let done = archive.showing_progress(work, |progress| remark(&progress.to_string())).await;
     done.map_err(|error| match error.downcast_ref() {
         Some(ArchiveError::TooNew(_) | ArchiveError::TooOld(_)) => {
-            anyhow!("{error}; `tailwater archive list` shows what each life has, and --life chooses one")
+            anyhow!("{error}; `tailwater archive list` shows what each incarnation has, and --incarnation chooses one")
         }
         _ => error,
     })

@@ -52,7 +52,7 @@ pub(crate) fn read(file: &[u8]) -> Result<FileFlags, String> {
     let entries = match yaml::load(file)? {
         Value::Nothing => return Ok(found),
         Value::Map(entries) => sorted(entries),
-        _ => return Err("the file holds no mapping of names to values".into()),
+        _ => return Err("the file is not a YAML mapping".into()),
     };
     for (key, value) in entries {
         match key.to_ascii_lowercase().as_str() {
@@ -80,7 +80,7 @@ fn security(
     let entries = match value {
         Value::Nothing => return Ok(()),
         Value::Map(entries) => sorted(entries),
-        _ => return Err(format!("{section} holds no mapping of names to values")),
+        _ => return Err(format!("{section} is not a YAML mapping")),
     };
     for (key, value) in entries {
         let row = SECURITY.iter().find(|row| row.0 == key.to_ascii_lowercase());

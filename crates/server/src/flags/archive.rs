@@ -99,7 +99,7 @@ pub(crate) struct PruneFlags {
     /// Keep this much history before the end of the archive, such as 24h
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) keep: Option<Duration>,
-    /// Delete the oldest history while the last life is larger than this
+    /// Delete the oldest history while the last incarnation is larger than this
     #[arg(long, value_name = "SIZE", value_parser = size::parse::<u64>)]
     pub(crate) keep_bytes: Option<u64>,
     /// Keep only the newest base and everything after it
@@ -128,8 +128,8 @@ pub(crate) struct HistoryFlags {
     /// Also print the values
     #[arg(long)]
     pub(crate) values: bool,
-    /// The life to read, as `archive list` numbers them [default: the last that began early enough]
-    #[arg(long)]
+    /// The incarnation to read, as `archive list` numbers them [default: the last that began early enough]
+    #[arg(long = "incarnation", visible_alias = "life", value_name = "NUMBER")]
     pub(crate) life: Option<u64>,
 }
 
@@ -145,8 +145,8 @@ pub(crate) struct DiffFlags {
     /// Show only the keys that begin with this text
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// The life to read, as `archive list` numbers them [default: the last that began early enough]
-    #[arg(long)]
+    /// The incarnation to read, as `archive list` numbers them [default: the last that began early enough]
+    #[arg(long = "incarnation", visible_alias = "life", value_name = "NUMBER")]
     pub(crate) life: Option<u64>,
 }
 
@@ -163,8 +163,8 @@ pub(crate) struct PointFlags {
     /// Restore the newest revision
     #[arg(long)]
     pub(crate) latest: bool,
-    /// The life to read, as `archive list` numbers them [default: the last that began early enough]
-    #[arg(long)]
+    /// The incarnation to read, as `archive list` numbers them [default: the last that began early enough]
+    #[arg(long = "incarnation", visible_alias = "life", value_name = "NUMBER")]
     pub(crate) life: Option<u64>,
     /// Increase the revision by at least this amount, and above all in the archive, so that clients don't mistake old data for new; Kubernetes needs 1000000000
     #[arg(long, default_value_t = 0)]

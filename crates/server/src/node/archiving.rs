@@ -32,7 +32,9 @@ pub(super) fn start(
 ) -> anyhow::Result<Option<Running>> {
     let Some(archiving) = config.archiving.clone() else { return Ok(None) };
     if !archiving.archive.is_encrypted() {
-        tracing::warn!("the archive isn't encrypted, so whoever can read it has all values; see --archive-key-file");
+        tracing::warn!(
+            "the archive isn't encrypted, so anyone who can read it can read all values; see --archive-key-file"
+        );
     }
     let runtime = Builder::new_current_thread().thread_name("archive").enable_all().build()?;
     let node = Node { write_plane, source, problems: config.problems.clone() };

@@ -15,7 +15,8 @@ pub(super) fn tell(consensus: &Consensus, rival: &Stranger) {
         voters = rival.past.rank.voters,
         position = rival.past.committed.0,
         own_position = own.committed.0,
-        "{REASON}. It serves nobody, and keeps its data. If the others are right, replace this member; if it is, stop them and \
-         start it with --force-new-cluster. See \"A disk came back or was lost\" in docs/operating/runbook.md"
+        "{REASON}. It is quarantined, and keeps its data. If the others are right, replace this member; if it is, \
+         stop them and start it with --force-new-cluster. See \"A disk came back or was lost\" in \
+         docs/operating/runbook.md"
     );
 }

@@ -159,7 +159,8 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
         format!("{indent}{}", node.name),
         node.id.clone(),
         node.roles.join(","),
-        surveyed.state().into(),
+        // JSON keeps the released word.
+        surveyed.state().replace("aside", "quarantined"),
         node.revision.to_string(),
         surveyed.lag_revisions.to_string(),
         age,

@@ -203,7 +203,7 @@ function showNode(row, series, node, writesPerSecond) {
   text(row.querySelector('.branch'), node.depth ? `${'  '.repeat(node.depth - 1)}└ ` : '');
   text(row.querySelector('.name'), node.name || node.id);
   text(row.querySelector('.kind'), node.is_partial ? `${node.kind} of some prefixes` : node.kind);
-  text(row.querySelector('.state'), node.state);
+  text(row.querySelector('.state'), node.state === 'aside' ? 'quarantined' : node.state);
   cell('version', node.version || '–');
   cell('lag', count(node.lag_revisions));
   // Nodes are sampled at different times while writes continue, so highlight only a lag of more than one second of
@@ -279,7 +279,7 @@ function showChanges(was, is) {
     else if (isKnown(then) && !isKnown(node)) note(`${node.kind} ${name} does not answer`, true);
     else if (!isKnown(then) && isKnown(node)) note(`${node.kind} ${name} answers again`);
     else if (then.state !== node.state && node.state === 'not ready') note(`${node.kind} ${name} is not ready`, true);
-    else if (then.state !== node.state && node.state === 'aside') note(`${node.kind} ${name} stands aside`, true);
+    else if (then.state !== node.state && node.state === 'aside') note(`${node.kind} ${name} is quarantined`, true);
   }
   for (const node of known.values()) note(`${node.kind} ${node.name || node.id} is gone`);
 }
@@ -324,7 +324,7 @@ function disconnect() {
 function lose() {
   if (lostAt === null) {
     lostAt = performance.now();
-    if (before) note('no word from this node; trying again');
+    if (before) note('no answer from this node; trying again');
   }
   const seconds = Math.round((performance.now() - lostAt) / 1000);
   showLink('lost', `reconnecting${seconds > 1 ? `, ${seconds} s` : ''}`);

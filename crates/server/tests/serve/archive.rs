@@ -202,7 +202,7 @@ fn a_bad_segment_is_named_and_everything_before_it_is_restored() {
         let data = archived.path(&format!("{number}/data"));
         let error = archived.command(&format!("restore --latest --data-dir={}", data.display())).unwrap_err();
         assert!(error.contains(&format!("life-1/segments/{name} {told}")), "{error}");
-        assert!(error.contains("can still be restored, with --life=1 --revision=2"), "{error}");
+        assert!(error.contains("can still be restored, with --incarnation=1 --revision=2"), "{error}");
         assert_eq!(ask(&archived.restore(&number.to_string(), "--life=1 --revision=2"), "get key"), "key\nbefore\n");
     }
 }
@@ -224,7 +224,7 @@ fn an_archive_that_is_deleted_under_its_writer_fills_again() {
     archived.server.wait();
     archived.server = Server::start_in(archived.home.path(), &[&archived.flag]);
     archived.write(3, "put late 2");
-    assert!(!archived.command("list").unwrap().contains("Life 2"));
+    assert!(!archived.command("list").unwrap().contains("Incarnation 2"));
     assert_eq!(ask(&archived.restore("copy", "--latest"), "get a z"), "early\n1\nlate\n2\n");
 }
 

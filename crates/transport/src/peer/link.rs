@@ -94,7 +94,7 @@ enum Broken {
     Status(#[from] Status),
     #[error("the other side ended the stream")]
     Ended,
-    #[error("the other side has another past")]
+    #[error("the peer's log history has diverged")]
     Stranger,
     #[error("nothing was acknowledged for too long")]
     Silent,

@@ -35,7 +35,7 @@ pub enum CodecError {
         source: RowError,
     },
     /// A frame was corrupted in transit.
-    #[error("checksum mismatch of a frame: sent {sent:08x}, computed {computed:08x}")]
+    #[error("frame checksum mismatch: sent {sent:08x}, computed {computed:08x}")]
     Checksum {
         /// The checksum that was sent.
         sent: u32,

@@ -92,8 +92,8 @@ impl ReplicaCore {
             tracing::error!(
                 acknowledged = named,
                 last,
-                "this member has lost entries that it had acknowledged: its disk was put back to an earlier state; it gets \
-                 them from its leader, and doesn't vote until it has them"
+                "this member has lost entries that it had acknowledged: its disk was rolled back to an earlier state; \
+                 it gets them from its leader, and doesn't vote until it has them"
             );
         }
         self.begin_recovery(named);

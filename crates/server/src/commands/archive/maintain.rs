@@ -19,7 +19,7 @@ pub(super) async fn base(archive: &Archive) -> anyhow::Result<()> {
 
 pub(super) async fn hand_over(archive: &Archive, history: u64) -> anyhow::Result<()> {
     remark("Waiting up to a minute for that cluster to take over. It may still do so if you stop this command.");
-    say(&format!("That cluster has begun life {} of the archive.", archive.hand_over(history).await?))
+    say(&format!("That cluster has begun incarnation {} of the archive.", archive.hand_over(history).await?))
 }
 
 pub(super) async fn prune(archive: &Archive, flags: &PruneFlags) -> anyhow::Result<()> {
@@ -37,11 +37,11 @@ pub(super) async fn prune(archive: &Archive, flags: &PruneFlags) -> anyhow::Resu
     }
     let ((life, point), verb) = (expiry.beginning(), if flags.dry_run { "Would delete" } else { "Deleted" });
     if expiry.earlier_lives() > 0 {
-        say(&format!("{verb} the whole history of all lives before life {life}."))?;
+        say(&format!("{verb} the whole history of all incarnations before incarnation {life}."))?;
     }
     match (expiry.earlier_lives(), expiry.bytes()) {
         (0, 0) => say(NOTHING),
         (_, 0) => Ok(()),
-        (_, bytes) => say(&format!("{verb} {} of life {life} before {point}.", size::decimal(bytes))),
+        (_, bytes) => say(&format!("{verb} {} of incarnation {life} before {point}.", size::decimal(bytes))),
     }
 }

@@ -68,7 +68,7 @@ async fn bump(archive: &Archive, restored: Revision, asked: u64) -> anyhow::Resu
 /// Logs the warnings of a replay, and returns the point that it has reached.
 pub(super) fn describe<S>(replayed: &Replayed<S>) -> String {
     replayed.warnings.iter().for_each(|reason| tracing::warn!(reason, "check the restored point"));
-    format!("{} of life {}", Point::from(replayed.mark), replayed.life)
+    format!("{} of incarnation {}", Point::from(replayed.mark), replayed.life)
 }
 
 async fn save(state: &Path, file: &Path) -> anyhow::Result<()> {

@@ -15,8 +15,9 @@ pub(super) async fn list(archive: &Archive, as_json: bool) -> anyhow::Result<()>
         return say(&Value::from_iter(lives.iter().map(life_json)).to_string());
     }
     for LifeSummary { number, cluster_id, origin, stretches } in &lives {
-        let origin = origin.map_or(String::new(), |(life, point)| format!(", restored from life {life} at {point}"));
-        say(&format!("Life {number}: cluster {cluster_id:x}{origin}"))?;
+        let origin =
+            origin.map_or(String::new(), |(life, point)| format!(", restored from incarnation {life} at {point}"));
+        say(&format!("Incarnation {number}: cluster {cluster_id:x}{origin}"))?;
         if stretches.is_empty() {
             say("  nothing to restore")?;
         }
@@ -66,7 +67,7 @@ pub(super) async fn history(archive: &Archive, flags: &HistoryFlags) -> anyhow::
     gaps.iter().for_each(|after| tracing::warn!(%after, "the archive has a gap, so versions may be missing"));
     ensure!(
         is_found,
-        "the archive has no version of {} in the life that was read; --life chooses another",
+        "the archive has no version of {} in the incarnation that was read; --incarnation chooses another",
         escaped(flags.key.as_bytes())
     );
     printed

@@ -79,7 +79,7 @@ fn another_cluster_gets_the_archive_only_by_hand_over() {
     archived.server = Server::start_in(&archived.path("moved"), &[&archived.flag, SHORTEST_CLOCK]);
     let shown = await_status(&archived.server, "run `tailwater archive ");
     for _ in 0..2 {
-        assert!(archived.command(shown.split('`').next().unwrap()).unwrap().contains("life 2"));
+        assert!(archived.command(shown.split('`').next().unwrap()).unwrap().contains("incarnation 2"));
     }
     archived.write(3, "put key second");
     assert!(archived.command("hand-over 1234").unwrap_err().contains("a cluster still writes"));
@@ -155,8 +155,8 @@ fn writes_that_a_rollback_has_lost_show_in_the_status() {
     archived.write(2, "put key lost");
     archived.restart(&[], |it| it.rename("old", "data"));
     archived.server.wait_ready();
-    await_status(&archived.server, "only life 1 of the archive has its writes up to revision 2");
-    assert!(archived.command("history key --life=9").unwrap_err().contains("its last is life 2"));
+    await_status(&archived.server, "only incarnation 1 of the archive has its writes up to revision 2");
+    assert!(archived.command("history key --incarnation=9").unwrap_err().contains("its last is incarnation 2"));
 }
 
 #[test]

@@ -233,7 +233,7 @@ async fn commands_and_nodes_learn_why_their_certificate_is_refused() {
     ];
     let gateway = site.spawn(&site.node, &["--roles=gateway", &peer[0], &peer[1], &peer[2]]);
     until("the gateway logs the reason", async || gateway.log().contains(&reason)).await;
-    assert!(gateway.log().contains("whoever verifies this certificate will refuse it"), "{}", gateway.log());
+    assert!(gateway.log().contains("clients and peers will reject this certificate"), "{}", gateway.log());
 }
 
 #[test]

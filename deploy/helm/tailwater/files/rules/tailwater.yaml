@@ -107,7 +107,7 @@ groups:
   - alert: TailwaterFoldStands
     expr: min_over_time(tailwater_eventlog_fold_lag_revisions{job="tailwater-members"}[2h]) > 0
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.instance }}: nothing is folded, so compactions free no disk space."}
+    annotations: {summary: "{{ $labels.instance }}: compacted history is not cleaned up, so compactions free no disk space."}
   - alert: TailwaterFailedCalls
     expr: sum by (job, namespace, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="tailwater-members",grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) / sum by (job, namespace, grpc_service, grpc_method) (rate(grpc_server_handled_total{job="tailwater-members"}[5m])) > 0.05
     for: 5m
