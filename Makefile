@@ -37,7 +37,7 @@ prepare-tests:
 	@scripts/prepare.sh all
 
 build: prepare-release ## Build the server as a release has it, in target/release.
-	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; the first time takes about 10 minutes on two cores ...'
+	@[ -e '$(TARGET)/release/tailwater' ] || echo 'building tailwater; the first time takes about 15 minutes on two cores ...'
 	$(RELEASE_ROCKSDB) cargo build --release --locked -p tailwater
 
 # The same server sooner: less optimised, and with debug assertions. The tests reuse this build; see crates/features.

@@ -101,6 +101,7 @@ run_rest() {
     export FULL=1
     check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
+    check 'test: released items of the crates' 0 tests/upgrade/api.py 685be28b
     check 'test: integrations' 0 tests/integrations/run.sh
   else
     # The page's limit of a second is for a release build.

@@ -13,6 +13,7 @@ mod flow;
 mod freshness;
 mod fuzz;
 mod informer;
+mod manual;
 mod mirror;
 mod odd;
 mod steps;

@@ -1,0 +1,90 @@
+//! Runs the `sh` blocks of a page, each in a shell of its own, as a reader with several terminals does.
+//!
+//! If a plain block follows, the commands must print its lines in order, where `…` stands for anything.
+//! They may keep running until the text says "Ctrl-C". Other blocks must end with success.
+
+use std::fs::File;
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use regex::Regex;
+use tailwater_testkit::{PATIENCE, Process};
+use tailwater_tests::{Kind, program};
+
+use super::{read, root};
+
+/// The program is built already, and this is a part of `make test`.
+const PRELUDE: &str = r#"exec 2>&1
+make() { command make -o quick -o prepare-rust-tests $([ "$1" != test ] || echo --dry-run) "$@"; }"#;
+const ISOLATED: &str = "MANUAL_HAS_OWN_NETWORK";
+const UNSHARE: [&str; 5] = ["-rn", "sh", "-c", r#"ip link set lo up && exec "$@""#, "-"];
+
+/// A shell with its children.
+struct Terminal(Process);
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        drop(Command::new("kill").args(["-INT", "--", &format!("-{}", self.0.id())]).output());
+        drop(self.0.wait_for_exit());
+    }
+}
+
+fn run(script: &str, expected: Option<&str>, folder: &Path) -> anyhow::Result<Terminal> {
+    let output = tempfile::NamedTempFile::new()?;
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", &format!("{PRELUDE}\n{script}")]).current_dir(folder).env_clear().process_group(0);
+    shell.env("PATH", format!("{}/target/quick:{}", folder.display(), std::env::var("PATH")?)).env("TMPDIR", folder);
+    shell.env("ROCKSDB_LIB_DIR", folder).stdout(File::create(&output)?);
+    let mut terminal = Terminal(Process::spawn(&mut shell)?);
+    let words = expected.unwrap_or_default().split_whitespace().map(regex::escape).collect::<Vec<_>>().join(r"\s*");
+    let (pattern, began) = (Regex::new(&words.replace('…', "(?s:.*)"))?, Instant::now());
+    loop {
+        let (status, printed) = (terminal.0.exit_status(), read(&output));
+        if status.map_or(expected.is_some(), |status| status.success()) && pattern.is_match(&printed) {
+            return Ok(terminal);
+        }
+        ensure!(status.is_none() && began.elapsed() < PATIENCE, "{script}ended with {status:?} after:\n{printed}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Returns how many blocks have run.
+fn follow(page: &str) -> anyhow::Result<usize> {
+    let folder = tempfile::tempdir()?;
+    std::fs::create_dir_all(folder.path().join("target/quick"))?;
+    std::os::unix::fs::symlink(program(Kind::Tailwater)?, folder.path().join("target/quick/tailwater"))?;
+    std::fs::copy(root().join("Makefile"), folder.path().join("Makefile"))?;
+    let (page, mut terminals, mut blocks) = (read(page), Vec::new(), 0);
+    let parts: Vec<&str> = page.split("```").collect();
+    for (at, part) in parts.iter().enumerate() {
+        if at % 2 == 0 && part.contains("Ctrl-C") {
+            while terminals.pop().is_some() {}
+        } else if let Some(script) = part.strip_prefix("sh\n") {
+            let expected = parts.get(at + 2).copied().filter(|_| parts[at + 1].trim().is_empty());
+            terminals.push(run(script, expected, folder.path())?);
+            blocks += 1;
+        }
+    }
+    Ok(blocks)
+}
+
+#[test]
+fn the_readme_and_the_start_page_work() -> anyhow::Result<()> {
+    // The pages use the default ports, so the test takes a network namespace where it may.
+    let may = || Command::new("unshare").args(UNSHARE).arg("true").output().is_ok_and(|it| it.status.success());
+    if std::env::var_os(ISOLATED).is_none() && may() {
+        let mut again = Command::new("unshare");
+        again.args(UNSHARE).arg(std::env::current_exe()?).arg("manual::commands::").env(ISOLATED, "1");
+        ensure!(again.status()?.success(), "it failed in the namespace");
+        return Ok(());
+    }
+    ensure!(TcpListener::bind("127.0.0.1:2379").is_ok(), "stop the server on port 2379 for this test");
+    for page in ["README.md", "docs/start/README.md"] {
+        ensure!(follow(page)? >= 4, "{page} has too few commands");
+    }
+    Ok(())
+}
