@@ -17,7 +17,7 @@ use tailwater_fanout::FanoutConfig;
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, GatewayConfig};
 use tailwater_model::{ForwardingSecret, KeyRange, MemberId, defaults};
 use tailwater_text::duration;
-use tailwater_transport::{LinkConfig, NodeDescription};
+use tailwater_transport::{LinkConfig, NodeReport};
 
 use self::archiving::Archiving;
 pub(crate) use self::archiving::open_archive;
@@ -363,8 +363,8 @@ impl Config {
     }
 
     /// Returns the description that this node announces to other nodes.
-    pub(crate) fn announced(&self, id: MemberId, cluster_id: u64) -> NodeDescription {
-        NodeDescription {
+    pub(crate) fn announced(&self, id: MemberId, cluster_id: u64) -> NodeReport {
+        NodeReport {
             id,
             name: self.name.clone(),
             roles: self.roles.names(),

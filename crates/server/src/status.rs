@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use tailwater_api::cells::{Cell, ConsultResponse};
 use tailwater_ctl::without_controls;
 use tailwater_model::{KeyRange, Member, MemberId, NodeLoad};
-use tailwater_transport::{Description, NodeDescription, TurnedAway};
+use tailwater_transport::{ClusterReport, NodeReport, TurnedAway};
 
 /// A node, the nodes that follow it, and its view of the cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,8 +207,8 @@ impl Range {
     }
 }
 
-impl From<Description> for Status {
-    fn from(description: Description) -> Self {
+impl From<ClusterReport> for Status {
+    fn from(description: ClusterReport) -> Self {
         Self {
             node: description.node.into(),
             readers: description.readers.into_iter().map(Node::from).collect(),
@@ -239,8 +239,8 @@ impl From<TurnedAway> for Away {
     }
 }
 
-impl From<NodeDescription> for Node {
-    fn from(node: NodeDescription) -> Self {
+impl From<NodeReport> for Node {
+    fn from(node: NodeReport) -> Self {
         Self {
             id: hex(node.id.0),
             name: node.name,
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_description_is_json_that_can_be_read_back() {
-        let node = NodeDescription {
+        let node = NodeReport {
             id: MemberId(0xab),
             name: "one".into(),
             reached: Cursor {
@@ -305,7 +305,7 @@ mod tests {
             ranges: vec![KeyRange::Span("/a/".into(), "/a0".into())],
             ..Default::default()
         };
-        let description = Description {
+        let description = ClusterReport {
             node: node.clone(),
             readers: vec![node],
             members: vec![Member { id: MemberId(0xcd), ..Default::default() }],
@@ -337,8 +337,8 @@ mod tests {
         let prefixes = vec![PrefixLoad { prefix: "secret".into(), watchers: 3 }];
         let load = NodeLoad { watchers: 3, slowest: vec![slow], prefixes, ..Default::default() };
         let ranges = vec![KeyRange::Key("secret".into())];
-        let node = NodeDescription { name: "one".into(), ranges, load, ..Default::default() };
-        let description = Description { node: node.clone(), readers: vec![node], ..Default::default() };
+        let node = NodeReport { name: "one".into(), ranges, load, ..Default::default() };
+        let description = ClusterReport { node: node.clone(), readers: vec![node], ..Default::default() };
         let status = Status::from(description).without_keys();
         let json = serde_json::to_string(&status).expect("plain fields");
         assert!(!json.contains("secret") && !json.contains("10.9.9.9"), "{json}");

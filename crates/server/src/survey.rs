@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tailwater_model::{NodeLoad, PrefixLoad, SlowStream, stride};
 use tailwater_tls::{ClientTls, TlsConfig, with_scheme};
-use tailwater_transport::{LinkConfig, describe, fetch_text};
+use tailwater_transport::{LinkConfig, fetch_report, fetch_text};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -309,7 +309,7 @@ async fn ask(doors: Doors, asking: Asking) -> Result<Status, Unanswered> {
                 (url, status)
             }
             Door::Peer(url) => {
-                let answer = describe(&url, 0, asking.patience, &asking.peers).await;
+                let answer = fetch_report(&url, 0, asking.patience, &asking.peers).await;
                 (url, answer.map(Status::from).map_err(|error| error.to_string()))
             }
         };

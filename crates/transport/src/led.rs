@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use tailwater_model::{Member, MemberId};
 use tokio::time::Instant;
 
-use crate::{Description, LinkConfig, describe};
+use crate::{ClusterReport, LinkConfig, fetch_report};
 
 /// How long one member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,10 +48,10 @@ pub(crate) async fn find_led(
 }
 
 /// Fetches a member's description from all of its URLs at once, and returns the first that arrives.
-async fn ask(member: &Member, cluster_id: u64, link: &LinkConfig) -> Option<(Member, Description)> {
+async fn ask(member: &Member, cluster_id: u64, link: &LinkConfig) -> Option<(Member, ClusterReport)> {
     let mut answers = FuturesUnordered::new();
     for url in &member.peer_urls {
-        answers.push(async move { (url, describe(url, cluster_id, TIMEOUT, link).await) });
+        answers.push(async move { (url, fetch_report(url, cluster_id, TIMEOUT, link).await) });
     }
     while let Some((url, answer)) = answers.next().await {
         match answer {

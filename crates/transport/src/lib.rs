@@ -41,11 +41,11 @@ pub use port::{PeerPort, PortInfo, PortServer};
 pub use standing::{Asker, StandingService, Start, ask_standing, ask_standing_as};
 pub use tail::metrics as tail_metrics;
 pub use tail::{
-    CodecError, CopyConfig, CopyFailed, CoreWord, CoreWordTeller, DescribeClient, DescribeFailed, Description,
-    DescriptionTeller, HashFailed, HashForwarder, NodeDescription, NodeLoad, PrefixLoad, Reader, RemoteSource,
-    RemoteSourceConfig, SlowStream, SnapshotMessages, SnapshotOpener, SourceFactory, TailService, TailServiceConfig,
-    Topology, TurnedAway, VouchAnswerer, copy_member_state, describe, fetch_hash, fetch_hash_kv, fetch_snapshot,
-    fetch_vouched,
+    ClusterReport, CodecError, CopyConfig, CopyFailed, CoreWord, CoreWordTeller, DescribeClient, DescribeFailed,
+    Description, DescriptionTeller, HashFailed, HashForwarder, NodeDescription, NodeLoad, NodeReport, PrefixLoad,
+    Reader, RemoteSource, RemoteSourceConfig, SlowStream, SnapshotMessages, SnapshotOpener, SourceFactory, TailService,
+    TailServiceConfig, Topology, TurnedAway, VouchAnswerer, copy_member_state, describe, fetch_hash, fetch_hash_kv,
+    fetch_report, fetch_snapshot, fetch_vouched,
 };
 pub use tailwater_consensus::first_start::{Founder, Standing, State};
 pub use write::{Router, RouterConfig, WriteService, WriteServiceConfig};

@@ -17,6 +17,7 @@ mod hash;
 pub mod metrics;
 mod pieces;
 mod rate;
+mod released;
 mod remote;
 mod server;
 mod serving;
@@ -28,13 +29,14 @@ pub use codec::CodecError;
 pub(crate) use copy::copy_counting;
 pub use copy::{CopyConfig, CopyFailed, copy_member_state};
 pub(crate) use describe::explain;
-pub use describe::{DescribeClient, DescribeFailed, describe};
-pub use description::{Description, NodeDescription, TurnedAway};
+pub use describe::{DescribeClient, DescribeFailed, fetch_report};
+pub use description::{ClusterReport, NodeReport, TurnedAway};
 pub use hash::{HashFailed, fetch_hash, fetch_hash_kv, fetch_snapshot};
+pub use released::{Description, DescriptionTeller, NodeDescription, describe};
 pub use remote::{RemoteSource, RemoteSourceConfig};
 pub use server::{
-    CoreWord, CoreWordTeller, DescriptionTeller, HashForwarder, SnapshotMessages, SnapshotOpener, SourceFactory,
-    TailService, TailServiceConfig, VouchAnswerer,
+    CoreWord, CoreWordTeller, HashForwarder, SnapshotMessages, SnapshotOpener, SourceFactory, TailService,
+    TailServiceConfig, VouchAnswerer,
 };
 pub use tailwater_model::{NodeLoad, PrefixLoad, SlowStream};
 pub use topology::{Reader, Topology};

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tailwater_fanout::SocketShare;
 use tailwater_gateway::{AccessControl, Cells, Code, Forwarder, Gateway, tell_whether_ready};
 use tailwater_http2::Call;
-use tailwater_transport::{Description, LinkConfig};
+use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -106,7 +106,7 @@ impl Front {
     ///
     /// # Panics
     /// Panics if called twice.
-    pub(crate) fn describe_with(&self, describe: impl Fn() -> Description + Send + Sync + 'static) {
+    pub(crate) fn describe_with(&self, describe: impl Fn() -> ClusterReport + Send + Sync + 'static) {
         let cells = self.cells.clone();
         let describe = move || Status::from(describe()).with_cells(&cells.get().map(Cells::told).unwrap_or_default());
         assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");

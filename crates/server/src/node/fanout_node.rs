@@ -10,7 +10,7 @@ use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Code, Forwarder, Gateway, Voucher};
 use tailwater_model::{HistoryId, MemberId, Revision};
 use tailwater_transport::{
-    Description, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, describe,
+    ClusterReport, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, fetch_report,
 };
 use tokio::runtime::{Builder, Runtime};
 
@@ -153,8 +153,11 @@ impl FanoutNode {
 
     fn start(&self, found: &Found) -> anyhow::Result<(&Started, RouteKeeper)> {
         let identity = Identity { member_id: self.id.0, cluster_id: found.cluster_id };
-        let remote =
-            Arc::new(RemoteSource::new(self.remote_config(found))?.with_stuck_timeout(self.config.stuck_timeout));
+        let remote = Arc::new(
+            RemoteSource::new(self.remote_config(found))?
+                .with_stuck_timeout(self.config.stuck_timeout)
+                .with_forwarding_secret(self.config.forwarding_secret.clone()),
+        );
         let directory = Arc::new(Directory::new(found.cluster_id));
         directory.set_members(&found.members);
         // ID 0 identifies this node as a non-member, which may connect from any address.
@@ -217,7 +220,7 @@ impl FanoutNode {
     ) -> anyhow::Result<PeerServer> {
         let is_ready = is_ready.clone();
         let describer = Describer {
-            announced: self.config.announced(self.id, directory.cluster_id()),
+            announced: self.config.announced(self.id, directory.cluster_id()).into(),
             first_peer_urls: found.first_peer_urls.clone(),
             fanout: fanout.clone(),
             remote: remote.clone(),
@@ -234,7 +237,7 @@ impl FanoutNode {
         let voucher = Voucher::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
         relay.tail.vouch_with(logins::answer(voucher));
         let readers = relay.tail.topology().clone();
-        self.front.describe_with(move || Description { readers: readers.readers(), ..seen.describe() });
+        self.front.describe_with(move || ClusterReport { readers: readers.reports(), ..seen.describe() });
         Ok(relay)
     }
 
@@ -270,7 +273,7 @@ impl FanoutNode {
     /// Returns the number of keys at the preferred upstream, if it responds.
     async fn upstream_keys(&self, found: &Found) -> Option<u64> {
         let url = found.urls.first()?;
-        let answer = describe(url, found.cluster_id, Duration::from_secs(1), &self.config.link()).await;
+        let answer = fetch_report(url, found.cluster_id, Duration::from_secs(1), &self.config.link()).await;
         answer.ok().map(|described| described.node.load.keys)
     }
 

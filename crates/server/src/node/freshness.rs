@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tailwater_consensus::{Consensus, MemberFreshness};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Freshness, FreshnessReport, Position};
-use tailwater_transport::{DescribeClient, Description, LinkConfig, Peers, tail_metrics};
+use tailwater_transport::{ClusterReport, DescribeClient, LinkConfig, Peers, tail_metrics};
 
 /// The error message that clients and probes get from a stuck node.
 pub(crate) const STUCK: &str = "tailwater: this node is stuck behind the leader; use another one";
@@ -20,7 +20,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 const LED_AGE_MAX: Duration = Duration::from_millis(1500);
 
 /// Whether a node's description shows that its cell has a leader.
-pub(crate) fn is_led(described: &Description) -> bool {
+pub(crate) fn is_led(described: &ClusterReport) -> bool {
     described.leader.is_some() && described.node.core_age <= LED_AGE_MAX
 }
 
@@ -85,8 +85,8 @@ impl MemberAge {
             }
             let urls: Vec<String> = self.peers.active().into_iter().flat_map(|id| directory.peer_urls(id)).collect();
             let answers =
-                join_all(urls.iter().map(|url| client.describe(url, directory.cluster_id(), ASK_TIMEOUT))).await;
-            for Description { node, .. } in answers.into_iter().flatten().filter(is_led) {
+                join_all(urls.iter().map(|url| client.report(url, directory.cluster_id(), ASK_TIMEOUT))).await;
+            for ClusterReport { node, .. } in answers.into_iter().flatten().filter(is_led) {
                 for tracker in [&self.of_log, &self.of_fanout] {
                     tracker.lock().on_other_member(node.reached.position, node.core_age, Instant::now());
                 }

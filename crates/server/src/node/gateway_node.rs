@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tailwater_gateway::{Cells, Code, Forwarder};
 use tailwater_model::MemberId;
-use tailwater_transport::{Description, NodeDescription};
+use tailwater_transport::{ClusterReport, NodeReport};
 
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
@@ -28,7 +28,7 @@ pub(crate) struct GatewayNode {
     forwarder: Forwarder,
     upstream: Upstream,
     /// This node's description. The cluster ID is filled in once it is known.
-    announced: NodeDescription,
+    announced: NodeReport,
 }
 
 /// Answers probes.
@@ -94,7 +94,7 @@ impl GatewayNode {
         let cells = Cells::over(&self.forwarder, found.cluster_id);
         self.front.show(cells.clone());
         let was_lost = AtomicBool::new(false);
-        let hear = |described: Description| {
+        let hear = |described: ClusterReport| {
             let is_lost = !cells.try_follow(described.cells.clone());
             self.config.problems.set("table-lost", TABLE_LOST, is_lost.then(|| TABLE_REMEDY.to_owned()));
             if !was_lost.swap(is_lost, Ordering::Relaxed) && is_lost {
@@ -118,12 +118,12 @@ impl GatewayNode {
 
     /// Starts serving `/status`, which combines this node's state with the cluster description received from other
     /// nodes.
-    fn describe_with(&self, cluster: Arc<Mutex<Option<Description>>>) {
+    fn describe_with(&self, cluster: Arc<Mutex<Option<ClusterReport>>>) {
         let (announced, forwarder) = (self.announced.clone(), self.forwarder.clone());
         let problems = self.config.problems.clone();
         self.front.describe_with(move || {
             let cluster = cluster.lock().clone().unwrap_or_default();
-            let node = NodeDescription {
+            let node = NodeReport {
                 cluster_id: cluster.node.cluster_id,
                 path: vec![announced.id.0],
                 ready: forwarder.is_ready(),
@@ -132,7 +132,7 @@ impl GatewayNode {
                 ..announced.clone()
             };
             // A node without a store has no readers.
-            Description { node, readers: Vec::new(), ..cluster }
+            ClusterReport { node, readers: Vec::new(), ..cluster }
         });
     }
 

@@ -75,7 +75,7 @@ async fn find_members(home: &Cell, directory: &Directory, router: &Router, clien
     urls.extend(home.peer_urls.iter().cloned());
     urls.sort();
     urls.dedup();
-    let answers = join_all(urls.iter().map(|url| client.describe(url, home.cluster_id, HOME_INTERVAL))).await;
+    let answers = join_all(urls.iter().map(|url| client.report(url, home.cluster_id, HOME_INTERVAL))).await;
     if let Some(newest) = answers.into_iter().flatten().max_by_key(|told| (told.term, told.leader.is_some())) {
         directory.set_members(&newest.members);
         newest.leader.into_iter().for_each(|leader| router.set_leader(leader));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tailwater_gateway::{Forwarder, ReplicaInfo};
 use tailwater_model::{ForwardingSecret, Term};
-use tailwater_transport::{DescribeClient, Description, NodeDescription};
+use tailwater_transport::{ClusterReport, DescribeClient, NodeReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -33,7 +33,7 @@ pub(crate) async fn keep(
     forwarder: &Forwarder,
     (upstream, cluster_id): (&Upstream, u64),
     clients: &Handle,
-    on_answer: impl Fn(Description),
+    on_answer: impl Fn(ClusterReport),
     on_change: impl Fn(bool),
 ) {
     // By default, a silent node then doesn't delay the next round.
@@ -80,16 +80,16 @@ struct Discovery {
 #[derive(Debug, Default)]
 struct Seen {
     /// Nodes that described themselves, by ID.
-    described: BTreeMap<u64, NodeDescription>,
+    described: BTreeMap<u64, NodeReport>,
     /// Downstream nodes, as described by their sources, keyed by ID.
-    followers: BTreeMap<u64, NodeDescription>,
+    followers: BTreeMap<u64, NodeReport>,
     members: BTreeSet<String>,
     /// The nodes that are ready, or follow one that is, and whether that node knows a leader.
     fed: BTreeMap<u64, bool>,
     /// Whether any node shows that the cell has a leader.
     is_led: bool,
     /// The best description of the cluster, and its rank.
-    newest: Option<(Rank, Description)>,
+    newest: Option<(Rank, ClusterReport)>,
 }
 
 /// Ranks a node's description: whether the node takes part in the cluster, its term, and whether it knows the leader.
@@ -107,7 +107,7 @@ impl Discovery {
                 if asked.len() < NODES_MAX && asked.insert(url.clone()) {
                     let (cluster_id, client, timeout) = (self.cluster_id, self.client.clone(), self.timeout);
                     answers.spawn(async move {
-                        let answer = client.describe(&url, cluster_id, timeout).await;
+                        let answer = client.report(&url, cluster_id, timeout).await;
                         (url, answer)
                     });
                 }
@@ -140,7 +140,7 @@ impl Discovery {
 
 impl Seen {
     /// Records a response and returns the peer URLs in it.
-    fn add(&mut self, described: Description) -> Vec<String> {
+    fn add(&mut self, described: ClusterReport) -> Vec<String> {
         let mut own = described.turned_away.iter().filter(|away| away.id == described.node.id);
         let is_aside = own.any(|away| stands_aside(&away.kind, away.other_goes_on));
         let rank = (!is_aside, described.term, described.leader.is_some());
@@ -153,7 +153,7 @@ impl Seen {
                 *self.fed.entry(node.id.0).or_default() |= described.leader.is_some();
             }
         }
-        let Description { node, readers, members, .. } = described;
+        let ClusterReport { node, readers, members, .. } = described;
         let mut urls = Vec::new();
         for member in members {
             urls.extend(member.peer_urls.iter().cloned());
@@ -164,7 +164,7 @@ impl Seen {
             self.followers.insert(reader.id.0, reader);
         }
         // A member that stands aside rejects every call.
-        self.described.insert(node.id.0, NodeDescription { ready: node.ready && !is_aside, ..node });
+        self.described.insert(node.id.0, NodeReport { ready: node.ready && !is_aside, ..node });
         urls
     }
 
@@ -177,7 +177,7 @@ impl Seen {
     fn replicas(self, stale_rounds: &mut BTreeMap<u64, u32>) -> Vec<(ReplicaInfo, ForwardingSecret)> {
         let mut followers = self.followers;
         followers.retain(|id, follower| !self.described.contains_key(id) && follower.peer_urls.is_empty());
-        let told = followers.into_values().map(|node| NodeDescription { ready: true, ..node });
+        let told = followers.into_values().map(|node| NodeReport { ready: true, ..node });
         let mut nodes: Vec<_> = self.described.into_values().chain(told).collect();
         nodes.sort_by_key(|node| node.id);
         let before = std::mem::take(stale_rounds);
@@ -192,7 +192,7 @@ impl Seen {
     }
 }
 
-fn replica(node: NodeDescription) -> Option<(ReplicaInfo, ForwardingSecret)> {
+fn replica(node: NodeReport) -> Option<(ReplicaInfo, ForwardingSecret)> {
     let has = |role: &str| node.roles.iter().any(|own| own == role);
     if !has("fanout") || !has("gateway") {
         return None;
@@ -215,8 +215,8 @@ mod tests {
 
     use super::*;
 
-    fn node(id: u64, roles: &[&str], peer_urls: &[&str], ready: bool) -> NodeDescription {
-        NodeDescription {
+    fn node(id: u64, roles: &[&str], peer_urls: &[&str], ready: bool) -> NodeReport {
+        NodeReport {
             id: MemberId(id),
             roles: roles.iter().map(|&role| role.to_owned()).collect(),
             client_urls: vec![format!("http://c:{id}")],
@@ -233,7 +233,7 @@ mod tests {
         let away = TurnedAway { id, kind, other_goes_on: true, ..Default::default() };
         for own in [1, 2] {
             let node = node(own, &["consensus", "fanout", "gateway"], &[], true);
-            seen.add(Description { node, turned_away: vec![away.clone()], ..Default::default() });
+            seen.add(ClusterReport { node, turned_away: vec![away.clone()], ..Default::default() });
         }
         let found: Vec<_> =
             seen.replicas(&mut BTreeMap::new()).into_iter().map(|(found, _)| (found.id, found.is_ready)).collect();
@@ -245,7 +245,7 @@ mod tests {
         let mut seen = Seen::default();
         for (id, term, leader) in [(1, 4, None), (2, 5, Some(MemberId(2))), (3, 5, None)] {
             let node = node(id, &["consensus"], &[], true);
-            seen.add(Description { node, term: Term(term), leader, ..Default::default() });
+            seen.add(ClusterReport { node, term: Term(term), leader, ..Default::default() });
         }
         assert_eq!(seen.newest.expect("somebody answered").1.node.id, MemberId(2));
     }
@@ -256,7 +256,7 @@ mod tests {
         let fanout = ["fanout", "gateway"];
         let mut seen = Seen::default();
         let member = Member { peer_urls: vec!["http://p:9".into()], ..Default::default() };
-        let urls = seen.add(Description {
+        let urls = seen.add(ClusterReport {
             node: node(1, &all, &["http://p:1"], true),
             readers: vec![
                 node(2, &fanout, &["http://p:2"], false),
@@ -268,8 +268,8 @@ mod tests {
             ..Default::default()
         });
         assert_eq!(urls, ["http://p:9", "http://p:2", "http://p:5"]);
-        seen.add(Description { node: node(2, &fanout, &["http://p:2"], false), ..Default::default() });
-        seen.add(Description { node: node(9, &["consensus"], &["http://p:9"], true), ..Default::default() });
+        seen.add(ClusterReport { node: node(2, &fanout, &["http://p:2"], false), ..Default::default() });
+        seen.add(ClusterReport { node: node(9, &["consensus"], &["http://p:9"], true), ..Default::default() });
         let found: Vec<_> = seen
             .replicas(&mut BTreeMap::new())
             .into_iter()

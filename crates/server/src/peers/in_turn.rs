@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use tailwater_model::Member;
-use tailwater_transport::{DescribeFailed, Directory, HashFailed, LinkConfig, describe};
+use tailwater_transport::{DescribeFailed, Directory, HashFailed, LinkConfig, fetch_report};
 
 /// How long a probe may go unanswered before the next URL is probed too.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -62,7 +62,7 @@ async fn take_next(urls: &mut Vec<String>, cluster_id: u64, link: &LinkConfig) -
     for (rank, url) in (0_u32..).zip(urls.clone()) {
         probes.push(Box::pin(async move {
             tokio::time::sleep(HEAD_START * rank).await;
-            describe(&url, cluster_id, PROBE_TIMEOUT, link).await
+            fetch_report(&url, cluster_id, PROBE_TIMEOUT, link).await
         }));
     }
     let (outcome, at, _) = select_all(probes).await;

@@ -10,7 +10,7 @@ use tailwater_gateway::Snapshots;
 use tailwater_mirror::Mirror;
 use tailwater_model::{MemberId, Source};
 use tailwater_transport::{
-    CopyConfig, CoreWord, Description, Directory, LinkConfig, NodeDescription, PeerPort, Peers, PeersConfig, PortInfo,
+    ClusterReport, CopyConfig, CoreWord, Directory, LinkConfig, NodeReport, PeerPort, Peers, PeersConfig, PortInfo,
     Router, RouterConfig, Standing, StandingService, State, TailService, TailServiceConfig, WriteService,
     WriteServiceConfig,
 };
@@ -43,7 +43,7 @@ pub(crate) struct PeerSide {
     link: LinkConfig,
     healing: Healing,
     /// The part of this member's description that is known at startup.
-    announced: NodeDescription,
+    announced: NodeReport,
     /// The peer URLs of the members when the data directory was created.
     first_peer_urls: Vec<String>,
     /// Information about this member's first start. Each response combines it with the member's current state.
@@ -179,7 +179,7 @@ impl PeerSide {
         let config = TailServiceConfig { cluster_id: self.peers.directory().cluster_id(), ..Default::default() };
         let service = TailService::new(config, Box::new(sources), log, Box::new(teller));
         let describer = self.describer(consensus, mirror);
-        service.describe_with(Box::new(move || describer.describe()));
+        service.report_with(move || describer.describe());
         let age = self.age(consensus);
         service.report_freshness_with(move || age.for_readers());
         service.serve_snapshots(snapshots::own(Snapshots::new(consensus.event_log())));
@@ -224,10 +224,10 @@ impl PeerSide {
         &self,
         consensus: &Consensus,
         mirror: &Mirror,
-    ) -> impl Fn() -> Description + Send + Sync + 'static {
+    ) -> impl Fn() -> ClusterReport + Send + Sync + 'static {
         let describer = self.describer(consensus, mirror);
         let readers = self.served.lock().as_ref().map(|server| server.tail.topology().clone()).unwrap_or_default();
-        move || Description { readers: readers.readers(), ..describer.describe() }
+        move || ClusterReport { readers: readers.reports(), ..describer.describe() }
     }
 
     /// Creates the router that sends this process's proposals and barriers to the leader.
@@ -275,7 +275,7 @@ impl PeerSide {
 
 /// Describes this member.
 struct Describer {
-    announced: NodeDescription,
+    announced: NodeReport,
     first_peer_urls: Vec<String>,
     consensus: Consensus,
     mirror: Mirror,
@@ -290,13 +290,13 @@ struct Describer {
 
 impl Describer {
     /// Describes this node, without listing the nodes that read its tail.
-    fn describe(&self) -> Description {
+    fn describe(&self) -> ClusterReport {
         let (status, source) = (self.consensus.status(), self.source.get());
         let (freshness, is_stuck) = self.age.for_clients();
-        let node = NodeDescription {
+        let node = NodeReport {
             reached: source.map(|source| source.tail.end()).unwrap_or_default(),
             path: vec![self.announced.id.0],
-            core_age: freshness.age.unwrap_or(NodeDescription::UNKNOWN_AGE),
+            core_age: freshness.age.unwrap_or(NodeReport::UNKNOWN_AGE),
             ready: source.is_some() && !is_stuck,
             closed_links: self.closed_links.get(),
             problems: self.problems.get(),
@@ -306,7 +306,7 @@ impl Describer {
             ..self.announced.clone()
         };
         let leader = (status.leader != MemberId(0)).then_some(status.leader);
-        Description {
+        ClusterReport {
             node,
             readers: Vec::new(),
             members: self.directory.members(),

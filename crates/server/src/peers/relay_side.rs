@@ -7,7 +7,7 @@ use std::time::Instant;
 use tailwater_fanout::Fanout;
 use tailwater_model::MemberId;
 use tailwater_transport::{
-    CoreWord, Description, Directory, Greeter, LinkConfig, NodeDescription, PeerPort, PortInfo, RemoteSource, Router,
+    ClusterReport, CoreWord, Directory, Greeter, LinkConfig, NodeReport, PeerPort, PortInfo, RemoteSource, Router,
     TailService, TailServiceConfig, WriteService, WriteServiceConfig,
 };
 use tokio::runtime::Handle;
@@ -22,7 +22,7 @@ use crate::turned_away::Known;
 /// Describes a fanout.
 #[derive(Clone)]
 pub(crate) struct Describer {
-    pub(crate) announced: NodeDescription,
+    pub(crate) announced: NodeReport,
     /// The peer URLs of the cluster's initial members, as reported by this fanout's upstreams.
     pub(crate) first_peer_urls: Vec<String>,
     pub(crate) fanout: Fanout,
@@ -36,19 +36,19 @@ pub(crate) struct Describer {
 
 impl Describer {
     /// Describes this node, without listing the nodes that read its tail.
-    pub(crate) fn describe(&self) -> Description {
+    pub(crate) fn describe(&self) -> ClusterReport {
         let snapshot = self.fanout.snapshot();
-        let node = NodeDescription {
+        let node = NodeReport {
             reached: snapshot.cursor,
             path: self.word().path,
-            core_age: self.remote.freshness().report(Instant::now()).age.unwrap_or(NodeDescription::UNKNOWN_AGE),
+            core_age: self.remote.freshness().report(Instant::now()).age.unwrap_or(NodeReport::UNKNOWN_AGE),
             ready: (self.is_ready)(),
             load: node_load(Some(&self.fanout)),
             format_level: self.remote.format_level(),
             problems: self.problems.get(),
             ..self.announced.clone()
         };
-        Description {
+        ClusterReport {
             node,
             readers: Vec::new(),
             members: snapshot.members.clone(),
@@ -63,7 +63,7 @@ impl Describer {
     /// Reports how recently this fanout was in contact with the cell. Before the first contact, the reported age is the
     /// largest possible value.
     fn word(&self) -> CoreWord {
-        let age = NodeDescription::UNKNOWN_AGE;
+        let age = NodeReport::UNKNOWN_AGE;
         let unheard = || CoreWord { path: vec![self.announced.id.0], age, ..Default::default() };
         self.remote.core_word().unwrap_or_else(unheard)
     }
@@ -86,7 +86,7 @@ pub(crate) fn serve(
     let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
     let remote = describer.remote.clone();
     tail.report_freshness_with(move || remote.freshness().report(Instant::now()));
-    tail.describe_with(Box::new(move || describer.describe()));
+    tail.report_with(move || describer.describe());
     let members = directory.clone();
     tail.serve_snapshots(snapshots::elsewhere(directory.clone(), link.clone()));
     tail.forward_hashes(Box::new(move |at| Box::pin(hashes::ask(members.clone(), link.clone(), at))));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tailwater_transport::{Backoff, LinkConfig, describe};
+use tailwater_transport::{Backoff, LinkConfig, fetch_report};
 use tokio::task::JoinSet;
 
 use crate::config::Config;
@@ -132,7 +132,7 @@ impl Upstream {
         for (at, url) in self.urls.iter().cloned().enumerate() {
             let link = self.link.clone();
             asked.spawn(async move {
-                let answer = describe(&url, 0, TIMEOUT, &link).await;
+                let answer = fetch_report(&url, 0, TIMEOUT, &link).await;
                 (at, answer.map_err(|error| error.to_string()))
             });
         }

@@ -8,7 +8,7 @@ use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, ConsensusStatus, Reply};
 use tailwater_fanout::Fanout;
 use tailwater_model::{Member, MemberId, Term};
-use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, describe};
+use tailwater_transport::{Directory, LinkConfig, RemoteSource, Router, fetch_report};
 
 /// Interval for checking whether the source or the leader has changed.
 const PERIOD: Duration = Duration::from_millis(50);
@@ -113,7 +113,7 @@ impl RouteKeeper {
     /// Finds the upstream with this ID, and returns it with its URL from `--upstream`.
     async fn find(&self, id: MemberId) -> Option<Member> {
         for url in &self.upstream {
-            let described = describe(url, self.directory.cluster_id(), DESCRIBE_TIMEOUT, &self.link).await;
+            let described = fetch_report(url, self.directory.cluster_id(), DESCRIBE_TIMEOUT, &self.link).await;
             if let Ok(described) = described
                 && described.node.id == id
             {

@@ -16,7 +16,7 @@ use tailwater_consensus::first_start::{self, FirstStart, GroupView, Own, Running
 use tailwater_model::Member;
 use tailwater_transport::{
     Asker, Backoff, LinkConfig, PeerPort, PortServer, Standing, StandingService, Start, State, ask_standing_as,
-    describe, send_claim,
+    fetch_report, send_claim,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -296,7 +296,7 @@ async fn ask_once(asker: &Asker, url: &str, link: &LinkConfig) -> Result<Word, S
         },
         None => (Vec::new(), None),
     };
-    let description = describe(url, 0, TIMEOUT, link).await.map_err(|error| error.to_string())?;
+    let description = fetch_report(url, 0, TIMEOUT, link).await.map_err(|error| error.to_string())?;
     let (node, members) = (description.node, description.members);
     let own = asker.peer_urls.clone();
     let members = tokio::task::spawn_blocking(|| as_named(members, own)).await.map_err(|error| error.to_string())?;

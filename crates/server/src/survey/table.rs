@@ -7,7 +7,7 @@ use tailwater_ctl::without_controls;
 use tailwater_model::SlowStream;
 use tailwater_model::Term;
 use tailwater_text::{size, table};
-use tailwater_transport::NodeDescription;
+use tailwater_transport::NodeReport;
 use time::OffsetDateTime;
 
 use super::{Survey, Surveyed};
@@ -148,7 +148,7 @@ fn row(surveyed: &Surveyed) -> Vec<String> {
     let load = &node.load;
     let age = match Duration::from_millis(node.core_age_ms) {
         _ if !surveyed.answered || node.is_only_gateway() => "-".into(),
-        age if age >= NodeDescription::UNKNOWN_AGE => "unknown".into(),
+        age if age >= NodeReport::UNKNOWN_AGE => "unknown".into(),
         age => format!("{}ms", age.as_millis()),
     };
     let held = match load.held_bytes_max {

@@ -12,7 +12,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::codec::PROTOCOL_VERSION;
-use super::description::Description;
+use super::description::ClusterReport;
 use super::uplink;
 use crate::endpoint::{Received, connect_counting};
 use crate::{ConnectError, LinkConfig};
@@ -45,13 +45,13 @@ pub enum DescribeFailed {
 ///
 /// # Errors
 /// See [`DescribeFailed`].
-pub async fn describe(
+pub async fn fetch_report(
     url: &str,
     cluster_id: u64,
     timeout: Duration,
     link: &LinkConfig,
-) -> Result<Description, DescribeFailed> {
-    DescribeClient { link: link.clone(), last: Arc::default() }.describe(url, cluster_id, timeout).await
+) -> Result<ClusterReport, DescribeFailed> {
+    DescribeClient { link: link.clone(), last: Arc::default() }.report(url, cluster_id, timeout).await
 }
 
 /// If a question failed because the node at `url` refuses our certificate, makes the error say so.
@@ -94,13 +94,13 @@ impl DescribeClient {
         Self { link: LinkConfig { keepalive_interval: CONNECTION_AGE_MAX, ..link.clone() }, last: Arc::default() }
     }
 
-    /// Like [`describe`]. After a failure, the next question opens a new connection, and returns after `timeout` at the
+    /// Like [`fetch_report`]. After a failure, the next question opens a new connection, and returns after `timeout` at the
     /// latest, so that a lost node with a slow name doesn't delay every round. If that connection succeeds later, it
     /// serves the question after.
     ///
     /// # Errors
     /// See [`DescribeFailed`].
-    pub async fn describe(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<Description, DescribeFailed> {
+    pub async fn report(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<ClusterReport, DescribeFailed> {
         match self.last(url) {
             Some((Last::Answered(kept), opened)) => match self.ask(url, cluster_id, timeout, kept, opened).await {
                 Ok(description) => return Ok(description),
@@ -136,7 +136,7 @@ impl DescribeClient {
         self.last.lock().entry(url.to_owned()).or_insert((Last::Failed, Instant::now()));
     }
 
-    async fn ask_anew(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<Description, DescribeFailed> {
+    async fn ask_anew(&self, url: &str, cluster_id: u64, timeout: Duration) -> Result<ClusterReport, DescribeFailed> {
         let link = self.link.within(timeout);
         let asking =
             async { self.ask(url, cluster_id, timeout, connect_counting(url, &link).await?, Instant::now()).await };
@@ -150,7 +150,7 @@ impl DescribeClient {
         timeout: Duration,
         (channel, received): (Channel, Received),
         opened: Instant,
-    ) -> Result<Description, DescribeFailed> {
+    ) -> Result<ClusterReport, DescribeFailed> {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id };
         let answer = received.wait(timeout, uplink::client(channel.clone()).describe(request)).await;
         let answer = answer.ok_or(DescribeFailed::Silent)?.map_err(|status| match status.code() {
@@ -159,6 +159,6 @@ impl DescribeClient {
             _ => DescribeFailed::Failed(status),
         })?;
         self.last.lock().insert(url.to_owned(), (Last::Answered((channel, received)), opened));
-        Ok(Description::from_wire(answer.into_inner()))
+        Ok(ClusterReport::from_wire(answer.into_inner()))
     }
 }

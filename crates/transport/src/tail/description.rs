@@ -11,7 +11,7 @@ use super::codec::{cursor_in, cursor_out, member_in, member_out, range_in, range
 
 /// The description of a node, provided either by the node itself or by the source that it follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeDescription {
+pub struct NodeReport {
     /// The node's ID: its member ID if it is a member, and otherwise a random ID.
     pub id: MemberId,
     /// The node's `--name`.
@@ -29,7 +29,7 @@ pub struct NodeDescription {
     pub reached: Cursor,
     /// The IDs of the nodes that the tail passes through, from the cell to this node.
     pub path: Vec<u64>,
-    /// The age of the node's data (see [`tailwater_model::Freshness`]), or [`NodeDescription::UNKNOWN_AGE`].
+    /// The age of the node's data (see [`tailwater_model::Freshness`]), or [`NodeReport::UNKNOWN_AGE`].
     pub core_age: Duration,
     /// The program's version, "major.minor.patch".
     pub version: String,
@@ -78,11 +78,11 @@ pub struct TurnedAway {
 
 /// A node's answer to `Describe`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Description {
+pub struct ClusterReport {
     /// The node.
-    pub node: NodeDescription,
+    pub node: NodeReport,
     /// The nodes that currently follow this node.
-    pub readers: Vec<NodeDescription>,
+    pub readers: Vec<NodeReport>,
     /// The cell's members, as known to the node.
     pub members: Vec<Member>,
     /// The leader, if the node knows of one.
@@ -128,7 +128,7 @@ macro_rules! convert_load {
     }};
 }
 
-impl NodeDescription {
+impl NodeReport {
     /// The age of a node that hasn't been up to date since it started.
     pub const UNKNOWN_AGE: Duration = Duration::from_secs(u32::MAX as u64);
 
@@ -215,12 +215,12 @@ impl TurnedAway {
     }
 }
 
-impl Description {
+impl ClusterReport {
     pub(super) fn to_wire(&self) -> wire::DescribeResponse {
         let leader = wire::Leader { member_id: self.leader.map_or(0, |leader| leader.0), term: self.term.0 };
         wire::DescribeResponse {
             self_: Some(self.node.to_wire()),
-            readers: self.readers.iter().map(NodeDescription::to_wire).collect(),
+            readers: self.readers.iter().map(NodeReport::to_wire).collect(),
             members: Some(wire::Members { members: self.members.iter().map(member_out).collect() }),
             leader: Some(leader),
             turned_away: self.turned_away.iter().map(TurnedAway::to_wire).collect(),
@@ -233,8 +233,8 @@ impl Description {
         let leader = answer.leader.unwrap_or_default();
         let members = answer.members.unwrap_or_default().members;
         Self {
-            node: answer.self_.map(NodeDescription::from_wire).unwrap_or_default(),
-            readers: answer.readers.into_iter().map(NodeDescription::from_wire).collect(),
+            node: answer.self_.map(NodeReport::from_wire).unwrap_or_default(),
+            readers: answer.readers.into_iter().map(NodeReport::from_wire).collect(),
             members: members.into_iter().map(member_in).collect(),
             leader: (leader.member_id != 0).then_some(MemberId(leader.member_id)),
             term: Term(leader.term),
@@ -251,7 +251,7 @@ mod tests {
 
     use super::*;
 
-    fn node() -> NodeDescription {
+    fn node() -> NodeReport {
         let slow = SlowStream {
             peer: "10.0.0.1:7".into(),
             range_start: "a".into(),
@@ -259,7 +259,7 @@ mod tests {
             backlog_revisions: 5,
             held_bytes: 6,
         };
-        NodeDescription {
+        NodeReport {
             id: MemberId(1),
             name: "one".into(),
             roles: vec!["fanout".into(), "gateway".into()],
@@ -311,23 +311,23 @@ mod tests {
 
     #[test]
     fn a_description_survives_the_wire() {
-        let description = Description {
+        let description = ClusterReport {
             cells: None,
             node: node(),
-            readers: vec![node(), NodeDescription::default()],
+            readers: vec![node(), NodeReport::default()],
             members: vec![Member { id: MemberId(9), name: "m".into(), ..Default::default() }],
             leader: Some(MemberId(9)),
             term: Term(4),
             turned_away: vec![turned_away()],
             first_peer_urls: vec!["http://p:1".into()],
         };
-        assert_eq!(Description::from_wire(description.to_wire()), description);
-        let nobody = Description { leader: None, ..description };
-        assert_eq!(Description::from_wire(nobody.to_wire()), nobody);
+        assert_eq!(ClusterReport::from_wire(description.to_wire()), description);
+        let nobody = ClusterReport { leader: None, ..description };
+        assert_eq!(ClusterReport::from_wire(nobody.to_wire()), nobody);
     }
 
     #[test]
     fn missing_fields_get_defaults() {
-        assert_eq!(Description::from_wire(wire::DescribeResponse::default()), Description::default());
+        assert_eq!(ClusterReport::from_wire(wire::DescribeResponse::default()), ClusterReport::default());
     }
 }

@@ -8,7 +8,7 @@ use tailwater_api::tail as wire;
 use tailwater_model::{Cursor, Envelope, Event, EventKind, Fact, Frame, HistoryId, LeaseId, Position, Revision, Term};
 
 use super::codec::{CodecError, fact_in, fact_out, sealed};
-use super::description::Description;
+use super::description::ClusterReport;
 use super::pieces::{Assembly, PIECE_BYTES, Pieces};
 
 /// The reader's initial cursor in [`frames`].
@@ -84,9 +84,9 @@ fn resealed(mut frame: wire::Frame) -> wire::Frame {
 #[must_use]
 pub fn description(data: &[u8]) -> bool {
     let Ok(message) = wire::DescribeResponse::decode(data) else { return false };
-    let found = Description::from_wire(message);
+    let found = ClusterReport::from_wire(message);
     let again = wire::DescribeResponse::decode(found.to_wire().encode_to_vec().as_slice()).expect("just encoded");
-    assert_eq!(Description::from_wire(again), found);
+    assert_eq!(ClusterReport::from_wire(again), found);
     true
 }
 

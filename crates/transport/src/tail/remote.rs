@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tailwater_model::{
-    Cursor, Fact, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange, LiveChunk, MemberId,
-    Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError, defaults,
+    Cursor, Fact, ForwardingSecret, Frame, Freshness, History, HistoryChunk, HistoryError, HistoryPoint, KeyRange,
+    LiveChunk, MemberId, Position, Revision, Source, SourceError, StateChunk, StateQuery, TailError, defaults,
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use super::description::NodeDescription;
 use super::metrics;
+use super::released::NodeDescription;
 use super::server::CoreWord;
 use super::uplink::{Uplink, Wishes};
 use crate::LinkConfig;
@@ -105,6 +105,7 @@ impl Drop for OwnRuntime {
 
 struct Shared {
     config: RemoteSourceConfig,
+    forwarding_secret: ForwardingSecret,
     /// Must be dropped before the runtime that runs its task.
     uplink: Uplink,
     runtime: OwnRuntime,
@@ -152,6 +153,7 @@ impl RemoteSource {
         let uplink = Uplink::start(runtime.handle(), config.urls.clone(), config.link.clone(), wishes);
         let shared = Shared {
             config,
+            forwarding_secret: ForwardingSecret::default(),
             uplink,
             runtime: OwnRuntime(Some(runtime)),
             contact: Mutex::default(),
@@ -160,6 +162,13 @@ impl RemoteSource {
             transferred_bytes: AtomicU64::new(0),
         };
         Ok(Self { shared, following: Mutex::default(), transferring: Mutex::default() })
+    }
+
+    /// Sets the secret that gateways learn from this reader's source. See [`crate::NodeReport::forwarding_secret`].
+    #[must_use]
+    pub fn with_forwarding_secret(mut self, secret: ForwardingSecret) -> Self {
+        self.shared.forwarding_secret = secret;
+        self
     }
 
     /// Sets how long a stall may last until the reader is stuck. Default [`defaults::STUCK_TIMEOUT`].

@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
 
 use super::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION, QUESTION_BYTES_MAX, cursor_in, range_in};
-use super::description::{Description, NodeDescription};
+use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::metrics;
 use super::rate::ByteRate;
@@ -90,8 +90,6 @@ pub struct CoreWord {
 pub type SourceFactory = Box<dyn Fn() -> Arc<dyn Source> + Send + Sync>;
 /// Returns this node's current view of the cell's status.
 pub type CoreWordTeller = Box<dyn Fn() -> CoreWord + Send + Sync>;
-/// Returns this node's current description, without its readers.
-pub type DescriptionTeller = Box<dyn Fn() -> Description + Send + Sync>;
 
 /// Asks another node for the client-facing hash of the data up to a revision. Revision 0 means the latest.
 pub type HashForwarder =
@@ -122,7 +120,7 @@ struct Inner {
     freshness: OnceLock<Box<dyn Fn() -> FreshnessReport + Send + Sync>>,
     /// The zero of the clock in heartbeats.
     started: Instant,
-    description: OnceLock<DescriptionTeller>,
+    description: OnceLock<Box<dyn Fn() -> ClusterReport + Send + Sync>>,
     hashes: OnceLock<HashForwarder>,
     snapshots: OnceLock<SnapshotOpener>,
     vouches: OnceLock<VouchAnswerer>,
@@ -181,12 +179,12 @@ impl TailService {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Sets the handler for Describe requests, which fail until it is set.
+    /// Sets the handler for Describe requests, which fail until it is set. The service adds the readers.
     ///
     /// # Panics
     /// If called twice.
-    pub fn describe_with(&self, teller: DescriptionTeller) {
-        assert!(self.inner.description.set(teller).is_ok(), "a node is described in one way");
+    pub fn report_with(&self, report: impl Fn() -> ClusterReport + Send + Sync + 'static) {
+        assert!(self.inner.description.set(Box::new(report)).is_ok(), "a node is described in one way");
     }
 
     /// Sets the function that reports this node's freshness. Without it, readers take this node to be up to date.
@@ -311,8 +309,8 @@ impl Tail for TailService {
         let needs = Needs { cluster_id: request.cluster_id, without_secrets: request.without_secrets };
         let serving = self.serving("follow", &self.inner.followers)?;
         let inner = Arc::clone(&self.inner);
-        let announced = request.reader.map(NodeDescription::from_wire).unwrap_or_default();
-        let reader = inner.topology.enter(NodeDescription { id: MemberId(request.reader_id), ..announced });
+        let announced = request.reader.map(NodeReport::from_wire).unwrap_or_default();
+        let reader = inner.topology.register(NodeReport { id: MemberId(request.reader_id), ..announced });
         let messages =
             serving::spawn(serving, move |sink| follow::serve(&inner, &reader, cursor, (ranges, needs), sink))?;
         Ok(Response::new(messages))
@@ -401,7 +399,7 @@ impl Tail for TailService {
         self.check(request.protocol_version, request.cluster_id)?;
         let teller = self.inner.description.get();
         let teller = teller.ok_or_else(|| Status::unavailable("this node does not know yet what it is"))?;
-        let description = Description { readers: self.inner.topology.readers(), ..teller() };
+        let description = ClusterReport { readers: self.inner.topology.reports(), ..teller() };
         Ok(Response::new(description.to_wire()))
     }
 

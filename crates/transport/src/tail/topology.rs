@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tailwater_model::{Cursor, MemberId};
 
-use super::description::NodeDescription;
+use super::description::NodeReport;
 
 /// The readers of one node. Clones share state. There is one entry per stream, so the stream limit bounds its size.
 #[derive(Clone, Debug, Default)]
@@ -17,13 +17,13 @@ pub struct Topology {
 #[derive(Debug, Default)]
 struct Inner {
     last_number: u64,
-    readers: BTreeMap<u64, NodeDescription>,
+    readers: BTreeMap<u64, NodeReport>,
 }
 
 impl Topology {
     /// Registers a reader until the returned guard is dropped.
     #[must_use]
-    pub fn enter(&self, reader: NodeDescription) -> Reader {
+    pub(super) fn register(&self, reader: NodeReport) -> Reader {
         let mut inner = self.inner.lock();
         inner.last_number += 1;
         let number = inner.last_number;
@@ -35,7 +35,7 @@ impl Topology {
     /// Returns the current readers, sorted by ID. A reader that reconnects before its old stream is closed is listed
     /// once, with its latest description.
     #[must_use]
-    pub fn readers(&self) -> Vec<NodeDescription> {
+    pub fn reports(&self) -> Vec<NodeReport> {
         let inner = self.inner.lock();
         let newest: BTreeMap<_, _> = inner.readers.values().map(|reader| (reader.id, reader.clone())).collect();
         newest.into_values().collect()
@@ -77,33 +77,33 @@ mod tests {
 
     use super::*;
 
-    fn node(id: u64, name: &str) -> NodeDescription {
-        NodeDescription { id: MemberId(id), name: name.into(), ..Default::default() }
+    fn node(id: u64, name: &str) -> NodeReport {
+        NodeReport { id: MemberId(id), name: name.into(), ..Default::default() }
     }
 
     #[test]
     fn a_reader_is_listed_until_dropped() {
         let topology = Topology::default();
-        let one = topology.enter(node(2, "one"));
-        let other = topology.enter(node(1, "other"));
+        let one = topology.register(node(2, "one"));
+        let other = topology.register(node(1, "other"));
         one.reached(Cursor { revision: Revision(9), ..Default::default() });
-        let readers = topology.readers();
+        let readers = topology.reports();
         assert_eq!(readers.iter().map(|reader| reader.id.0).collect::<Vec<_>>(), [1, 2]);
         assert_eq!(readers[1].reached.revision, Revision(9));
         drop(one);
-        assert_eq!(topology.readers(), [node(1, "other")]);
+        assert_eq!(topology.reports(), [node(1, "other")]);
         drop(other);
-        assert!(topology.readers().is_empty());
+        assert!(topology.reports().is_empty());
     }
 
     #[test]
     fn a_reconnected_reader_is_listed_once() {
         let topology = Topology::default();
-        let old = topology.enter(node(1, "old"));
-        let new = topology.enter(node(1, "new"));
-        assert_eq!(topology.readers(), [node(1, "new")]);
+        let old = topology.register(node(1, "old"));
+        let new = topology.register(node(1, "new"));
+        assert_eq!(topology.reports(), [node(1, "new")]);
         drop(old);
-        assert_eq!(topology.readers(), [node(1, "new")]);
+        assert_eq!(topology.reports(), [node(1, "new")]);
         drop(new);
     }
 }

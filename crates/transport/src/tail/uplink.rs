@@ -17,7 +17,7 @@ use tokio::task::AbortHandle;
 use tonic::transport::Channel;
 
 use super::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION};
-use super::description::Description;
+use super::description::ClusterReport;
 use super::metrics;
 use crate::endpoint::{Received, connect_counting};
 use crate::{Backoff, ConnectError, LinkConfig};
@@ -199,7 +199,7 @@ impl Wishes {
         let request = wire::DescribeRequest { protocol_version: PROTOCOL_VERSION, cluster_id: self.cluster_id };
         match received.wait(self.answer_max, client.describe(request)).await {
             Some(Ok(answer)) => {
-                let source = Description::from_wire(answer.into_inner());
+                let source = ClusterReport::from_wire(answer.into_inner());
                 (self.worth(&source), source.node.format_level)
             }
             // The source itself answered that it has no description yet. Its heartbeats will show how good it is.
@@ -211,8 +211,8 @@ impl Wishes {
         }
     }
 
-    fn worth(&self, source: &Description) -> Worth {
-        let Description { node, leader, .. } = source;
+    fn worth(&self, source: &ClusterReport) -> Worth {
+        let ClusterReport { node, leader, .. } = source;
         if node.path.contains(&self.reader_id.0) {
             Worth::Never("it is downstream of this node")
         } else if !Scope::new(&node.ranges).covers_all(&self.ranges) {

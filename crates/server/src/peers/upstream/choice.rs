@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use tailwater_model::Member;
-use tailwater_transport::{Description, NodeDescription};
+use tailwater_transport::{ClusterReport, NodeReport};
 
 use crate::config::authority;
 
 /// A node's description, or the reason why there is none.
-pub(crate) type Answer = Result<Description, String>;
+pub(crate) type Answer = Result<ClusterReport, String>;
 
 /// Resolved socket addresses, keyed by host and port. Different names may refer to the same node.
 pub(crate) type Places = BTreeMap<String, Vec<SocketAddr>>;
@@ -110,7 +110,7 @@ pub(crate) fn place(url: &str) -> String {
 
 /// Whether a node's cluster ID is reliable. After a restore with a new ID, relays keep reporting the old ID for a
 /// while, but they are not ready during that time.
-fn is_sure(node: &NodeDescription) -> bool {
+fn is_sure(node: &NodeReport) -> bool {
     node.ready || node.roles.iter().any(|role| role == "consensus")
 }
 

@@ -17,7 +17,7 @@ use tower::ServiceExt as _;
 use super::reports::Reports;
 use super::{Contact, Shared};
 use crate::tail::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION, cursor_out, range_out};
-use crate::tail::description::NodeDescription;
+use crate::tail::description::NodeReport;
 use crate::tail::pieces::Assembly;
 use crate::tail::server::CoreWord;
 use crate::tail::uplink::Connected;
@@ -207,11 +207,12 @@ fn first_silence_max(shared: &Shared, source: &Connected) -> Duration {
 
 /// Opens a stream in a separate task, because on a high-latency link this can outlast the timeout of one call.
 fn open(shared: &Shared, source: Connected, cursor: Cursor) -> Opening {
-    let announced = NodeDescription {
+    let announced = NodeReport {
         id: shared.config.reader_id,
         ranges: shared.config.ranges.clone(),
         cluster_id: shared.config.cluster_id,
-        ..shared.config.announced.clone()
+        forwarding_secret: shared.forwarding_secret.clone(),
+        ..shared.config.announced.clone().into()
     };
     let request = wire::FollowRequest {
         protocol_version: PROTOCOL_VERSION,

@@ -16,8 +16,8 @@ fn silent() -> Answer {
 /// Builds the response of a member whose cluster has members at `hosts`.
 fn member(cluster_id: u64, hosts: &[&str]) -> Answer {
     let at = |host: &&str| Member { id: MemberId(9), peer_urls: vec![url(host)], ..Default::default() };
-    let node = NodeDescription { cluster_id, roles: vec!["consensus".into()], ready: true, ..Default::default() };
-    Ok(Description { node, members: hosts.iter().map(at).collect(), ..Default::default() })
+    let node = NodeReport { cluster_id, roles: vec!["consensus".into()], ready: true, ..Default::default() };
+    Ok(ClusterReport { node, members: hosts.iter().map(at).collect(), ..Default::default() })
 }
 
 /// A relay's answer.
@@ -92,7 +92,7 @@ fn a_fanout_below_a_relay_and_a_member_starts_with_either() {
 #[test]
 fn a_relay_that_reads_from_a_member_is_known() {
     let mut answer = member(ONE, &["a"]);
-    let relay = NodeDescription { peer_urls: vec![url("relay")], ..Default::default() };
+    let relay = NodeReport { peer_urls: vec![url("relay")], ..Default::default() };
     answer.as_mut().expect("an answer").readers.push(relay);
     assert_eq!(followed(&["a", "relay"], &[answer, silent()]), Some(ONE));
 }
