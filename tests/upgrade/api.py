@@ -20,16 +20,8 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 
 def documented(tree, scratch):
     """Returns the JSON of each crate that can be published."""
-    metadata = json.loads(
-        subprocess.check_output(
-            ["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=tree
-        )
-    )
-    names = [
-        package["name"].replace("-", "_")
-        for package in metadata["packages"]
-        if package["publish"] != []
-    ]
+    metadata = json.loads(subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=tree))
+    names = [package["name"].replace("-", "_") for package in metadata["packages"] if package["publish"] != []]
     # Only rustdoc sees the variable, so that nothing is compiled again.
     rustdoc = scratch / "rustdoc"
     rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
@@ -46,10 +38,7 @@ def documented(tree, scratch):
         env=env,
         check=True,
     )
-    return {
-        name: json.loads((TARGET / "doc" / f"{name}.json").read_text())
-        for name in names
-    }
+    return {name: json.loads((TARGET / "doc" / f"{name}.json").read_text()) for name in names}
 
 
 class Api:
@@ -69,11 +58,7 @@ class Api:
 
     def resolve(self, crate, id):
         place = self.crates[crate]["paths"].get(str(id))
-        return (
-            self.defined.get((*place["path"], place["kind"]), (crate, id))
-            if place
-            else (crate, id)
-        )
+        return self.defined.get((*place["path"], place["kind"]), (crate, id)) if place else (crate, id)
 
     def item(self, crate, id):
         return self.crates[crate]["index"].get(str(id))
@@ -93,36 +78,17 @@ class Api:
             self.visit_members(crate, item, kind, inner, path)
 
     def visit_members(self, crate, item, kind, inner, path):
-        shape = (
-            next(iter(inner["kind"].values()))
-            if isinstance(inner.get("kind"), dict)
-            else []
-        )
-        ids = (
-            shape["fields"] + [None] * shape["has_stripped_fields"]
-            if isinstance(shape, dict)
-            else shape
-        )
-        members = [
-            self.item(crate, id)
-            for id in inner.get("items", inner.get("variants", ids))
-        ]
+        shape = next(iter(inner["kind"].values())) if isinstance(inner.get("kind"), dict) else []
+        ids = shape["fields"] + [None] * shape["has_stripped_fields"] if isinstance(shape, dict) else shape
+        members = [self.item(crate, id) for id in inner.get("items", inner.get("variants", ids))]
         if kind != "module" and all(members) and "non_exhaustive" not in item["attrs"]:
-            self.closed[path] = {
-                it["name"]
-                for it in members
-                if not it["inner"].get("function", {}).get("has_body")
-            }
-        for block in (
-            self.item(crate, id)["inner"]["impl"] for id in inner.get("impls", [])
-        ):
+            self.closed[path] = {it["name"] for it in members if not it["inner"].get("function", {}).get("has_body")}
+        for block in (self.item(crate, id)["inner"]["impl"] for id in inner.get("impls", [])):
             if not block["trait"]:
                 members += [self.item(crate, id) for id in block["items"]]
             elif not block["is_negative"]:
                 name = block["trait"]["path"].split("::")[-1]
-                if name in ("Send", "Sync", "WritePlane") or not (
-                    block["is_synthetic"] or block["blanket_impl"]
-                ):
+                if name in ("Send", "Sync", "WritePlane") or not (block["is_synthetic"] or block["blanket_impl"]):
                     self.items[f"{path}: {name}"] = (crate, None)
         for member in filter(None, members):
             named = member["inner"].get("use", member)
@@ -137,9 +103,7 @@ class Api:
         """Drops the names of parameters, and names each type by a released path."""
         if isinstance(value, list):
             is_parameter = len(value) == 2 and isinstance(value[0], str)
-            return [
-                self.signature(crate, part, released) for part in value[is_parameter:]
-            ]
+            return [self.signature(crate, part, released) for part in value[is_parameter:]]
         if not isinstance(value, dict):
             return value
         if "id" in value:
@@ -148,11 +112,7 @@ class Api:
                 "path": min(paths, default=value["path"].split("::")[-1]),
                 "args": value["args"],
             }
-        return {
-            key: self.signature(crate, part, released)
-            for key, part in value.items()
-            if key != "has_body"
-        }
+        return {key: self.signature(crate, part, released) for key, part in value.items() if key != "has_body"}
 
 
 def compare(old, new):
@@ -160,19 +120,10 @@ def compare(old, new):
     for path, item in old.items.items():
         if path not in new.items:
             breaks.append(f"{path} is gone")
-        elif old.signature(*item, released) != new.signature(
-            *new.items[path], released
-        ):
+        elif old.signature(*item, released) != new.signature(*new.items[path], released):
             breaks.append(f"{path} has another signature")
-        elif path in old.closed and (
-            gained := new.closed.get(path, {"private fields"}) - old.closed[path]
-        ):
-            if any(
-                "::v1::" in it
-                for paths in old.paths.values()
-                if path in paths
-                for it in paths
-            ):
+        elif path in old.closed and (gained := new.closed.get(path, {"private fields"}) - old.closed[path]):
+            if any("::v1::" in it for paths in old.paths.values() if path in paths for it in paths):
                 print(f"generated: {path} has gained {sorted(gained)}")
             else:
                 breaks.append(f"{path} has gained {sorted(gained)}")
