@@ -220,7 +220,7 @@ impl FanoutNode {
     ) -> anyhow::Result<PeerServer> {
         let is_ready = is_ready.clone();
         let describer = Describer {
-            announced: self.config.announced(self.id, directory.cluster_id()).into(),
+            announced: self.config.announced(self.id, directory.cluster_id()),
             first_peer_urls: found.first_peer_urls.clone(),
             fanout: fanout.clone(),
             remote: remote.clone(),
@@ -246,7 +246,7 @@ impl FanoutNode {
         RemoteSourceConfig {
             cluster_id: found.cluster_id,
             ranges: self.config.ranges.clone(),
-            announced: self.config.announced(self.id, found.cluster_id),
+            announced: self.config.announced(self.id, found.cluster_id).into(),
             without_secrets: !self.config.needs_secrets(),
             // These expire before this node counts as disconnected, which leaves time to switch to another source.
             silence_max: election_timeout,
