@@ -97,13 +97,5 @@ mod tests {
         assert_eq!(wrap(""), [""]);
         let wrapped = wrap("rpc error: code = Unavailable desc = no leader");
         assert_eq!(wrapped, ["rpc error: code = Unavailable", "desc = no leader"]);
-        let health = Health { endpoint: "a:1".into(), is_healthy: true, took: "1ms".into(), error: String::new() };
-        let expected = "\
-            +----------+--------+------+-------+\n\
-            | ENDPOINT | HEALTH | TOOK | ERROR |\n\
-            +----------+--------+------+-------+\n\
-            |      a:1 |   true |  1ms |       |\n\
-            +----------+--------+------+-------+\n";
-        assert_eq!(text(&Answer::Health(vec![health])).as_deref(), Some(expected));
     }
 }

@@ -21,4 +21,16 @@ pub(super) fn text(answer: &Answer) -> Option<String> {
 mod tests {
     use super::*;
     use crate::output::Health;
+
+    #[test]
+    fn health_is_a_table_as_in_etcdctl() {
+        let health = Health { endpoint: "a:1".into(), is_healthy: true, took: "1ms".into(), error: String::new() };
+        let expected = "\
+            +----------+--------+------+-------+\n\
+            | ENDPOINT | HEALTH | TOOK | ERROR |\n\
+            +----------+--------+------+-------+\n\
+            |      a:1 |   true |  1ms |       |\n\
+            +----------+--------+------+-------+\n";
+        assert_eq!(text(&Answer::Health(vec![health])).as_deref(), Some(expected));
+    }
 }
