@@ -21,7 +21,8 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 def documented(tree, scratch):
     """Returns the JSON of each crate that can be published."""
     metadata = json.loads(subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=tree))
-    names = [package["name"].replace("-", "_") for package in metadata["packages"] if package["publish"] != []]
+    packages = [package for package in metadata["packages"] if package["publish"] != []]
+    names = [target["name"] for package in packages for target in package["targets"] if "lib" in target["kind"]]
     # Only rustdoc sees the variable, so that nothing is compiled again.
     rustdoc = scratch / "rustdoc"
     rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')

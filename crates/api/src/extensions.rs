@@ -36,3 +36,12 @@ impl State {
         self.phase() == Phase::Copying && self.source_cluster_id == 0
     }
 }
+
+// Released traits that prost doesn't derive for a message with repeated messages inside.
+impl Eq for crate::archive::NotesRequest {}
+
+impl std::hash::Hash for crate::archive::NotesRequest {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        prost::Message::encode_to_vec(self).hash(state);
+    }
+}
