@@ -110,5 +110,5 @@ bench-quick bench-full bench-long: bench-%: build bench-reference
 
 bench-tier: build bench-reference ## What watchers, stalled clients, lists and fanouts cost and take, beside a real etcd; over an hour.
 	$(RELEASE_ROCKSDB) cargo build --release -p tailwater-bench
-	for experiment in isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
+	for experiment in shapes 'scale-out --fanouts=4' isolation bound memory lists topology mirror cells; do echo "## $$experiment"; \
 	  "$(TARGET)/release/tailwater-bench" $$experiment --tailwater "$(TARGET)/release/tailwater" --etcd "$(TARGET)/bench-reference/etcd" --pin; done

@@ -7,6 +7,7 @@
 #   MIRROR               an etcd; each server is then a fanout of three members that mirror it, and auth is left out
 #   CELLS=1              each server is the home of three cells (tests/cells/layout.txt). The suites that expect etcd's
 #                        numbers go through tailwater-renumber, which must lie beside TAILWATER_BIN
+#   GATEWAY=1            a fanout and a gateway stand in front of each server
 #   TARGET_DIR           where the virtual environment and node_modules go (default: target)
 # A suite whose tool is missing is named by a line "LEFT OUT: …"; with CI=true that is a failure.
 set -euo pipefail
@@ -82,6 +83,15 @@ launch_mirror() {
     done
 }
 
+# launch_gateway NAME PEER_URL: with GATEWAY=1, starts a fanout and a gateway.
+launch_gateway() {
+    local roles
+    for roles in ${GATEWAY:+fanout,gateway gateway}; do
+        launch "$1-$roles" "$TAILWATER_BIN" serve --roles "$roles" --upstream "$2" --watch-progress-notify-interval "$progress_interval"
+        await_server "$1-$roles" || return 1
+    done
+}
+
 # launch_cells NAME: starts three cells. The last process has the log of NAME.
 launch_cells() {
     local name words home peer
@@ -99,7 +109,8 @@ launch_cells() {
         fi
     done < <(echo home && cat "$here/../cells/layout.txt")
     endpoint=${home#http://}
-    unproxied=$endpoint
+    launch_gateway "$1" "$peer" || return 1
+    unproxied=$endpoint home=http://$endpoint
     if [[ $1 == go || $1 == *etcdctl ]]; then
         next_url
         endpoint=${url#http://}
@@ -115,7 +126,7 @@ start_server() {
         endpoint=$TAILWATER_ENDPOINTS
         return
     fi
-    local command
+    local command peer
     if [[ ${REFERENCE:-} == 1 ]]; then
         command=("${ETCD:-etcd}")
     else
@@ -128,9 +139,10 @@ start_server() {
         launch_mirror "$1"
     else
         next_url
+        peer=$url
         launch_member "$1" one "$url" "one=$url" "${command[@]}" --watch-progress-notify-interval "$progress_interval"
     fi
-    await_server "$1"
+    await_server "$1" && launch_gateway "$1" "${peer:-}"
 }
 
 # await_server NAME: waits until the last process that was started is ready.

@@ -11,6 +11,7 @@
 //! * `MIRROR=PATH`: the subject is a mirror of the etcd program at PATH.
 //! * `CELLS=1`: the subject is three cells, whose revisions are compared by rank. Writes that they refuse because they
 //!   touch two cells are skipped, and a lease only gets keys of one cell, since its end is a write too.
+//! * `GATEWAY=1`: a fanout and a gateway stand in front of the subject.
 //! * `DIFF_ETCD=1`: uses a second etcd as the subject, which validates the tests themselves.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -115,9 +116,11 @@ async fn endpoint(test: &str, variable: &str, kind: Kind) -> anyhow::Result<(Str
         let three = ThreeCells::start(&options).await?;
         return Ok((three.front.url().to_owned(), Some(Started::Cells(three))));
     }
-    let server = Server::start(kind, &options).await?;
+    let mut server = Server::start(kind, &options).await?;
     if kind == Kind::Etcd {
         maintenance::wait_for_storage_version(server.url()).await?;
+    } else {
+        server = server.or_gateway(&options).await?;
     }
     Ok((server.url().to_owned(), Some(Started::Server(server))))
 }

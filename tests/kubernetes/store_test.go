@@ -21,6 +21,7 @@ type store struct {
 	members []*node
 	peers   []string // the peer URLs of the members
 	fronts  []*node  // the nodes that API servers connect to
+	gateway *node    // with GATEWAY=1, they connect to this node instead
 	client  *clientv3.Client
 }
 
@@ -68,6 +69,10 @@ func startStore(t testing.TB, members, fanouts int) *store {
 	for _, n := range s.nodes() {
 		n.awaitReady(t)
 	}
+	if !onEtcd() && os.Getenv("GATEWAY") == "1" {
+		s.gateway = add("gateway", "--roles=gateway", "--upstream="+strings.Join(peers, ","))
+		s.gateway.awaitReady(t)
+	}
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: s.memberURLs(), DialTimeout: 5 * time.Second, Logger: zap.NewNop(),
 	})
@@ -100,7 +105,12 @@ func (s *store) nodes() []*node {
 func (s *store) memberURLs() []string { return urls(s.members) }
 
 // endpoints returns the URLs for --etcd-servers.
-func (s *store) endpoints() []string { return urls(s.fronts) }
+func (s *store) endpoints() []string {
+	if s.gateway != nil {
+		return []string{s.gateway.url}
+	}
+	return urls(s.fronts)
+}
 
 func urls(nodes []*node) []string {
 	var list []string

@@ -75,6 +75,8 @@ impl ThreeCells {
             )?;
             cells.push(cell);
         }
+        let home = cells.remove(0).or_gateway(options).await?;
+        cells.insert(0, home);
         let front = Renumbering::start("127.0.0.1:0", cells[0].url(), &home_peer, TlsConfig::default()).await?;
         Ok(Self { front, cells })
     }

@@ -35,6 +35,9 @@ pub struct Server {
     kind: Kind,
     child: Process,
     url: String,
+    peer: String,
+    /// The nodes between this one and the member, and the member.
+    _behind: Vec<Self>,
     dir: TempDir,
 }
 
@@ -82,9 +85,27 @@ impl Server {
             command.args(&options.etcd_flags);
         }
         let child = Process::logged(&mut command, &dir.path().join("log"))?;
-        let mut server = Self { kind, child, url: client, dir };
+        let mut server = Self { kind, child, url: client, peer, _behind: Vec::new(), dir };
         server.wait_until_serving().await?;
         Ok(server)
+    }
+
+    /// With `GATEWAY=1`, puts a fanout and a gateway in front of this member, and returns the gateway.
+    ///
+    /// # Errors
+    /// See [`Server::tailwater`].
+    pub async fn or_gateway(mut self, options: &Options) -> anyhow::Result<Self> {
+        for roles in
+            ["fanout,gateway", "gateway"].into_iter().filter(|_| tailwater_testkit::number("GATEWAY") == Some(1))
+        {
+            let (dir, [url, _], mut command) = (TempDir::new()?, free_urls(), Command::new(program(Kind::Tailwater)?));
+            command.args(["serve", "--roles", roles, "--upstream", &self.peer]).args(&options.flags);
+            command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+            let child = Process::logged(&mut command, &dir.path().join("log"))?;
+            self = Self { kind: self.kind, child, url, peer: self.peer.clone(), _behind: vec![self], dir };
+            self.wait_until_serving().await?;
+        }
+        Ok(self)
     }
 
     /// The client URL.

@@ -40,6 +40,8 @@ impl Load {
         }
         let mut watcher = JoinSet::new();
         watcher.spawn(watch(watched.to_owned(), Arc::clone(&seen)));
+        // A gateway shares the watch of two equal watchers.
+        watcher.spawn(watch(watched.to_owned(), Keys::default()));
         Self { answered, seen, writers, _watcher: watcher }
     }
 

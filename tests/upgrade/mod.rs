@@ -1,7 +1,7 @@
 //! Upgrades a cluster from each release to this one, while clients write and watch.
 //!
-//! Three members and a fanout are replaced one by one, and one member is rolled back along the way. No write or event
-//! may be lost. Once all members are upgraded, the first release must refuse to start on their data.
+//! Three members, a fanout and a gateway are replaced one by one, and some are rolled back along the way. No write or
+//! event may be lost. Once all members are upgraded, the first release must refuse to start on their data.
 //!
 //! `build.sh` builds the released programs from this repository's history. `make test-all` runs that script.
 
@@ -54,20 +54,24 @@ fn released(commit: &str) -> Option<PathBuf> {
 async fn upgrade(released: &PathBuf, released_level: u64) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::new(Setup::new(Kind::Tailwater, 3)).await?;
     let fanout = cluster.add_fanout(Fanout::following(0..3)).await?;
-    for slot in 0..=fanout {
+    let gateway = cluster.add_fanout(Fanout::following(0..3).with(&["--roles=gateway"])).await?;
+    for slot in 0..=gateway {
         cluster.set_program(slot, Some(released.clone()));
         cluster.launch(slot)?;
     }
-    for slot in 0..=fanout {
+    for slot in 0..=gateway {
         cluster.wait_until_serving(slot).await?;
     }
     // A new cluster begins at level 1.
     if released_level > 1 {
         wait_for_level(&cluster, released_level).await;
     }
-    let load = Load::start(cluster.urls(), cluster.url(fanout));
+    let load = Load::start(cluster.urls(), cluster.url(gateway));
     load.wait_for(WRITES, PATIENCE).await?;
 
+    // The gateway is first newer than its replicas, and then older.
+    replace(&mut cluster, gateway, None, &load).await?;
+    replace(&mut cluster, gateway, Some(released), &load).await?;
     // Upgrade part of the cluster, then roll one member back.
     replace(&mut cluster, fanout, None, &load).await?;
     replace(&mut cluster, 0, None, &load).await?;
@@ -79,6 +83,7 @@ async fn upgrade(released: &PathBuf, released_level: u64) -> anyhow::Result<Clus
     );
     replace(&mut cluster, 0, Some(released), &load).await?;
     // Now complete the upgrade.
+    replace(&mut cluster, gateway, None, &load).await?;
     replace(&mut cluster, 0, None, &load).await?;
     replace(&mut cluster, 2, None, &load).await?;
 

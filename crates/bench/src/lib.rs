@@ -61,6 +61,10 @@ enum Command {
     Lists(tier::lists::Arguments),
     /// Measure the leader's cost of feeding fanouts.
     Topology(tier::topology::Arguments),
+    /// Compare one process, a fanout and a gateway with etcd, with and without TLS.
+    Shapes(tier::shapes::Arguments),
+    /// Measure how soon new fanouts are ready, and what they cost the member and its writes.
+    ScaleOut(tier::scale_out::Arguments),
     /// Plot how cost grows with keys, history, watchers, fanouts and time.
     Growth(tier::growth::Arguments),
     /// Run a no-op server for puts, gets, transactions and keep-alives, to measure the cost of the RPC layer.
@@ -98,6 +102,8 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Memory(arguments) => tier::memory::run(arguments).await,
         Command::Lists(arguments) => tier::lists::run(arguments).await,
         Command::Topology(arguments) => tier::topology::run(arguments).await,
+        Command::Shapes(arguments) => tier::shapes::run(arguments).await,
+        Command::ScaleOut(arguments) => tier::scale_out::run(arguments).await,
         Command::Growth(arguments) => tier::growth::run(arguments).await,
         Command::Echo(arguments) => echo::run(arguments).await,
         Command::Clients(arguments) => tier::clients::run(arguments).await,

@@ -23,7 +23,7 @@ pub(crate) struct Program {
     /// The name shown in the result tables.
     pub(crate) name: &'static str,
     pub(crate) path: PathBuf,
-    subcommand: Option<&'static str>,
+    pub(crate) subcommand: Option<&'static str>,
     /// Whether the server runs at the lowest priority.
     yields: bool,
 }

@@ -202,7 +202,7 @@ async fn load(line: &str, endpoint: &str) -> anyhow::Result<Report> {
     workload::measure(parse(line, endpoint)?).await
 }
 
-fn parse(line: &str, endpoint: &str) -> anyhow::Result<Load> {
+pub(crate) fn parse(line: &str, endpoint: &str) -> anyhow::Result<Load> {
     let words = line.split_whitespace().chain(["--endpoints", endpoint]);
     Ok(Line::try_parse_from(words)?.load)
 }

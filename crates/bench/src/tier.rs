@@ -17,6 +17,9 @@ pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod mirror;
 pub(crate) mod puts;
+pub(crate) mod scale_out;
+pub(crate) mod shapes;
+mod stack;
 pub(crate) mod topology;
 
 use std::path::PathBuf;

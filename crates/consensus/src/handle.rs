@@ -216,6 +216,12 @@ impl Consensus {
         }
     }
 
+    /// Returns how long the last sync of the raft log took.
+    #[must_use]
+    pub fn last_sync(&self) -> std::time::Duration {
+        std::time::Duration::from_micros(self.shared.sync_micros.load(Ordering::Relaxed))
+    }
+
     /// Returns this member's ID.
     #[must_use]
     pub fn member_id(&self) -> MemberId {

@@ -41,7 +41,7 @@ pub use vouch::{AuthTeller, VouchForwarder, Voucher};
 
 /// The header that marks calls of etcd's JSON gateway.
 pub(crate) const PROXIED: HeaderName = HeaderName::from_static("grpcgateway-accept");
-const TOKEN: HeaderName = HeaderName::from_static("token");
+pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// The identity of a connection's client. Attached to each request as an extension.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -19,6 +19,7 @@
 mod access;
 mod admin;
 mod auth;
+mod batch;
 mod body;
 mod caller;
 mod cell;
@@ -55,6 +56,7 @@ pub use access::{AccessControl, OverTls};
 pub use auth::{
     AuthConfig, AuthConfigError, AuthTeller, JwtConfig, PeerIdentity, TokenConfig, VouchForwarder, Voucher,
 };
+pub use batch::{PATH as BATCH_PATH, serve_batch};
 pub use compactor::auto_compact;
 pub use config::{AutoCompaction, GatewayConfig};
 #[expect(deprecated, reason = "it was released")]

@@ -1,7 +1,9 @@
 //! A gateway without a store. It routes each call to a replica that holds the requested keys.
 //!
-//! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Writes, lease calls and the like go
-//! to any replica, which forwards them to the leader. A read goes to one replica that holds all of its ranges. Results
+//! Calls are forwarded as raw bytes, and only decoded as far as routing requires. Small ones are
+//! [batched](crate::batch). Writes go to the leader if it serves clients, and otherwise to any replica.
+//!
+//! A read goes to one replica that holds all of its ranges. Results
 //! from several replicas of a cell are never merged ([`Cells`] joins those of several cells). A watch stream is split up
 //! by [`watch`], since its watchers may need different replicas.
 //!
@@ -12,7 +14,7 @@
 //! consumes them.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,23 +22,22 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
-use http_body_util::Full;
-use metrics::{counter, gauge};
+use metrics::{Counter, counter, gauge};
 use parking_lot::RwLock;
 use tailwater_api::grpc;
 use tailwater_fanout::{SocketShare, TextMemory};
 use tailwater_model::{ForwardingSecret, KeyRange};
 use tailwater_tls::ClientTls;
 use tokio::runtime::Handle;
-use tokio::sync::watch as signal;
+use tokio::sync::{Notify, watch as signal};
 
 use crate::auth::Credentials;
-use crate::auth::forwarded::{BAD_SIGNATURE, name_client};
+use crate::auth::forwarded::name_client;
 use crate::caller::Answering;
 use crate::cell::ticket::TICKET;
 use crate::methods::{self, Kind, Method};
 use crate::metrics::{FORWARDED, REPLICAS};
-use crate::rpc::{Decoded, UNREADY, not_post, refusal};
+use crate::rpc::{Decoded, not_post, refusal};
 use crate::status::{Code, Fault};
 use crate::{AccessControl, Gateway, inflate, json};
 
@@ -51,6 +52,7 @@ mod replica;
 mod requests;
 mod response;
 mod socket;
+mod unary;
 mod wanted;
 mod watch;
 
@@ -67,9 +69,6 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const ATTEMPTS_MAX: usize = 3;
 /// How long an update waits for its probes, if another replica can serve meanwhile.
 const PROBES_WITHIN: Duration = Duration::from_millis(250);
-/// How often, and after what pause, a call is sent again while the secret of a restarted replica is not known yet.
-const RESENDS_MAX: usize = 30;
-const RESEND_PAUSE: Duration = Duration::from_millis(100);
 /// Forwarding adds this many headers: the position, its term, a ticket or signature, and the mark of a proxy.
 const HEADERS_ADDED: usize = 4;
 /// Headers that concern only the client's connection.
@@ -77,17 +76,6 @@ const CONNECTION_HEADERS: [&str; 7] =
     ["host", "content-length", "connection", "transfer-encoding", "upgrade", "keep-alive", "proxy-connection"];
 /// The error message for a call that no replica can serve.
 const NO_REPLICA: &str = "tailwater: no replica here covers the range";
-/// Read-only methods, which are safe to retry on another replica.
-const READS: &[&str] = &[
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/RangeStream",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Maintenance/Status",
-    cells::CONSULT,
-];
-
 /// Forwards gRPC calls. Clones share the list of replicas.
 ///
 /// *Invariant*: the highest position served never decreases within a history, and a replica must reach that position
@@ -109,9 +97,15 @@ struct Shared {
     cells: OnceLock<WeakCells>,
     /// Whether the metrics count this forwarder's replicas.
     is_counted: bool,
+    /// Count the calls that were forwarded, and those that were refused.
+    outcomes: [Counter; 2],
     /// Whether the replicas have been looked for at least once.
     is_updated: AtomicBool,
     answered: Answered,
+    /// The ID of the last known leader.
+    leader: AtomicU64,
+    /// Ends the wait for a silent leader once it has a successor.
+    deposed: Notify,
     serving: signal::Sender<bool>,
     /// Round-robin counter for choosing among equally loaded replicas.
     turn: AtomicUsize,
@@ -122,9 +116,6 @@ impl Forwarder {
     /// used for https: URLs.
     #[must_use]
     pub fn new(message_bytes_max: usize, tls: Option<ClientTls>) -> Self {
-        for outcome in ["forwarded", "refused"] {
-            counter!(FORWARDED, "outcome" => outcome).increment(0);
-        }
         for state in ["known", "ready"] {
             gauge!(REPLICAS, "state" => state).increment(0.0);
         }
@@ -135,6 +126,8 @@ impl Forwarder {
         let shared = Shared {
             cells: OnceLock::new(),
             is_counted,
+            outcomes: ["forwarded", "refused"]
+                .map(|outcome| if is_counted { counter!(FORWARDED, "outcome" => outcome) } else { Counter::noop() }),
             is_updated: AtomicBool::new(false),
             message_bytes_max,
             tls,
@@ -142,6 +135,8 @@ impl Forwarder {
             replicas: RwLock::default(),
             here: OnceLock::new(),
             answered: Answered::default(),
+            leader: AtomicU64::new(0),
+            deposed: Notify::new(),
             serving: signal::channel(true).0,
             turn: AtomicUsize::new(0),
         };
@@ -321,12 +316,11 @@ impl Forwarder {
         head.headers.remove(TICKET);
         name_client(&mut head.headers, credentials.common_name());
         let answer = match self.routes() {
-            Some(routes) => routes.route(&method, &head, body).await,
-            None if method.kind == Kind::BidiStream => self.forward(&method, &head.headers, body).await,
+            Some(routes) => Box::pin(routes.route(&method, &head, body)).await,
+            None if method.kind == Kind::BidiStream => Box::pin(self.forward(&method, &head.headers, body)).await,
             None => self.forward_or_route(&method, &head, body).await,
         };
-        let outcome = if answer.is_ok() { "forwarded" } else { "refused" };
-        counter!(FORWARDED, "outcome" => outcome).increment(1);
+        self.shared.outcomes[usize::from(answer.is_err())].increment(1);
         answer.unwrap_or_else(|fault| match self.connection_problem().filter(|_| fault == no_replica()) {
             Some(problem) => refusal(&Fault::Other(Code::Unavailable, problem)),
             None => refusal(&fault),
@@ -340,9 +334,9 @@ impl Forwarder {
         let answer = self.forward_unary(method, &head.headers, &message).await;
         if cells::is_misrouted(&answer)
             && let Some(cells) = self.shared.cells.get().and_then(WeakCells::upgrade)
-            && let Some(routes) = cells.await_routes().await
+            && let Some(routes) = Box::pin(cells.await_routes()).await
         {
-            return routes.route(method, head, framed(&message).into()).await;
+            return Box::pin(routes.route(method, head, framed(&message).into())).await;
         }
         answer
     }
@@ -367,50 +361,8 @@ impl Forwarder {
         headers: &HeaderMap,
         message: &Bytes,
     ) -> Result<Response<Body>, Fault> {
-        let ranges = wanted::ranges(method, message, Decoded::Nothing)?;
-        let is_read = READS.contains(&method.path) || ranges.is_read;
-        self.forward_message(method.path, (headers, None), message, &ranges.ranges, is_read).await
-    }
-
-    /// Forwards a call with a single request. Reads have no side effects, so they may be retried on other replicas.
-    /// A write goes to another replica only if none of it was sent, or the first one was not ready.
-    async fn forward_message(
-        &self,
-        path: &'static str,
-        (headers, ticket): (&HeaderMap, Option<HeaderValue>),
-        message: &Bytes,
-        ranges: &[KeyRange],
-        is_read: bool,
-    ) -> Result<Response<Body>, Fault> {
-        let (mut asked, mut resends) = (Vec::new(), 0);
-        let mut last = None;
-        while asked.len() < ATTEMPTS_MAX {
-            let Some(replica) = self.pick(ranges, &asked) else { break };
-            asked.push(replica.id());
-            let mut request = self.request(path, headers, Body::new(Full::new(framed(message))));
-            if let Some(ticket) = &ticket {
-                request.headers_mut().insert(TICKET, ticket.clone());
-            }
-            let answer = last.insert(replica.call(request).await);
-            if resends < RESENDS_MAX && answer.as_ref().is_ok_and(|call| has_bad_signature(call.response.headers())) {
-                resends += 1;
-                asked.pop();
-                Box::pin(tokio::time::sleep(RESEND_PAUSE)).await;
-                continue;
-            }
-            let is_final = match answer {
-                Ok(call) if crate::headers::has(call.response.headers(), &UNREADY) => false,
-                Ok(call) => !is_read || !is_elsewhere(call.response.headers()),
-                // After its deadline the client is no longer waiting, so don't retry.
-                Err(Unanswered::Late) => true,
-                Err(Unanswered::BrokenOff | Unanswered::Unreached) => !is_read,
-                Err(Unanswered::Unsent) => false,
-            };
-            if is_final {
-                break;
-            }
-        }
-        last.ok_or_else(no_replica)?.map(|call| self.deliver(call)).map_err(Unanswered::fault)
+        self.forward_message(method.path, (headers, None), message, &wanted::ranges(method, message, Decoded::Nothing)?)
+            .await
     }
 
     /// Picks the least busy replica that covers all of `ranges`. Members are a last resort, to keep watches and range
@@ -432,16 +384,16 @@ impl Forwarder {
 
     /// Builds the forwarded request: the client's headers and body, plus the minimum position for the response.
     fn request(&self, path: &'static str, headers: &HeaderMap, body: Body) -> Request<Body> {
-        let mut request = Request::new(body);
-        *request.method_mut() = http::Method::POST;
-        *request.version_mut() = http::Version::HTTP_2;
-        *request.uri_mut() = http::Uri::from_static(path);
-        *request.headers_mut() = call_headers(headers);
+        post(path, self.headers(headers), body)
+    }
+
+    fn headers(&self, of_client: &HeaderMap) -> HeaderMap {
+        let mut headers = call_headers(of_client);
         if let Some(place) = self.shared.here.get().and_then(|here| here.place_here()) {
             self.shared.answered.shown(place);
         }
-        self.shared.answered.ask(request.headers_mut());
-        request
+        self.shared.answered.ask(&mut headers);
+        headers
     }
 
     /// Prepares a replica's response for the client.
@@ -450,6 +402,15 @@ impl Forwarder {
         self.shared.answered.remember(response.headers_mut());
         response.map(|body| Body::new(ForwardedBody::new(body, guard)))
     }
+}
+
+fn post(path: &'static str, headers: HeaderMap, body: Body) -> Request<Body> {
+    let mut request = Request::new(body);
+    *request.method_mut() = http::Method::POST;
+    *request.version_mut() = http::Version::HTTP_2;
+    *request.uri_mut() = http::Uri::from_static(path);
+    *request.headers_mut() = headers;
+    request
 }
 
 fn no_replica() -> Fault {
@@ -468,10 +429,6 @@ fn is_elsewhere(headers: &HeaderMap) -> bool {
         && (text("grpc-message").starts_with("tailwater: ") || text("grpc-message") == Fault::Stopped.status().1)
 }
 
-fn has_bad_signature(headers: &HeaderMap) -> bool {
-    is_elsewhere(headers) && headers.get("grpc-message").is_some_and(|text| text == BAD_SIGNATURE)
-}
-
 /// Returns the headers that concern the call rather than the connection.
 fn call_headers(headers: &HeaderMap) -> HeaderMap {
     let mut kept = HeaderMap::with_capacity(headers.keys_len() + HEADERS_ADDED);
@@ -483,7 +440,7 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Adds the gRPC prefix to a message.
-fn framed(message: &Bytes) -> Bytes {
+pub(crate) fn framed(message: &Bytes) -> Bytes {
     let mut out = bytes::BytesMut::with_capacity(grpc::PREFIX_BYTES + message.len());
     grpc::put_prefix(&mut out, message.len());
     out.extend_from_slice(message);

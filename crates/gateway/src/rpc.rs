@@ -28,8 +28,8 @@ use crate::watch::WatchCall;
 use crate::{Gateway, headers, inflate};
 
 pub(crate) const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
-const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
+pub(crate) const HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
+pub(crate) const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 const AUTH: &str = "etcdserverpb.Auth";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 /// The methods that a learner serves, as in etcd. It only serves range requests if they are serializable.

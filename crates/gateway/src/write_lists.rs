@@ -81,7 +81,7 @@ impl Gateway {
     pub(crate) async fn admit_lists(&self, credentials: &Credentials, command: &Command) -> Result<WriteLists, Fault> {
         let has_lists = match command {
             Command::Txn(request) => values_max(request) > 1,
-            Command::DeleteRange(request) => request.prev_kv && !request.range_end.is_empty(),
+            Command::DeleteRange(request) => returns_list(request),
             _ => false,
         };
         if has_lists { Box::pin(self.reserve_lists(credentials, command)).await } else { Ok(WriteLists::default()) }
@@ -153,8 +153,12 @@ impl Gateway {
     }
 }
 
+pub(crate) fn returns_list(request: &pb::DeleteRangeRequest) -> bool {
+    request.prev_kv && !request.range_end.is_empty()
+}
+
 /// Returns the maximum number of values in the txn's response, or `usize::MAX` if it may contain a list.
-fn values_max(request: &pb::TxnRequest) -> usize {
+pub(crate) fn values_max(request: &pb::TxnRequest) -> usize {
     let of_op = |op: &pb::RequestOp| match &op.request {
         Some(Request::RequestTxn(request)) => values_max(request),
         Some(request) => list(request).map_or(0, |read| if read.range_end.is_empty() { 1 } else { usize::MAX }),

@@ -109,6 +109,7 @@ pub(crate) struct Config {
     raft_log_bytes: u64,
     cache_bytes: usize,
     pub(crate) soft_memory_bytes: Option<u64>,
+    pub(crate) transfer_rate_bytes: u64,
     window_bytes: usize,
     stream_chunk_bytes: usize,
     watch_memory_bytes: usize,
@@ -240,6 +241,11 @@ impl Config {
             raft_log_bytes: flags.raft_log_bytes.max(RAFT_LOG_BYTES_MIN),
             cache_bytes: at_least("cache-bytes", flags.cache_bytes, CACHE_BYTES_MIN)?,
             soft_memory_bytes: flags.soft_memory_bytes,
+            transfer_rate_bytes: if flags.transfer_rate_bytes == 0 {
+                0
+            } else {
+                at_least("transfer-rate-bytes", flags.transfer_rate_bytes, 1 << 20)?
+            },
             window_bytes: flags.window_bytes.unwrap_or(if roles.is_member() {
                 defaults::MEMBER_WINDOW_BYTES
             } else {
@@ -351,7 +357,7 @@ impl Config {
     }
 
     /// Whether this node is a fanout that other nodes can follow.
-    fn is_relay(&self) -> bool {
+    pub(crate) fn is_relay(&self) -> bool {
         !self.roles.is_member() && !self.peer_listens.is_empty()
     }
 
@@ -521,7 +527,7 @@ fn stuck_timeout(flags: &Flags) -> Result<Duration, String> {
     Ok(timeout)
 }
 
-fn at_least(flag: &str, value: usize, least: usize) -> Result<usize, String> {
+fn at_least<T: PartialOrd + std::fmt::Display>(flag: &str, value: T, least: T) -> Result<T, String> {
     if value < least { Err(format!("--{flag} ({value}) must be at least {least}")) } else { Ok(value) }
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod fanout_node;
 pub(crate) mod freshness;
 pub(crate) mod gateway_node;
 pub(crate) mod host;
+mod loading;
 pub(crate) mod member;
 pub(crate) mod member_front;
 mod member_readiness;

@@ -1,7 +1,7 @@
 //! Measures how memory use and CPU time per put grow with keys, history, watchers and fanouts. Also tracks the p99 put
 //! latency over time under a simulated Kubernetes load, which includes compactions.
 
-mod plot;
+pub(super) mod plot;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -11,10 +11,10 @@ use crate::auth::forwarded::believe_name;
 /// Request header: the secret in base64, a slash, and the floor in decimal. A call with a ticket is never routed again.
 pub(crate) const TICKET: HeaderName = HeaderName::from_static("tailwater-cell");
 /// Response header: a revision that is at least the one in the response.
-const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
+pub(crate) const REVISION: HeaderName = HeaderName::from_static("tailwater-revision");
 
 /// Response header: the number of cells in the replica's table, once it has answered.
-const CELLS: HeaderName = HeaderName::from_static("tailwater-cells");
+pub(crate) const CELLS: HeaderName = HeaderName::from_static("tailwater-cells");
 
 /// What [`CELLS`] said. It is an extension of the response, so that clients don't get it.
 #[derive(Clone, Copy)]

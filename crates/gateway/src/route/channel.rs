@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong, Reason, SendStream};
-use http::{Request, Response, Uri};
+use http::{HeaderMap, Request, Response, Uri, uri::PathAndQuery};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use tailwater_fanout::SocketShare;
@@ -23,12 +23,14 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::batcher::{Batcher, Outcome};
 use self::incoming::Incoming;
 use super::probe::Probe;
 use super::replica::Unanswered;
 use super::socket::{Wire, batched, keep_alive};
-use crate::rpc;
+use crate::{batch, rpc};
 
+mod batcher;
 mod incoming;
 mod window;
 
@@ -70,6 +72,7 @@ struct Shared {
     /// Each open call holds a clone.
     calls: Arc<()>,
     called: Notify,
+    batcher: Batcher,
 }
 
 /// What a call holds until its response is dropped.
@@ -87,18 +90,23 @@ impl Channel {
 
     /// Sends a call, and waits for the response headers until the call's deadline.
     pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Response<Body>, Unanswered> {
-        let mut uri = self.origin.clone().into_parts();
-        uri.path_and_query = request.uri().path_and_query().cloned();
-        *request.uri_mut() = Uri::from_parts(uri).expect("an origin and a path make a URI");
+        *request.uri_mut() = self.uri(request.uri().path_and_query().cloned());
         let connection = self.connect().await.map_err(|_| Unanswered::Unsent)?;
-        let answered = match rpc::timeout(request.headers()) {
-            Ok(Some(limit)) => timeout(limit, connection.call(request)).await.map_err(|_| Unanswered::Late)?,
-            Ok(None) | Err(_) => connection.call(request).await,
-        };
-        answered.map_err(|error| {
-            tracing::debug!(url = %self.origin, %error, "a replica did not answer a call");
-            if error.is_io() || error.is_go_away() { Unanswered::Unreached } else { Unanswered::BrokenOff }
-        })
+        Ok(within(rpc::timeout(request.headers()), connection.call(request)).await??)
+    }
+
+    /// Like [`Channel::call`], together with other small calls.
+    pub(super) async fn call_batched(&self, kind: u8, headers: &HeaderMap, message: &[u8]) -> Outcome {
+        let connection = self.connect().await.map_err(|_| Unanswered::Unsent)?;
+        let uri = || self.uri(Some(PathAndQuery::from_static(batch::PATH)));
+        let Some(outcome) = connection.enqueue(uri, kind, headers, message) else { return Ok(None) };
+        within(rpc::timeout(headers), outcome).await?.unwrap_or(Err(Unanswered::Unreached))
+    }
+
+    fn uri(&self, path: Option<PathAndQuery>) -> Uri {
+        let mut uri = self.origin.clone().into_parts();
+        uri.path_and_query = path;
+        Uri::from_parts(uri).expect("an origin and a path make a URI")
     }
 
     async fn connect(&self) -> io::Result<Connection> {
@@ -139,8 +147,14 @@ impl Connection {
             .handshake(batched(socket, Arc::clone(&wire)));
         let (sender, mut connection) = handshake.await?;
         let pings = connection.ping_pong().expect("nobody has taken it yet");
-        let shared =
-            Arc::new(Shared { wire, memory, round_trip: None.into(), calls: Arc::default(), called: Notify::new() });
+        let shared = Arc::new(Shared {
+            wire,
+            memory,
+            round_trip: None.into(),
+            calls: Arc::default(),
+            called: Notify::new(),
+            batcher: Batcher::default(),
+        });
         let watched = Arc::clone(&shared);
         tokio::spawn(async move {
             // The connection outlives `on_silence`, so that the retries of its calls go to another replica.
@@ -157,12 +171,16 @@ impl Connection {
         Ok(Self { sender, shared })
     }
 
-    async fn call(mut self, request: Request<Body>) -> Result<Response<Body>, h2::Error> {
-        let counted = Arc::clone(&self.shared.calls);
+    fn open_call(&self) -> OpenCall {
+        let call = OpenCall { _counted: Arc::clone(&self.shared.calls), _sending: None };
         self.shared.called.notify_one();
+        call
+    }
+
+    async fn call(mut self, request: Request<Body>) -> Result<Response<Body>, h2::Error> {
         let (head, body) = request.into_parts();
         let (response, stream) = self.sender.send_request(Request::from_parts(head, ()), false)?;
-        let call = OpenCall { _counted: counted, _sending: send(body, stream) };
+        let call = OpenCall { _sending: send(body, stream), ..self.open_call() };
         Ok(response.await?.map(|stream| Body::new(Incoming::new(stream, self.shared, call))))
     }
 }
@@ -195,6 +213,30 @@ impl Shared {
     }
 }
 
+impl From<h2::Error> for Unanswered {
+    fn from(error: h2::Error) -> Self {
+        tracing::debug!(%error, "a replica did not answer a call");
+        if error.is_io() || error.is_go_away() { Self::Unreached } else { Self::BrokenOff }
+    }
+}
+
+/// Waits until the call's deadline. The replica reports a malformed one.
+async fn within<T>(limit: Result<Option<Duration>, String>, answer: impl Future<Output = T>) -> Result<T, Unanswered> {
+    match limit {
+        Ok(Some(limit)) => timeout(limit, answer).await.map_err(|_| Unanswered::Late),
+        Ok(None) | Err(_) => Ok(answer.await),
+    }
+}
+
+/// Returns `None` if the stream has failed.
+async fn await_room(stream: &mut SendStream<Bytes>) -> Option<()> {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
+    }
+    Some(())
+}
+
 /// Sends a request's body. Only a stream of messages needs a task. The response reports any failure.
 fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Option<JoinSet<()>> {
     let mut first = body.frame().now_or_never();
@@ -210,10 +252,7 @@ fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Option<JoinSet<()>> {
             let mut next = if let Some(first) = first { first } else { body.frame().await };
             while let Some(frame) = next {
                 // Take no more from the client while the replica has no room.
-                stream.reserve_capacity(1);
-                while stream.capacity() == 0 {
-                    poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
-                }
+                await_room(&mut stream).await?;
                 stream.send_data(frame.ok()?.into_data().unwrap_or_default(), false).ok()?;
                 next = body.frame().await;
             }

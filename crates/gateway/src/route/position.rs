@@ -14,7 +14,7 @@ pub(crate) const POSITION_MIN: HeaderName = HeaderName::from_static("tailwater-p
 /// Response header: the position that the response reflects. Sent if the request had [`POSITION_MIN`].
 pub(crate) const POSITION: HeaderName = HeaderName::from_static("tailwater-position");
 /// Header with [`Place::term`] in decimal. Sent along with [`POSITION_MIN`], and in the response to such a request.
-const TERM: HeaderName = HeaderName::from_static("tailwater-position-term");
+pub(crate) const TERM: HeaderName = HeaderName::from_static("tailwater-position-term");
 /// Response header: repeats the requested position if a rollback has discarded it.
 const GIVEN_UP: HeaderName = HeaderName::from_static("tailwater-position-given-up");
 

@@ -1,7 +1,7 @@
 //! One replica that calls may be forwarded to.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -20,6 +20,7 @@ use tokio::sync::futures::OwnedNotified;
 use super::channel::{Channel, Memory};
 use super::position::Place;
 use super::probe::Probe;
+use super::watch::Groups;
 use crate::auth::PROXIED;
 use crate::auth::forwarded::{NameKey, believe_name, needs_signature};
 use crate::caller::Answering;
@@ -29,6 +30,9 @@ use crate::{Gateway, headers};
 
 /// Number of connections per replica. Calls are spread across them.
 const CONNECTIONS: usize = 4;
+/// One core serves a stream of batched calls at each end. More streams than cores only make the batches smaller.
+static BATCH_STREAMS: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().min(CONNECTIONS)));
 /// Limits for the answer to a health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 const HEALTH_BYTES_MAX: usize = 1 << 10;
@@ -112,6 +116,8 @@ pub(super) struct Replica {
     streams: AtomicU64,
     /// Number of active calls from this gateway.
     active: Arc<AtomicUsize>,
+    /// The equal watchers of a remote replica.
+    pub(super) groups: Option<Arc<Groups>>,
 }
 
 /// A call whose response headers have arrived.
@@ -153,6 +159,7 @@ impl Replica {
                 (0..CONNECTIONS).map(|_| Channel::new(origin.clone(), probe.clone(), memory.clone())).collect(),
             ),
             probe: Some(probe),
+            groups: Some(Arc::default()),
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
             turn: AtomicUsize::new(0),
@@ -183,6 +190,7 @@ impl Replica {
             scope,
             link,
             probe: None,
+            groups: None,
             name_key: ArcSwapOption::empty(),
             too_old: Once::new(),
             turn: AtomicUsize::new(0),
@@ -318,13 +326,37 @@ impl Replica {
             Link::Served(serve) => return Ok(Call { response: serve(request).await, guard }),
             Link::Remote(channels) => channels,
         };
-        // The replica sees this process's certificate, which must not be used to identify the user.
-        request.headers_mut().entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
-        self.sign_name(request.headers_mut());
+        self.mark_forwarded(request.headers_mut());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let answered = Box::pin(channels[turn % CONNECTIONS].call(request)).await;
         // Let the other responses of this batch arrive, so that the client's connection sends them in one write.
         tokio::task::yield_now().await;
+        self.judge(answered, guard)
+    }
+
+    /// Like [`Replica::call`], together with other small calls. Returns `None` if the call must be sent by itself.
+    pub(super) async fn call_batched(
+        &self,
+        kind: u8,
+        mut headers: HeaderMap,
+        message: &[u8],
+    ) -> Option<Result<Call, Unanswered>> {
+        let Link::Remote(channels) = &self.link else { return None };
+        let guard = ActiveCall::begin(&self.active);
+        self.mark_forwarded(&mut headers);
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let answered = channels[turn % *BATCH_STREAMS].call_batched(kind, &headers, message).await.transpose()?;
+        Some(self.judge(answered, guard))
+    }
+
+    fn mark_forwarded(&self, headers: &mut HeaderMap) {
+        // The replica sees this process's certificate, which must not be used to identify the user.
+        headers.entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
+        self.sign_name(headers);
+    }
+
+    /// Learns from a call whether the replica is still of use.
+    fn judge(&self, answered: Result<Response<Body>, Unanswered>, guard: ActiveCall) -> Result<Call, Unanswered> {
         if matches!(answered, Err(Unanswered::Unreached | Unanswered::Unsent)) {
             self.probe.iter().for_each(|probe| probe.mark_unreachable());
         }

@@ -14,6 +14,8 @@ const COMPACT_REVISION: u64 = 5;
 const FRAGMENT: u64 = 7;
 const EVENTS: u64 = 11;
 const HEADER_REVISION: u64 = 3;
+const EVENT_KV: u64 = 2;
+const KV_MOD_REVISION: u64 = 3;
 /// If at most this many bytes follow the watch ID, the whole message is copied into one piece.
 const COPY_BYTES_MAX: usize = 4 << 10;
 
@@ -30,6 +32,8 @@ pub(super) struct ResponseHead {
     /// Byte range of the watch ID field. If the field is absent, this is the empty range where it belongs.
     id_start: usize,
     id_end: usize,
+    /// The number of bytes before the events.
+    pub(super) len: usize,
 }
 
 impl ResponseHead {
@@ -64,6 +68,7 @@ impl ResponseHead {
             if field == WATCH_ID {
                 (head.id_start, head.id_end) = (start, at);
             }
+            head.len = at;
         }
         Some(head)
     }
@@ -89,7 +94,7 @@ impl ResponseHead {
 pub(super) fn with_id(message: &Bytes, head: &ResponseHead, watch_id: i64) -> [Option<Bytes>; 2] {
     let id_len = wire::int_field_len(2, watch_id);
     let len = message.len() - (head.id_end - head.id_start) + id_len;
-    let rest = message.slice(head.id_end..);
+    let rest = &message[head.id_end..];
     let is_copied = rest.len() <= COPY_BYTES_MAX;
     let room = grpc::PREFIX_BYTES + head.id_start + id_len + if is_copied { rest.len() } else { 0 };
     let mut out = BytesMut::with_capacity(room);
@@ -97,10 +102,32 @@ pub(super) fn with_id(message: &Bytes, head: &ResponseHead, watch_id: i64) -> [O
     out.extend_from_slice(&message[..head.id_start]);
     wire::put_int_field(&mut out, 2, watch_id);
     if is_copied {
-        out.extend_from_slice(&rest);
+        out.extend_from_slice(rest);
         return [Some(out.freeze()), None];
     }
-    [Some(out.freeze()), Some(rest)]
+    [Some(out.freeze()), Some(message.slice(head.id_end..))]
+}
+
+/// Returns the revision of each event, and the offset at which the event ends.
+pub(super) fn event_ends<'a>(message: &'a [u8], head: &ResponseHead) -> impl Iterator<Item = (i64, usize)> + use<'a> {
+    let mut at = head.len;
+    std::iter::from_fn(move || {
+        let (_, event) = find(message, &mut at, EVENTS)?;
+        let (_, kv) = find(event, &mut 0, EVENT_KV)?;
+        Some((signed(find(kv, &mut 0, KV_MOD_REVISION)?.0), at))
+    })
+}
+
+/// Moves `at` past the next field with this number. Returns its value, or else its length and bytes.
+fn find<'a>(message: &'a [u8], at: &mut usize, field: u64) -> Option<(u64, &'a [u8])> {
+    loop {
+        let (tag, value) = (varint(message, at)?, varint(message, at)?);
+        let bytes = message[*at..].get(..if tag & 7 == 2 { usize::try_from(value).ok()? } else { 0 })?;
+        *at += bytes.len();
+        if tag >> 3 == field {
+            return Some((value, bytes));
+        }
+    }
 }
 
 fn header_revision(mut header: &[u8]) -> Option<i64> {
@@ -203,6 +230,7 @@ mod tests {
             let bytes = Bytes::from(bytes);
             if let Some(head) = ResponseHead::parse(&bytes) {
                 with_id(&bytes, &head, 5);
+                prop_assert!(event_ends(&bytes, &head).all(|(_, end)| end <= bytes.len()));
             }
         }
     }

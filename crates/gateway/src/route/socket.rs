@@ -15,7 +15,9 @@ use h2::StreamId;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tailwater_tls::Stream;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, Join, ReadBuf, ReadHalf};
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, DuplexStream, Join, ReadBuf, ReadHalf,
+};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -26,13 +28,15 @@ mod frames;
 
 /// The size of one batch. A connection holds at most two: one gathers while the other is sent.
 const BATCH_BYTES_MAX: usize = 32 << 10;
+/// h2 reads one frame at a time, which would cost a system call and an acknowledgement for each 16 KiB.
+const READ_BYTES: usize = 128 << 10;
 
 /// A socket whose writes are batched. Dropping it closes the socket, even if bytes are still waiting.
 pub(super) type Batched<S> = Join<Reader<S>, DuplexStream>;
 
-/// Reads straight from the socket, and owns the task that writes to it.
+/// Reads from the socket, and owns the task that writes to it.
 pub(super) struct Reader<S> {
-    socket: ReadHalf<S>,
+    socket: BufReader<ReadHalf<S>>,
     wire: Arc<Wire>,
     _writer: JoinSet<io::Result<()>>,
 }
@@ -86,7 +90,7 @@ pub(super) fn batched<S: AsyncRead + AsyncWrite + Send + 'static>(socket: S, wir
     let (gathering, gathered) = tokio::io::duplex(BATCH_BYTES_MAX);
     let mut writer = JoinSet::new();
     writer.spawn(send(gathered, out, Arc::clone(&wire)));
-    tokio::io::join(Reader { socket, wire, _writer: writer }, gathering)
+    tokio::io::join(Reader { socket: BufReader::with_capacity(READ_BYTES, socket), wire, _writer: writer }, gathering)
 }
 
 impl<S: AsyncRead> AsyncRead for Reader<S> {

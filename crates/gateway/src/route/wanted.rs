@@ -8,6 +8,7 @@ use crate::methods::Method;
 use crate::rpc::{Decoded, decode};
 use crate::status::Fault;
 use crate::txn;
+use crate::write_lists::{returns_list, values_max};
 
 /// The routing requirements of a call that sends a single request message.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -16,6 +17,15 @@ pub(super) struct Wanted {
     pub(super) ranges: Vec<KeyRange>,
     /// Whether the message shows that the call is read-only.
     pub(super) is_read: bool,
+    /// Whether the call reads or writes keys, and its answer has at most one value.
+    pub(super) is_small: bool,
+}
+
+impl Wanted {
+    /// The requirements of a call about which only its ranges are known.
+    pub(super) fn reading(ranges: &[KeyRange]) -> Self {
+        Self { ranges: ranges.to_vec(), is_read: !ranges.is_empty(), is_small: false }
+    }
 }
 
 /// Finds the routing requirements. A txn that writes has none, because it is evaluated on the leader.
@@ -27,12 +37,18 @@ pub(super) fn ranges(method: &Method, message: &Bytes, decoded: Decoded) -> Resu
         (Decoded::Nothing, "/etcdserverpb.KV/Range" | "/etcdserverpb.KV/RangeStream") => {
             Decoded::Range(decode(message.clone())?)
         }
-        (Decoded::Nothing, "/etcdserverpb.KV/Txn") => Decoded::Txn(decode(message.clone())?),
+        (Decoded::Nothing, "/etcdserverpb.KV/Txn") => Decoded::of(method, message)?,
         (decoded, _) => decoded,
+    };
+    let is_small = match &request {
+        Decoded::Range(range) => range.range_end.is_empty() || range.count_only || range.limit == 1,
+        Decoded::Txn(txn) => values_max(txn) <= 1,
+        _ if method.path == "/etcdserverpb.KV/DeleteRange" => !returns_list(&decode(message.clone())?),
+        _ => method.path == "/etcdserverpb.KV/Put",
     };
     match request {
         Decoded::Range(request) => {
-            Ok(Wanted { ranges: vec![KeyRange::from_etcd(request.key, request.range_end)], is_read: true })
+            Ok(Wanted { ranges: vec![KeyRange::from_etcd(request.key, request.range_end)], is_read: true, is_small })
         }
         Decoded::Txn(request) if txn::is_read_only(&request) => {
             let compared = request.compare.into_iter().map(|compare| (compare.key, compare.range_end));
@@ -42,9 +58,9 @@ pub(super) fn ranges(method: &Method, message: &Bytes, decoded: Decoded) -> Resu
                 _ => None,
             });
             let ranges = compared.chain(read).map(|(key, end)| KeyRange::from_etcd(key, end)).collect();
-            Ok(Wanted { ranges, is_read: true })
+            Ok(Wanted { ranges, is_read: true, is_small })
         }
-        _ => Ok(Wanted::default()),
+        _ => Ok(Wanted { is_small, ..Wanted::default() }),
     }
 }
 
@@ -71,9 +87,12 @@ mod tests {
         let mut txn = pb::TxnRequest { compare: vec![compare], success: vec![range("s")], failure: vec![range("f")] };
         let expected = [KeyRange::Span("c".into(), "d".into()), KeyRange::Key("s".into()), KeyRange::Key("f".into())];
         let path = "/etcdserverpb.KV/Txn";
-        assert_eq!(wanted(path, &txn), Wanted { ranges: expected.into(), is_read: true });
+        assert_eq!(wanted(path, &txn), Wanted { ranges: expected.into(), is_read: true, is_small: true });
         txn.failure.push(put);
-        assert_eq!(wanted(path, &txn), Wanted::default());
-        assert_eq!(wanted("/etcdserverpb.KV/Put", &pb::PutRequest::default()), Wanted::default());
+        assert_eq!(wanted(path, &txn), Wanted { is_small: true, ..Wanted::default() });
+        assert_eq!(
+            wanted("/etcdserverpb.KV/Put", &pb::PutRequest::default()),
+            Wanted { is_small: true, ..Wanted::default() }
+        );
     }
 }

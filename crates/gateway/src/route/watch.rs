@@ -11,6 +11,8 @@
 //! * The fragments of a response are contiguous.
 //! * A progress notification is correct for every watcher that it covers (see `progress`).
 //!
+//! Equal watchers of all streams get their events from one watch at the replica (see `sharing`).
+//!
 //! Among several cells, a watcher whose range lies in more than one has streams of its own, and their events are merged
 //! (see `merge`).
 //!
@@ -19,7 +21,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -39,23 +41,36 @@ use super::response::{ResponseHead, with_id};
 use crate::status::{Code, Fault};
 
 mod create;
+mod feeding;
+mod group;
 mod link;
 mod merge;
 mod progress;
+mod ready;
+mod ring;
+mod sharing;
 
+pub(super) use group::Groups;
 use link::Link;
 use merge::Merge;
 use progress::Progress;
+use ready::Ready;
+use sharing::Sharing;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
 
 /// The gRPC code and message that end a stream.
 type End = (i32, String);
+/// A response and its head.
+type Parsed = (Bytes, ResponseHead);
 
 /// Opens the client's stream. No replica is contacted until the first request arrives. `cells` is set in a
 /// cluster of several cells.
 pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: HeaderMap, body: Body) -> Response<Body> {
+    let ready = Ready::default();
+    let waker = ready.source(0);
+    let control = (ready, waker);
     let watch = WatchBody {
         forwarder: forwarder.clone(),
         cells,
@@ -66,6 +81,8 @@ pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: Header
         is_half_closed: false,
         deferred: None,
         step: None,
+        reached: Vec::new(),
+        control,
         upstreams: Vec::new(),
         watches: BTreeMap::new(),
         pending: VecDeque::new(),
@@ -88,7 +105,7 @@ pub(super) fn open(forwarder: &Forwarder, cells: Option<Client>, headers: Header
 /// Where an upstream's responses come from.
 enum Lane {
     /// A replica of this cell, which serves any number of watchers.
-    Replica(Slot, Box<Link>),
+    Replica(Slot, Box<Sharing<Link>>),
     /// Several cells, for one watcher at a time.
     Cells(Box<Merge>),
 }
@@ -143,6 +160,10 @@ struct WatchBody {
     /// A request that couldn't be handled yet.
     deferred: Option<RequestUnion>,
     step: Option<Step>,
+    /// The upstreams that have caught up since the deferred request arrived.
+    reached: Vec<usize>,
+    /// Says whether the client has sent something, or the node drains. Most wake-ups are for events.
+    control: (Ready, Waker),
     upstreams: Vec<Upstream>,
     /// Maps each of the client's watch IDs to an upstream index and our ID on that upstream.
     watches: BTreeMap<i64, (usize, i64)>,
@@ -171,8 +192,9 @@ impl WatchBody {
                 match done? {
                     Done::Opened(lane) => self.upstreams.push(Upstream::new(lane)),
                     Done::Reached(at, position) => {
-                        if let Lane::Replica(_, link) = &mut self.upstreams[at].lane {
-                            link.reached = link.reached.max(position);
+                        if let Lane::Replica(_, sharing) = &mut self.upstreams[at].lane {
+                            sharing.link.reached = sharing.link.reached.max(position);
+                            self.reached.push(at);
                         }
                     }
                     Done::Admitted => self.is_admitted = true,
@@ -193,6 +215,8 @@ impl WatchBody {
                 if self.step.is_none() {
                     return Ok(());
                 }
+            } else {
+                self.reached.clear();
             }
         }
         cx.waker().wake_by_ref();
@@ -230,13 +254,24 @@ impl WatchBody {
         }
     }
 
+    /// Starts waiting for a replica that may lack a write which this node has acknowledged. Returns whether it did.
+    fn must_reach(&mut self, at: usize) -> bool {
+        let Lane::Replica(_, sharing) = &self.upstreams[at].lane else { return false };
+        let must = sharing.link.may_lag() && !self.reached.contains(&at);
+        if must {
+            let reached = sharing.link.reach(self.headers.clone());
+            self.step = Some(Box::pin(async move { Ok(Done::Reached(at, reached.await?)) }));
+        }
+        must
+    }
+
     fn cancel(&mut self, cancel: pb::WatchCancelRequest, cx: &Context<'_>) -> Turn {
         let Some(&(at, watch_id)) = self.watches.get(&cancel.watch_id) else {
             // The ID may belong to a pending create.
             let is_known = self.pending.is_empty();
             return if is_known { Turn::Done } else { Turn::Later(RequestUnion::CancelRequest(cancel)) };
         };
-        if !self.upstreams[at].has_room(cx) {
+        if self.must_reach(at) || !self.upstreams[at].has_room(cx) {
             return Turn::Later(RequestUnion::CancelRequest(cancel));
         }
         self.send(at, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
@@ -254,7 +289,7 @@ impl WatchBody {
             RequestUnion::CancelRequest(_) => 0,
         };
         match &mut self.upstreams[at].lane {
-            Lane::Replica(_, link) => link.send(request, floor),
+            Lane::Replica(_, sharing) => sharing.send(request, floor),
             Lane::Cells(merge) => merge.send(request),
         }
     }
@@ -270,7 +305,7 @@ impl WatchBody {
                 Poll::Ready(Err(end)) => return Err(end),
                 Poll::Ready(Ok(message)) => {
                     self.turn = (at + 1) % count;
-                    self.response(at, &message)?;
+                    self.response(at, message)?;
                     return Ok(true);
                 }
             }
@@ -278,10 +313,7 @@ impl WatchBody {
         Ok(false)
     }
 
-    fn response(&mut self, at: usize, message: &Bytes) -> Result<(), End> {
-        let head = ResponseHead::parse(message).ok_or_else(|| {
-            (Code::Internal as i32, "tailwater: the replica sent a malformed watch response".to_owned())
-        })?;
+    fn response(&mut self, at: usize, (ref message, head): Parsed) -> Result<(), End> {
         if head.is_progress_of_all() {
             self.progress_of(at, &head, message);
             return Ok(());
@@ -323,9 +355,13 @@ impl WatchBody {
 
     /// Polls until `out` has data or the stream ends.
     fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
-        self.poll_drained(cx)?;
         loop {
-            self.poll_requests(cx)?;
+            if self.control.0.next(cx).is_some() || self.deferred.is_some() || self.progress.is_due {
+                let waker = self.control.1.clone();
+                self.poll_drained(&mut Context::from_waker(&waker))?;
+                self.poll_requests(&mut Context::from_waker(&waker))?;
+                self.control.0.wake_when_ready(cx);
+            }
             let is_moved = self.poll_upstreams(cx)?;
             if !self.out.is_empty() {
                 return Poll::Ready(Ok(()));
@@ -370,16 +406,16 @@ impl Upstream {
         Self { lane, ids: BTreeMap::new(), ended: BTreeMap::new(), progress: None }
     }
 
-    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Parsed, End>> {
         match &mut self.lane {
-            Lane::Replica(_, link) => link.poll_message(cx),
-            Lane::Cells(merge) => merge.poll_message(cx),
+            Lane::Replica(_, sharing) => sharing.poll_response(cx),
+            Lane::Cells(merge) => merge.poll_message(cx).map(|message| parsed(message?)),
         }
     }
 
     fn has_room(&self, cx: &Context<'_>) -> bool {
         match &self.lane {
-            Lane::Replica(_, link) => link.requests.has_room(cx),
+            Lane::Replica(_, sharing) => sharing.link.requests.has_room(cx),
             Lane::Cells(_) => true,
         }
     }
@@ -389,6 +425,11 @@ impl Upstream {
 fn range_of(create: &pb::WatchCreateRequest) -> KeyRange {
     let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
     KeyRange::from_etcd(key, create.range_end.clone())
+}
+
+fn parsed(message: Bytes) -> Result<Parsed, End> {
+    let malformed = || (Code::Internal as i32, "tailwater: the replica sent a malformed watch response".to_owned());
+    ResponseHead::parse(&message).map(|head| (message, head)).ok_or_else(malformed)
 }
 
 fn end_of(fault: &Fault) -> End {

@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::{Mutex, RwLock};
 use tailwater_fanout::SocketShare;
-use tailwater_gateway::{AccessControl, Cells, Code, Forwarder, Gateway, tell_whether_ready};
+use tailwater_gateway::{AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, serve_batch, tell_whether_ready};
 use tailwater_http2::Call;
 use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
@@ -184,6 +184,12 @@ impl Front {
             return Box::pin(std::future::ready(seen));
         }
         match (gateway, self.forwarder.get()) {
+            (Some(_), _)
+                if request.uri().path() == BATCH_PATH && request.version() == Version::HTTP_2 && is_call(&request) =>
+            {
+                let front = self.clone();
+                Box::pin(std::future::ready(serve_batch(request.into_body(), move |call| front.serve(call))))
+            }
             (Some(gateway), _) => boxed(|| async move { gateway.serve(request).await }),
             (None, Some((forwarder, _))) if is_call(&request) => {
                 let forwarder = forwarder.clone();

@@ -105,9 +105,12 @@ pub(crate) struct Flags {
     /// Size of a member's caches: a fifth each for unflushed writes, recent raft entries and recent tail frames, and two fifths for the block cache
     #[arg(long, default_value = size::exact(defaults::CACHE_BYTES), value_parser = size::parse::<usize>)]
     pub(crate) cache_bytes: usize,
-    /// Memory use above which a member keeps no further values in memory, and reads them from its disk [default: three quarters of the container's or machine's memory]
+    /// Memory use above which a member keeps no further values in memory, and reads them from its disk; a fanout warns [default: three quarters of the container's or machine's memory]
     #[arg(long, value_parser = size::parse::<u64>)]
     pub(crate) soft_memory_bytes: Option<u64>,
+    /// Bytes per second for sending the state to new fanouts and members; with 0, the rate rises from 128MiB while writes don't slow down
+    #[arg(long, default_value = "0", value_parser = size::parse::<u64>)]
+    pub(crate) transfer_rate_bytes: u64,
     /// Size of the recent events kept in memory [default: 256MiB; 64MiB on a member, which has older ones on its disk]
     #[arg(long, value_parser = size::parse::<usize>)]
     pub(crate) window_bytes: Option<usize>,

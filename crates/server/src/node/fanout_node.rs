@@ -9,23 +9,21 @@ use anyhow::bail;
 use tailwater_fanout::Fanout;
 use tailwater_gateway::{Cells, Code, Forwarder, Gateway, Voucher};
 use tailwater_model::{HistoryId, MemberId, Revision};
-use tailwater_transport::{
-    ClusterReport, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig, fetch_report,
-};
+use tailwater_transport::{ClusterReport, Directory, Greeter, RemoteSource, RemoteSourceConfig, Router, RouterConfig};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::clients::front::{Front, Plain};
 use crate::config::Config;
 use crate::data_dir::Identity;
-use crate::node::archiving;
 use crate::node::freshness::{self, STUCK};
 use crate::node::host::{Bound, Ending, Host, bind_all, told_to_end};
+use crate::node::{archiving, loading};
 use crate::peers::discovery;
 use crate::peers::peer_server::PeerServer;
 use crate::peers::relay_side::{self, Describer};
-use crate::peers::upstream::{Found, TELL_INTERVAL, Upstream};
+use crate::peers::upstream::{Found, Upstream};
 use crate::peers::write_route::{RouteKeeper, TierPlane};
-use crate::peers::{cells, hashes, logins, snapshots};
+use crate::peers::{cells, donors, hashes, logins, pacing, snapshots};
 use crate::telemetry;
 use crate::turned_away::Known;
 use crate::turned_away::given_up::GivenUp;
@@ -123,7 +121,7 @@ impl FanoutNode {
         self.host.listen(&self.front)?;
         let upstream = Upstream::new(&self.config);
         let found = upstream.find().await?;
-        let (started, routes) = self.start(&found)?;
+        let (started, routes) = self.start(&found, donors::choose(&self.config, &found).await)?;
         self.front.open(started.gateway.clone());
         let _archiving = archiving::start(&self.config, Arc::new(routes.router.clone()), started.fanout.source())?;
         let is_followed = || started.is_ready.load(Ordering::Relaxed);
@@ -131,7 +129,7 @@ impl FanoutNode {
             () = routes.run() => bail!("write routing stopped unexpectedly"),
             () = self.forward_rest(started, &upstream, &found) => bail!("replica discovery stopped unexpectedly"),
             () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("routing to cells stopped unexpectedly"),
-            () = self.tell_progress(started, &found) => bail!("progress logging stopped unexpectedly"),
+            () = loading::report(&self.config, &started.fanout, &started.remote, &found) => bail!("progress logging stopped unexpectedly"),
             ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
             moved = upstream.moved(&found, is_followed) => {
                 moved?;
@@ -151,12 +149,13 @@ impl FanoutNode {
         }
     }
 
-    fn start(&self, found: &Found) -> anyhow::Result<(&Started, RouteKeeper)> {
+    fn start(&self, found: &Found, donors: Vec<String>) -> anyhow::Result<(&Started, RouteKeeper)> {
         let identity = Identity { member_id: self.id.0, cluster_id: found.cluster_id };
         let remote = Arc::new(
             RemoteSource::new(self.remote_config(found))?
                 .with_stuck_timeout(self.config.stuck_timeout)
-                .with_forwarding_secret(self.config.forwarding_secret.clone()),
+                .with_forwarding_secret(self.config.forwarding_secret.clone())
+                .copying_from(donors),
         );
         let directory = Arc::new(Directory::new(found.cluster_id));
         directory.set_members(&found.members);
@@ -236,6 +235,14 @@ impl FanoutNode {
         let (state, write_plane) = (logins::of_relay(fanout.clone()), Arc::new(router.clone()));
         let voucher = Voucher::with_plane(&self.config.auth, state, write_plane, self.config.request_timeout());
         relay.tail.vouch_with(logins::answer(voucher));
+        if self.config.is_relay() {
+            self.peers.spawn(pacing::run(
+                relay.tail.clone(),
+                self.config.transfer_rate_bytes,
+                Arc::new(router.clone()),
+                Duration::default,
+            ));
+        }
         let readers = relay.tail.topology().clone();
         self.front.describe_with(move || ClusterReport { readers: readers.reports(), ..seen.describe() });
         Ok(relay)
@@ -254,27 +261,6 @@ impl FanoutNode {
             link: self.config.link(),
             ..RemoteSourceConfig::new(found.urls.clone(), self.id)
         }
-    }
-
-    /// Logs the progress of the state transfer whenever this node is not caught up.
-    async fn tell_progress(&self, started: &Started, found: &Found) {
-        loop {
-            tokio::time::sleep(TELL_INTERVAL).await;
-            if started.fanout.is_ready() {
-                continue;
-            }
-            let (rows, bytes) = started.remote.transferred();
-            let keys = self.upstream_keys(found).await;
-            let percent = keys.filter(|keys| *keys > 0).map(|keys| (rows * 100 / keys).min(100));
-            tracing::info!(rows, bytes, percent, "transferring the state from an upstream");
-        }
-    }
-
-    /// Returns the number of keys at the preferred upstream, if it responds.
-    async fn upstream_keys(&self, found: &Found) -> Option<u64> {
-        let url = found.urls.first()?;
-        let answer = fetch_report(url, found.cluster_id, Duration::from_secs(1), &self.config.link()).await;
-        answer.ok().map(|described| described.node.load.keys)
     }
 
     /// Marks the gateway ready or unready, depending on whether the tail is live and makes progress.

@@ -29,7 +29,7 @@ use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
 use crate::peers::peer_side::PeerSide;
 use crate::peers::upstream::TELL_INTERVAL;
-use crate::peers::{address, cells, healing};
+use crate::peers::{address, cells, healing, pacing};
 use crate::startup::{first_start, wrong_disk};
 use crate::telemetry;
 
@@ -96,6 +96,7 @@ pub(crate) struct MemberNode {
     identity: Identity,
     /// Tasks that track which nodes are excluded because of their data, and whether this member must stop serving.
     _watching: [AbortOnDropHandle<()>; 2],
+    _pacing: AbortOnDropHandle<()>,
     _reporting_kept: AbortOnDropHandle<()>,
     _watching_memory: Option<AbortOnDropHandle<()>>,
     archiving: Option<archiving::Running>,
@@ -208,6 +209,9 @@ impl MemberNode {
         let state = logins::of_member(source.clone());
         let voucher = Voucher::with_plane(&config.auth, state, write_plane.clone(), config.request_timeout());
         tail.vouch_with(logins::answer(voucher));
+        let replica = consensus.clone();
+        let pacing =
+            pacing::run(tail.clone(), config.transfer_rate_bytes, write_plane.clone(), move || replica.last_sync());
         let (told, stands_aside) = watch::channel(false);
         let watching = host.control.spawn(member_readiness::watch(
             consensus.clone(),
@@ -223,6 +227,7 @@ impl MemberNode {
             _watching: [watching_others, AbortOnDropHandle::new(watching)],
             stands_aside,
             _reporting_kept: reporting_kept,
+            _pacing: AbortOnDropHandle::new(peer.handle().spawn(pacing)),
             config: config.clone(),
             identity,
             _data_dir: data_dir,

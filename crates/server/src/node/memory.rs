@@ -12,7 +12,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 
 /// Compares the process's memory with `limit`, or else with three quarters of the available memory. Never returns.
 pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
-    let limit = limit.unwrap_or_else(|| available_bytes(|path| std::fs::read_to_string(path).ok()) / 4 * 3);
+    let limit = soft_limit(limit);
     let mut has_warned = false;
     loop {
         let resident = resident_bytes();
@@ -22,6 +22,13 @@ pub(crate) async fn watch(fanout: Fanout, limit: Option<u64>) {
         }
         tokio::time::sleep(PERIOD).await;
     }
+}
+
+/// Returns the value of `--soft-memory-bytes`, or its default, and exports it.
+pub(super) fn soft_limit(flag: Option<u64>) -> u64 {
+    let limit = flag.unwrap_or_else(|| available_bytes(|path| std::fs::read_to_string(path).ok()) / 4 * 3);
+    metrics::gauge!("tailwater_soft_memory_bytes").set(limit as f64);
+    limit
 }
 
 /// Returns the machine's memory, or the lowest limit of this process's control groups. `read` returns a file's text.

@@ -46,8 +46,10 @@ pub(crate) async fn keep(
     loop {
         rounds.tick().await;
         if let Some(mut seen) = discovery.round().await {
+            let leader = seen.newest.as_ref().and_then(|(_, described)| described.leader);
             seen.newest.take().into_iter().for_each(|(_, described)| on_answer(described));
             forwarder.probe_and_update(seen.replicas(&mut stale_rounds), clients).await;
+            forwarder.set_leader(leader.map(|leader| leader.0));
         } else {
             // The known replicas may still be serving on their client URLs.
             forwarder.probe_again(clients);

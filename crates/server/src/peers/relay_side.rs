@@ -19,6 +19,9 @@ use crate::peers::{hashes, snapshots};
 use crate::problems::Problems;
 use crate::turned_away::Known;
 
+/// A relay sends from memory, and each fanout that it refuses goes to a member.
+const TRANSFERS_MAX: usize = 32;
+
 /// Describes a fanout.
 #[derive(Clone)]
 pub(crate) struct Describer {
@@ -81,7 +84,11 @@ pub(crate) fn serve(
     (listeners, runtime, link): (Vec<Bound>, &Handle, LinkConfig),
 ) -> anyhow::Result<PeerServer> {
     let id = describer.announced.id;
-    let config = TailServiceConfig { cluster_id: describer.announced.cluster_id, ..Default::default() };
+    let config = TailServiceConfig {
+        cluster_id: describer.announced.cluster_id,
+        transfers_max: TRANSFERS_MAX,
+        ..Default::default()
+    };
     let (fanout, words) = (describer.fanout.clone(), describer.clone());
     let tail = TailService::new(config, Box::new(move || fanout.source()), None, Box::new(move || words.word()));
     let remote = describer.remote.clone();

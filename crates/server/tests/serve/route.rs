@@ -1,5 +1,9 @@
 //! Tests a gateway that has no store and forwards calls to replicas. Each replica holds all keys or only some.
 
+mod batches;
+mod new_fanouts;
+mod shared;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -66,6 +70,15 @@ fn prefix(prefix: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: prefix.to_owned().into(), range_end: end.into(), ..Default::default() }
 }
 
+/// An empty token is not sent.
+fn by<T>(token: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    if !token.is_empty() {
+        request.metadata_mut().insert("token", token.parse().unwrap());
+    }
+    request
+}
+
 fn read_op(range: pb::RangeRequest) -> pb::RequestOp {
     pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
 }
@@ -78,9 +91,13 @@ struct Watch {
 
 impl Watch {
     async fn open(server: &Server) -> Self {
-        let mut client = pb::watch_client::WatchClient::new(server.channel().await).max_decoding_message_size(1 << 30);
+        Self::on(server.channel().await, "").await
+    }
+
+    async fn on(channel: tonic::transport::Channel, token: &str) -> Self {
+        let mut client = pb::watch_client::WatchClient::new(channel).max_decoding_message_size(1 << 30);
         let (requests, receiver) = mpsc::channel(16);
-        let responses = client.watch(ReceiverStream::new(receiver)).await.unwrap().into_inner();
+        let responses = client.watch(by(token, ReceiverStream::new(receiver))).await.unwrap().into_inner();
         Self { requests, responses }
     }
 

@@ -10,6 +10,10 @@ use tailwater_model::{
 
 /// The version of the messages in `tail.proto`.
 pub(super) const PROTOCOL_VERSION: u32 = 1;
+/// Metadata of a transfer whose reader will follow another source, so that this one needn't keep its log for it.
+pub(super) const COPY_ONLY: &str = "tailwater-copy-only";
+/// Metadata of a transfer: the reader's description, by which `tailwater status` finds it.
+pub(super) const READER: &str = "tailwater-reader-bin";
 /// Maximum response size, which is the limit of gRPC's framing. A row is never split across messages, and neither is
 /// the set of users and roles, but both have far lower size limits. Sources are trusted: a reader accepts whatever they
 /// send.

@@ -1,5 +1,6 @@
 //! A rate limiter for bulk streams, in bytes per second.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -8,22 +9,23 @@ use parking_lot::Mutex;
 #[derive(Debug)]
 pub(super) struct ByteRate {
     /// 0 means unlimited.
-    bytes_per_second: u64,
+    pub(super) bytes_per_second: AtomicU64,
     /// The earliest time at which more bytes may be sent.
     free_at: Mutex<Option<Instant>>,
 }
 
 impl ByteRate {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, free_at: Mutex::new(None) }
+        Self { bytes_per_second: bytes_per_second.into(), free_at: Mutex::new(None) }
     }
 
     /// Reserves `bytes` and returns how long to wait before sending them.
     pub(super) fn take(&self, bytes: usize, now: Instant) -> Duration {
-        if self.bytes_per_second == 0 {
+        let bytes_per_second = self.bytes_per_second.load(Ordering::Relaxed);
+        if bytes_per_second == 0 {
             return Duration::ZERO;
         }
-        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second;
+        let nanos = (bytes as u64).saturating_mul(1_000_000_000) / bytes_per_second;
         let mut free_at = self.free_at.lock();
         let begin = free_at.filter(|free_at| *free_at > now).unwrap_or(now);
         *free_at = Some(begin + Duration::from_nanos(nanos));

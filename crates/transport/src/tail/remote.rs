@@ -56,6 +56,16 @@ pub struct RemoteSourceConfig {
 }
 
 impl RemoteSourceConfig {
+    fn wishes(&self) -> Wishes {
+        Wishes {
+            reader_id: self.reader_id,
+            cluster_id: self.cluster_id,
+            ranges: self.ranges.clone(),
+            core_age_max: self.core_age_max,
+            answer_max: self.silence_max,
+        }
+    }
+
     /// Returns the default settings.
     #[must_use]
     pub fn new(urls: Vec<String>, reader_id: MemberId) -> Self {
@@ -108,6 +118,8 @@ struct Shared {
     forwarding_secret: ForwardingSecret,
     /// Must be dropped before the runtime that runs its task.
     uplink: Uplink,
+    /// The sources for the first transfer, until that has ended or failed.
+    donors: Mutex<Option<Arc<Uplink>>>,
     runtime: OwnRuntime,
     contact: Mutex<Contact>,
     freshness: Mutex<Freshness>,
@@ -143,18 +155,12 @@ impl RemoteSource {
         assert!(!config.urls.is_empty(), "a remote source needs the URL of one");
         metrics::register_reader();
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("tail-remote").enable_all().build()?;
-        let wishes = Wishes {
-            reader_id: config.reader_id,
-            cluster_id: config.cluster_id,
-            ranges: config.ranges.clone(),
-            core_age_max: config.core_age_max,
-            answer_max: config.silence_max,
-        };
-        let uplink = Uplink::start(runtime.handle(), config.urls.clone(), config.link.clone(), wishes);
+        let uplink = Uplink::start(runtime.handle(), config.urls.clone(), config.link.clone(), config.wishes());
         let shared = Shared {
             config,
             forwarding_secret: ForwardingSecret::default(),
             uplink,
+            donors: Mutex::default(),
             runtime: OwnRuntime(Some(runtime)),
             contact: Mutex::default(),
             freshness: Mutex::new(Freshness::new(defaults::STUCK_TIMEOUT, Instant::now())),
@@ -175,6 +181,15 @@ impl RemoteSource {
     #[must_use]
     pub fn with_stuck_timeout(self, timeout: Duration) -> Self {
         *self.shared.freshness.lock() = Freshness::new(timeout, Instant::now());
+        self
+    }
+
+    /// Takes the first transfer from one of `urls`, if that works. The tail and later transfers come from the usual sources.
+    #[must_use]
+    pub fn copying_from(self, urls: Vec<String>) -> Self {
+        let Shared { runtime, config, donors, .. } = &self.shared;
+        *donors.lock() = (!urls.is_empty())
+            .then(|| Arc::new(Uplink::start(runtime.handle(), urls, config.link.clone(), config.wishes())));
         self
     }
 
@@ -273,6 +288,7 @@ impl Source for RemoteSource {
     }
 
     fn follow(&self, cursor: Cursor, _bytes_max: usize, timeout: Duration) -> Result<Vec<Arc<Frame>>, TailError> {
+        self.shared.donors.lock().take();
         let mut following = self.following.lock();
         let frames = following.frames(&self.shared, cursor);
         self.shared.runtime.handle().block_on(async {

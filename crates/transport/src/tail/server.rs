@@ -1,9 +1,11 @@
 //! The tail's gRPC service: validates requests, limits their concurrency and dispatches them.
 
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tail as wire;
@@ -15,7 +17,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
 
-use super::codec::{ANSWER_BYTES_MAX, PROTOCOL_VERSION, QUESTION_BYTES_MAX, cursor_in, range_in};
+use super::codec::{ANSWER_BYTES_MAX, COPY_ONLY, PROTOCOL_VERSION, QUESTION_BYTES_MAX, READER, cursor_in, range_in};
 use super::description::{ClusterReport, NodeReport};
 use super::hash::HashFailed;
 use super::metrics;
@@ -26,6 +28,7 @@ use super::vouch::{shown_in, vouched_out};
 use hold::{Handovers, Hold};
 use secrets::{Marked, Needs};
 
+mod chunks;
 mod copy;
 mod follow;
 mod history;
@@ -128,6 +131,7 @@ struct Inner {
     topology: Topology,
     /// Guards that retain the log after a transfer has finished, until the transfer's reader starts following.
     holds: Handovers,
+    recent: Mutex<Weak<chunks::Recent>>,
     followers: Arc<Semaphore>,
     transfers: Arc<Semaphore>,
     copies: Arc<Semaphore>,
@@ -165,6 +169,7 @@ impl TailService {
             marked: Marked::default(),
             topology: Topology::default(),
             holds: Handovers::default(),
+            recent: Mutex::default(),
             followers: semaphore(config.followers_max),
             transfers: semaphore(config.transfers_max),
             copies: semaphore(config.transfers_max),
@@ -247,6 +252,18 @@ impl TailService {
         self.inner.threads.wait().await;
     }
 
+    /// Whether a fanout or member is copying the state.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        let Inner { transfers, copies, config, .. } = &*self.inner;
+        transfers.available_permits().min(copies.available_permits()) < config.transfers_max
+    }
+
+    /// Replaces [`TailServiceConfig::transfer_bytes_per_second`].
+    pub fn set_transfer_rate(&self, bytes_per_second: u64) {
+        self.inner.transfer_rate.bytes_per_second.store(bytes_per_second, Ordering::Relaxed);
+    }
+
     /// Returns the number of open streams.
     #[must_use]
     pub fn streams(&self) -> usize {
@@ -320,11 +337,17 @@ impl Tail for TailService {
         &self,
         request: Request<wire::TransferRequest>,
     ) -> Result<Response<Self::TransferStream>, Status> {
+        let will_follow = !request.metadata().contains_key(COPY_ONLY);
+        let announced =
+            request.metadata().get_bin(READER).and_then(|it| prost::Message::decode(it.to_bytes().ok()?).ok());
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let serving = self.bulk("transfer", &self.inner.transfers)?;
         let inner = Arc::clone(&self.inner);
-        Ok(Response::new(serving::spawn(serving, move |sink| transfer::serve(&inner, request, sink))?))
+        Ok(Response::new(serving::spawn(serving, move |sink| {
+            let _listed = announced.map(|node| inner.topology.register(NodeReport::from_wire(node)));
+            transfer::serve(&inner, request, will_follow, sink)
+        })?))
     }
 
     async fn history(&self, request: Request<wire::HistoryRequest>) -> Result<Response<Self::HistoryStream>, Status> {

@@ -5,15 +5,15 @@ use std::path::Path;
 use plotters::prelude::*;
 
 /// A server's measurements, one per step.
-pub(super) struct Line {
-    pub(super) name: &'static str,
-    pub(super) points: Vec<f64>,
+pub(crate) struct Line {
+    pub(crate) name: &'static str,
+    pub(crate) points: Vec<f64>,
 }
 
 /// A chart of one measurement for all servers.
-pub(super) struct Panel {
-    pub(super) caption: &'static str,
-    pub(super) lines: Vec<Line>,
+pub(crate) struct Panel {
+    pub(crate) caption: &'static str,
+    pub(crate) lines: Vec<Line>,
 }
 
 const WIDTH: u32 = 720;
@@ -21,7 +21,7 @@ const PANEL_HEIGHT: u32 = 260;
 const COLORS: [RGBColor; 2] = [RGBColor(40, 120, 160), RGBColor(190, 110, 40)];
 
 /// Writes an SVG. `labels` name the steps, which are evenly spaced.
-pub(super) fn draw(path: &Path, what: &str, labels: &[String], panels: &[Panel]) -> anyhow::Result<()> {
+pub(crate) fn draw(path: &Path, what: &str, labels: &[String], panels: &[Panel]) -> anyhow::Result<()> {
     try_draw(path, what, labels, panels).map_err(|error| anyhow::anyhow!("{} can't be drawn: {error}", path.display()))
 }
 
@@ -51,7 +51,12 @@ fn try_draw(path: &Path, what: &str, labels: &[String], panels: &[Panel]) -> Res
                 .legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], color.stroke_width(2)));
             chart.draw_series(points().map(|point| Circle::new(point, 3, color.filled())))?;
         }
-        chart.configure_series_labels().background_style(WHITE.mix(0.8)).border_style(BLACK.mix(0.3)).draw()?;
+        chart
+            .configure_series_labels()
+            .position(SeriesLabelPosition::UpperLeft)
+            .background_style(WHITE.mix(0.8))
+            .border_style(BLACK.mix(0.3))
+            .draw()?;
     }
     area.present()?;
     Ok(())

@@ -317,7 +317,8 @@ impl Call<'_> {
         let (client, all) = (self.client()?, self.routes.table.all());
         let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
         client.gather(all, &ConsultRequest { floor: revision.0, ..Default::default() }).await?;
-        let calls = try_join_all(all.iter().map(|slot| client.send(slot, SNAPSHOT, self.message, &[]))).await?;
+        let any = wanted::Wanted::default();
+        let calls = try_join_all(all.iter().map(|slot| client.send(slot, SNAPSHOT, self.message, &any))).await?;
         let parts = calls.into_iter().map(Answers::of).collect::<Result<_, _>>()?;
         let mut pieces = snapshot::merge(self.routes.table.clone(), parts)?;
         let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx));
@@ -357,7 +358,7 @@ impl Call<'_> {
             return Ok(gateway.call_here(self.head, Input::Read(self.message.clone(), request)).await);
         }
         let wanted = wanted::ranges(self.method, self.message, request)?;
-        self.client()?.send(slot, self.method.path, self.message, &wanted.ranges).await
+        self.client()?.send(slot, self.method.path, self.message, &wanted).await
     }
 
     /// Passes the call on to `first`, or to any other cell while that one is away.

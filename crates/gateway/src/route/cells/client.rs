@@ -19,7 +19,8 @@ use super::Routes;
 use crate::auth::forwarded::name_client;
 use crate::caller::Answers;
 use crate::cell::{Seen, ticket};
-use crate::route::{Forwarder, READS, no_replica};
+use crate::route::wanted::Wanted;
+use crate::route::{Forwarder, no_replica};
 use crate::status::{Code, Fault};
 
 pub(in crate::route) const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
@@ -81,17 +82,16 @@ impl Client {
         forwarder
     }
 
-    /// Sends one message to a replica of a cell that holds `ranges`.
+    /// Sends one message to a replica of a cell that suits it.
     pub(super) async fn send(
         &self,
         slot: Slot,
         path: &'static str,
         message: &Bytes,
-        ranges: &[KeyRange],
+        wanted: &Wanted,
     ) -> Result<Response<Body>, Fault> {
-        let (forwarder, is_read) = (self.forwarder(slot).await, !ranges.is_empty() || READS.contains(&path));
-        let answer =
-            forwarder.forward_message(path, (&self.headers, Some(self.ticket())), message, ranges, is_read).await;
+        let forwarder = self.forwarder(slot).await;
+        let answer = forwarder.forward_message(path, (&self.headers, Some(self.ticket())), message, wanted).await;
         answer.map(|response| self.noted(response)).map_err(|fault| self.naming(slot, fault))
     }
 
@@ -103,7 +103,9 @@ impl Client {
         request: &impl Message,
         ranges: &[KeyRange],
     ) -> Result<A, Fault> {
-        Answers::of(self.send(slot, path, &request.encode_to_vec().into(), ranges).await?)?.only().await
+        Answers::of(self.send(slot, path, &request.encode_to_vec().into(), &Wanted::reading(ranges)).await?)?
+            .only()
+            .await
     }
 
     /// Notes the revision that a cell has told in its response.

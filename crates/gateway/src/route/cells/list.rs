@@ -19,6 +19,7 @@ use super::reply::{Held, streaming};
 use crate::body::framed;
 use crate::caller::Answers;
 use crate::range::Plan;
+use crate::route::wanted::Wanted;
 use crate::status::{Code, Fault};
 
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -186,7 +187,8 @@ impl StreamCall {
             let Some(answers) = &mut self.answers else {
                 let Some((slot, range)) = self.parts.pop_front() else { return Ok(None) };
                 let part = within(&self.request, &range, limit, self.sent).encode_to_vec().into();
-                self.answers = Some(Answers::of(self.client.send(slot, RANGE_STREAM, &part, &[range]).await?)?);
+                self.answers =
+                    Some(Answers::of(self.client.send(slot, RANGE_STREAM, &part, &Wanted::reading(&[range])).await?)?);
                 continue;
             };
             let Some(Chunk { list }) = answers.decoded().await? else {

@@ -55,6 +55,12 @@ impl Incoming {
         Self { direct: Some(Source { stream, window, _call: call }), grown: None }
     }
 
+    /// For a reader that never waits for a client. Nothing piles up, so it has the largest window without a reservation.
+    pub(super) fn eager(stream: RecvStream, connection: Arc<Shared>, call: OpenCall) -> Self {
+        let window = Window::new(stream.stream_id(), connection).fixed_at_most();
+        Self { direct: Some(Source { stream, window, _call: call }), grown: None }
+    }
+
     fn start_backlog(&mut self) {
         let backlog = Arc::new(Mutex::new(Backlog { source: self.direct.take(), ..Backlog::default() }));
         let (_, task) = self.grown.insert((Arc::clone(&backlog), JoinSet::new()));

@@ -34,23 +34,37 @@ pub(super) struct Window {
     read: usize,
     reviewed_at: Instant,
     share: Option<SocketShare>,
+    is_fixed: bool,
 }
 
 impl Window {
     pub(super) fn new(stream: StreamId, connection: Arc<Shared>) -> Self {
-        Self { stream, connection, size: BYTES_MIN, open: BYTES_MIN, read: 0, reviewed_at: Instant::now(), share: None }
+        Self {
+            stream,
+            connection,
+            size: BYTES_MIN,
+            open: BYTES_MIN,
+            read: 0,
+            reviewed_at: Instant::now(),
+            share: None,
+            is_fixed: false,
+        }
+    }
+
+    pub(super) fn fixed_at_most(self) -> Self {
+        Self { size: BYTES_MAX, is_fixed: true, ..self }
     }
 
     /// Whether more than the smallest window is open or reserved.
     pub(super) fn is_grown(&self) -> bool {
-        self.open.max(self.reserved()) > BYTES_MIN
+        !self.is_fixed && self.open.max(self.reserved()) > BYTES_MIN
     }
 
     /// Records that the client has read `bytes`, and lets the replica send more.
     pub(super) fn on_read(&mut self, bytes: usize) {
         self.open = self.open.saturating_sub(bytes);
         self.read += bytes;
-        if self.read >= self.size {
+        if self.read >= self.size && !self.is_fixed {
             self.review(self.open);
         }
         let more = self.size.saturating_sub(self.open);

@@ -8,7 +8,7 @@ use tailwater_api::etcdserverpb as pb;
 use tailwater_api::etcdserverpb::watch_request::RequestUnion;
 use tailwater_model::Slot;
 
-use super::{Done, End, Lane, Link, Merge, Pending, Turn, Upstream, WatchBody, range_of};
+use super::{Done, End, Lane, Link, Merge, Pending, Sharing, Turn, Upstream, WatchBody, range_of};
 use crate::body::framed;
 use crate::route::response::ResponseHead;
 use crate::status::Code;
@@ -37,14 +37,7 @@ impl WatchBody {
             Ok(_) => return later(create),
             Err(reason) => return self.refuse(create, reason),
         };
-        if let Lane::Replica(_, link) = &self.upstreams[at].lane
-            && link.may_lag()
-        {
-            let reached = link.reach(self.headers.clone());
-            self.step = Some(Box::pin(async move { Ok(Done::Reached(at, reached.await?)) }));
-            return later(create);
-        }
-        if !self.upstreams[at].has_room(cx) {
+        if self.must_reach(at) || !self.upstreams[at].has_room(cx) {
             return later(create);
         }
         // Send a duplicate ID as it is, so that the replica rejects it with its own error message.
@@ -53,11 +46,11 @@ impl WatchBody {
         self.pending.push_back(Pending { wanted: create.watch_id, used: taken.is_none().then_some(used) });
         (self.pending_at, self.is_admitted) = (at, false);
         let mut create = pb::WatchCreateRequest { watch_id: used, ..create };
-        if let Lane::Replica(_, link) = &self.upstreams[at].lane
-            && !link.replica.covers(&[range_of(&create)])
+        if let Lane::Replica(_, sharing) = &self.upstreams[at].lane
+            && !sharing.link.replica.covers(&[range_of(&create)])
         {
             // The request must be rejected for its duplicate ID, not for a range that the replica doesn't hold.
-            (create.key, create.range_end) = (link.replica.a_key(), Bytes::new());
+            (create.key, create.range_end) = (sharing.link.replica.a_key(), Bytes::new());
         }
         self.send(at, RequestUnion::CreateRequest(create));
         Turn::Done
@@ -87,7 +80,7 @@ impl WatchBody {
             self.cells.as_ref().map_or(Some(Slot::HOME), |client| client.table().owners(&key, &range_end).sole());
         let Some(slot) = owner else { return self.idle_merge() };
         let covers = |upstream: &Upstream| match &upstream.lane {
-            Lane::Replica(own, link) => *own == slot && link.replica.covers(std::slice::from_ref(&range)),
+            Lane::Replica(own, sharing) => *own == slot && sharing.link.replica.covers(std::slice::from_ref(&range)),
             Lane::Cells(_) => false,
         };
         let found = self.upstreams.iter().position(covers);
@@ -98,7 +91,8 @@ impl WatchBody {
                     Some(client) => Link::open_to(&client, slot, range).await?,
                     None => Link::open(&forwarder, &headers, range).await?,
                 };
-                Ok(Done::Opened(Lane::Replica(slot, Box::new(link))))
+                let groups = link.replica.groups.clone();
+                Ok(Done::Opened(Lane::Replica(slot, Box::new(Sharing::new(link, groups, headers)))))
             }));
         }
         Ok(found)

@@ -29,7 +29,7 @@ use crate::status::Code;
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 pub(super) struct Link {
-    forwarder: Forwarder,
+    pub(super) forwarder: Forwarder,
     pub(super) replica: Arc<Replica>,
     pub(super) requests: RequestSender,
     body: Body,
@@ -48,35 +48,40 @@ impl Link {
         while asked.len() < ATTEMPTS_MAX {
             let Some(replica) = forwarder.pick(&ranges, &asked) else { break };
             asked.push(replica.id());
-            let (requests, body) = channel();
-            let mut call = match replica.call(forwarder.request(WATCH, headers, Body::new(body))).await {
-                Ok(call) => call,
-                Err(why @ Unanswered::Late) => return Err(end_of(&why.fault())),
-                Err(why) => {
-                    last = end_of(&why.fault());
-                    continue;
-                }
-            };
-            if let Some(end) = status_of(call.response.headers()) {
-                last = end;
-                if is_elsewhere(call.response.headers()) {
-                    continue;
-                }
-                return Err(last);
+            match Self::open_at(forwarder, replica, headers).await? {
+                Ok(link) => return Ok(link),
+                Err(end) => last = end,
             }
-            let shown = forwarder.shared.answered.remember(call.response.headers_mut());
-            return Ok(Self {
-                forwarder: forwarder.clone(),
-                unready: Box::pin(replica.found_unready()),
-                replica,
-                requests,
-                body: call.response.into_body(),
-                decoder: FrameDecoder::new(RESPONSE_BYTES_MAX),
-                reached: shown.map_or(0, |shown| shown.position.0),
-                _call: call.guard,
-            });
         }
         Err(last)
+    }
+
+    /// After the inner error, another replica may be tried.
+    pub(super) async fn open_at(
+        forwarder: &Forwarder,
+        replica: Arc<Replica>,
+        headers: &HeaderMap,
+    ) -> Result<Result<Self, End>, End> {
+        let (requests, body) = channel();
+        let mut call = match replica.call(forwarder.request(WATCH, headers, Body::new(body))).await {
+            Ok(call) => call,
+            Err(why @ Unanswered::Late) => return Err(end_of(&why.fault())),
+            Err(why) => return Ok(Err(end_of(&why.fault()))),
+        };
+        if let Some(end) = status_of(call.response.headers()) {
+            return if is_elsewhere(call.response.headers()) { Ok(Err(end)) } else { Err(end) };
+        }
+        let shown = forwarder.shared.answered.remember(call.response.headers_mut());
+        Ok(Ok(Self {
+            forwarder: forwarder.clone(),
+            unready: Box::pin(replica.found_unready()),
+            replica,
+            requests,
+            body: call.response.into_body(),
+            decoder: FrameDecoder::new(RESPONSE_BYTES_MAX),
+            reached: shown.map_or(0, |shown| shown.position.0),
+            _call: call.guard,
+        }))
     }
 
     /// Like [`Link::open`], to one of several cells.

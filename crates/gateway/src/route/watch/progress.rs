@@ -34,7 +34,7 @@ impl WatchBody {
         let is_used =
             |&at: &usize| !self.upstreams[at].ids.is_empty() || (!self.pending.is_empty() && self.pending_at == at);
         let asked: Vec<usize> = (0..self.upstreams.len()).filter(is_used).collect();
-        if !asked.iter().all(|&at| self.upstreams[at].has_room(cx)) {
+        if asked.iter().any(|&at| self.must_reach(at) || !self.upstreams[at].has_room(cx)) {
             return Turn::Later(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         }
         for at in asked {

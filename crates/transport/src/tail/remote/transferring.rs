@@ -5,19 +5,26 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use prost::Message as _;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_model::{Cursor, Event, Fact, KeyRange, LiveChunk, Revision, SourceError};
 use tonic::Streaming;
+use tonic::metadata::MetadataValue;
 
 use super::Shared;
-use crate::tail::codec::{CodecError, PROTOCOL_VERSION, cursor_in, cursor_out, event_in, fact_in, range_out};
+use crate::NodeReport;
+use crate::tail::codec::{
+    COPY_ONLY, CodecError, PROTOCOL_VERSION, READER, cursor_in, cursor_out, event_in, fact_in, range_out,
+};
 use crate::tail::metrics;
 use crate::tail::serving::{bytes_of, is_next_row};
 use crate::tail::uplink::Connected;
 
 /// Timeout for one call, which lets the caller decide whether to keep waiting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A larger description might exceed the limit for headers.
+const READER_BYTES_MAX: usize = 4 << 10;
 
 /// State kept between calls.
 #[derive(Default)]
@@ -50,7 +57,9 @@ impl Transferring {
 
     /// Starts a new transfer and discards any previous one.
     pub(super) async fn begin(&mut self, shared: &Shared) -> Result<(Cursor, Vec<Fact>), SourceError> {
-        *self = Self::default();
+        if std::mem::take(self).begin.is_some() {
+            shared.donors.lock().take();
+        }
         shared.transferred_rows.store(0, Ordering::Relaxed);
         shared.transferred_bytes.store(0, Ordering::Relaxed);
         note(shared);
@@ -141,8 +150,12 @@ async fn open(
     range: &KeyRange,
     after: Option<&Bytes>,
 ) -> Result<(Stream, wire::TransferResponse), SourceError> {
-    let source = shared.uplink.connected_within(CALL_TIMEOUT).await;
-    let mut source = source.ok_or_else(|| unavailable("no source can be reached"))?;
+    let donors = shared.donors.lock().clone();
+    let Some(mut source) = donors.as_deref().unwrap_or(&shared.uplink).connected_within(CALL_TIMEOUT).await else {
+        shared.donors.lock().take();
+        return Err(unavailable("no source can be reached"));
+    };
+    tracing::info!(source = source.url, "copying the state");
     let request = wire::TransferRequest {
         protocol_version: PROTOCOL_VERSION,
         reader_id: shared.config.reader_id.0,
@@ -153,6 +166,22 @@ async fn open(
         cluster_id: shared.config.cluster_id,
         without_secrets: shared.config.without_secrets,
     };
+    let mut request = tonic::Request::new(request);
+    // Without the role `gateway`, no gateway takes this node for a replica yet.
+    let NodeReport { name, client_urls, .. } = shared.config.announced.clone().into();
+    let reader = NodeReport {
+        id: shared.config.reader_id,
+        name,
+        client_urls,
+        roles: vec!["fanout".into()],
+        ..Default::default()
+    };
+    if let Some(reader) = Some(reader.to_wire().encode_to_vec()).filter(|it| it.len() <= READER_BYTES_MAX) {
+        request.metadata_mut().insert_bin(READER, MetadataValue::from_bytes(&reader));
+    }
+    if donors.is_some() {
+        request.metadata_mut().insert(COPY_ONLY, MetadataValue::from_static("true"));
+    }
     let opening = async {
         let mut messages = source.client.transfer(request).await?.into_inner();
         let first = messages.message().await?;
@@ -181,7 +210,7 @@ fn left(shared: &Shared, stream: &Stream, reason: &str) -> SourceError {
 }
 
 fn left_source(shared: &Shared, source: &Connected, reason: &str) -> SourceError {
-    shared.uplink.leave(source, reason);
+    shared.donors.lock().take().as_deref().unwrap_or(&shared.uplink).leave(source, reason);
     unavailable(reason)
 }
 

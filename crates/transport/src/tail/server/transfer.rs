@@ -1,18 +1,17 @@
 //! Serves one transfer: sends the live keys in key order.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::resync::Reason;
 use tailwater_model::{Cursor, Source, SourceError};
 use tonic::Status;
 
 use super::secrets::Needs;
-use super::{Hold, Inner, covers};
+use super::{Hold, Inner, chunks, covers};
 use crate::tail::codec::{cursor_in, cursor_out, fact_out, range_in};
-use crate::tail::pieces::PIECE_BYTES;
-use crate::tail::serving::{Gone, Sink, bytes_of, ranges_left};
+use crate::tail::serving::{Gone, Sink, ranges_left};
 
 /// Interval and number of checks while waiting for this source to reach the starting cursor of a resumed transfer.
 const BEHIND_PAUSE: Duration = Duration::from_millis(50);
@@ -21,6 +20,7 @@ const BEHIND_LOOKS: u32 = 40;
 pub(super) fn serve(
     inner: &Inner,
     request: wire::TransferRequest,
+    will_follow: bool,
     sink: &mut Sink<wire::TransferResponse>,
 ) -> Result<(), Gone> {
     let source = (inner.source)();
@@ -35,27 +35,35 @@ pub(super) fn serve(
         Some(at) => (at, resumed(inner, &*source, at, sink)?),
     };
     sink.send(begin)?;
+    let recent = {
+        let mut known = inner.recent.lock();
+        let recent = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&recent);
+        recent
+    };
+    *recent.newest.lock() = Some((at, source.clone()));
+    let mut reached = 0;
     for range in ranges_left(&ranges, after.as_ref()) {
         loop {
-            let chunk = source.transfer(&range, after.as_ref(), PIECE_BYTES).map_err(|error| failed(error, sink))?;
-            let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
-            let rows: Vec<Bytes> = chunk.events.iter().map(|event| event.to_row().into()).collect();
-            // Must be read after the rows.
-            let reached = source.transfer_end().0;
-            let bytes = bytes_of(&rows);
+            let is_shared = Arc::strong_count(&recent) > 1;
+            let shared = is_shared.then(|| recent.get(at, &range, after.as_ref())).flatten();
+            let chunk = shared.map_or_else(|| chunks::read(&*source, &range, after.as_ref()), Ok);
+            let chunks::Chunk { rows, bytes, reached: seen, last, resume_after } =
+                chunk.map_err(|error| failed(error, sink))?;
+            reached = seen.max(reached);
             sink.send_rows(wire::TransferResponse { rows, reached, ..Default::default() }, bytes)?;
             if let Some(hold) = &hold {
                 hold.renew();
             }
             after = last.or(after);
-            match chunk.resume_after {
+            match resume_after {
                 Some(resume_after) => after = Some(resume_after),
                 None => break,
             }
         }
     }
-    let reached = source.transfer_end().0;
-    if let Some(hold) = hold {
+    let reached = source.transfer_end().0.max(reached);
+    if let Some(hold) = hold.filter(|_| will_follow) {
         // Store the hold first, because the reader may start following as soon as it gets the last message.
         inner.holds.leave(at, hold);
     }

@@ -141,6 +141,11 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: the fanout has not caught up, or hears from no source."}
+  - alert: TailwaterFanoutMemory
+    expr: process_resident_memory_bytes{job="tailwater-fanouts"} / tailwater_soft_memory_bytes{job="tailwater-fanouts"} > 1
+    for: 1m
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.instance }}: the fanout is short of memory. Give it more, or split its keys with --prefixes."}
   - alert: TailwaterFanoutLags
     # Also when it is not ready.
     expr: scalar(max(etcd_debugging_mvcc_current_revision{job="tailwater-members"})) - tailwater_fanout_revision{job="tailwater-fanouts"} > 1000

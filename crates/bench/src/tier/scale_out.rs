@@ -1,0 +1,79 @@
+//! Starts several fanouts at once beside a large member that takes puts.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use clap::Args;
+use futures_util::future::try_join_all;
+
+use super::Common;
+use super::figures::Figures;
+use super::puts::Target;
+use super::stack::{Node, Role, Stack};
+use crate::load::histogram;
+use crate::server::{Program, settle};
+use crate::stalled::millis;
+
+const PUTS_PER_SECOND: u64 = 200;
+const COLUMNS: [&str; 4] = ["ready after s", "member's CPU, s", "p50 of puts, ms", "p99 of puts, ms"];
+
+/// The experiment's arguments.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    common: Common,
+    /// An earlier tailwater binary, to compare with.
+    #[arg(long)]
+    before: Option<PathBuf>,
+    /// Size of all values.
+    #[arg(long, default_value_t = 2048)]
+    mib: u64,
+    /// Size of one value.
+    #[arg(long, default_value_t = 4096)]
+    value_bytes: usize,
+}
+
+pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
+    let Arguments { common, before, mib, value_bytes } = arguments;
+    common.begin()?;
+    let mut figures = Figures::default();
+    for program in common.tailwater.clone().map(Program::tailwater).into_iter().chain(before.map(Program::before)) {
+        let stack = Stack::new(&common, &program, false)?;
+        let member = stack.start(Role::Member, false).await?;
+        let keys = (mib << 20) / value_bytes.max(1) as u64;
+        Target { endpoint: member.url.clone(), prefix: "/data/", keys, value_bytes }.fill(keys).await?;
+        settle(&[member.child.id().context("the member has ended")?]).await?;
+        let mut add = |scenario, values: [f64; 4]| {
+            eprintln!("{}, {scenario}: {values:.2?}", program.name);
+            COLUMNS
+                .into_iter()
+                .zip(values)
+                .for_each(|(column, value)| figures.add(program.name, scenario, column, value));
+        };
+        add("from the member", measure(&stack, &member, common.fanouts).await?);
+        if program.name != crate::server::BEFORE {
+            let _relay = stack.start(Role::Relay(&member), false).await?;
+            add("beside a relay", measure(&stack, &member, common.fanouts).await?);
+        }
+    }
+    figures.print(&COLUMNS);
+    Ok(())
+}
+
+/// The member's CPU time includes the puts.
+async fn measure(stack: &Stack, member: &Node, fanouts: usize) -> anyhow::Result<[f64; 4]> {
+    let target = Target { endpoint: member.url.clone(), prefix: "/puts/", keys: 1000, value_bytes: 256 };
+    let (began, cpu, mut latency) = (Instant::now(), member.cpu_seconds()?, histogram());
+    let putting = async {
+        loop {
+            latency.add(target.open_loop(PUTS_PER_SECOND, Duration::from_secs(2)).await?.latency)?;
+        }
+    };
+    tokio::select! {
+        failed = putting => return failed,
+        started = try_join_all((0..fanouts).map(|_| stack.start(Role::Fanout(member), true))) => started?,
+    };
+    let [p50, p99] = [0.5, 0.99].map(|quantile| millis(latency.value_at_quantile(quantile)));
+    Ok([began.elapsed().as_secs_f64(), member.cpu_seconds()? - cpu, p50, p99])
+}

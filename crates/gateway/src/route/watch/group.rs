@@ -1,0 +1,143 @@
+//! Finds the equal watchers of one replica, and the watch that they share.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::Waker;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, header};
+use parking_lot::{Mutex, RwLock};
+use prost::Message as _;
+use tailwater_api::etcdserverpb::{self as pb};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::ring::Ring;
+use crate::auth::forwarded::CLIENT;
+use crate::auth::{PROXIED, TOKEN};
+use crate::rpc::HAS_LEADER;
+
+/// All headers that decide what a watch may get.
+pub(super) const IDENTITY: [HeaderName; 5] = [TOKEN, header::AUTHORIZATION, CLIENT, PROXIED, HAS_LEADER];
+/// A ring keeps events for one or two such periods. A watch that has ended is started again at most this often.
+pub(super) const PERIOD: Duration = Duration::from_secs(3);
+/// Two equal watchers share a watch. For each so many shared watches it takes one more, which bounds their number.
+const FEEDS_PER_STEP: usize = 32;
+
+/// The groups of one replica, by their watchers' identity and options.
+#[derive(Default)]
+pub(in crate::route) struct Groups {
+    by_key: Mutex<HashMap<Arc<[u8]>, Weak<Group>>>,
+    feeds: AtomicUsize,
+}
+
+/// Equal watchers. Each holds one reference.
+pub(super) struct Group {
+    groups: Arc<Groups>,
+    key: Arc<[u8]>,
+    /// Their request, without an ID and a start revision.
+    pub(super) create: pb::WatchCreateRequest,
+    feed: Mutex<Option<Running>>,
+}
+
+struct Running {
+    feed: Arc<Feed>,
+    since: Instant,
+    task: JoinSet<()>,
+}
+
+/// A shared watch. It is read at the replica's pace, whatever its watchers do.
+#[derive(Default)]
+pub(super) struct Feed {
+    pub(super) ring: RwLock<Ring>,
+    subscribers: Mutex<BTreeMap<u64, Waker>>,
+    last_subscriber: AtomicU64,
+    /// The highest revision for which a watcher waits to learn that no event is missing.
+    pub(super) wanted: AtomicI64,
+    pub(super) asked: Notify,
+}
+
+/// Wakes a watcher whenever the ring changes, until dropped.
+pub(super) struct Subscription {
+    pub(super) feed: Arc<Feed>,
+    number: u64,
+}
+
+impl Groups {
+    pub(super) fn enter(self: &Arc<Self>, headers: &HeaderMap, create: &pb::WatchCreateRequest) -> Arc<Group> {
+        let create = pb::WatchCreateRequest { watch_id: 0, start_revision: 0, ..create.clone() };
+        let mut key = Vec::new();
+        for name in IDENTITY {
+            // A header's value has no line break.
+            headers.get_all(name).iter().for_each(|value| key.extend([value.as_bytes(), b"\r"].concat()));
+            key.push(b'\n');
+        }
+        create.encode_raw(&mut key);
+        let mut by_key = self.by_key.lock();
+        by_key.get(&key[..]).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let group = Arc::new(Group { groups: self.clone(), key: key.into(), create, feed: Mutex::default() });
+            by_key.insert(group.key.clone(), Arc::downgrade(&group));
+            group
+        })
+    }
+}
+
+impl Group {
+    /// Returns the shared watch, if there are enough watchers for one. `start` runs a new one.
+    pub(super) fn feed(self: &Arc<Self>, start: impl FnOnce(Arc<Feed>) -> JoinSet<()>) -> Option<Arc<Feed>> {
+        let mut running = self.feed.lock();
+        let is_due = match &mut *running {
+            Some(running) => running.since.elapsed() >= PERIOD && running.task.try_join_next().is_some(),
+            None => Arc::strong_count(self) >= 2 + self.groups.feeds.load(Ordering::Relaxed) / FEEDS_PER_STEP,
+        };
+        if is_due {
+            self.groups.feeds.fetch_add(running.is_none().into(), Ordering::Relaxed);
+            let feed = Arc::new(Feed::default());
+            *running = Some(Running { task: start(feed.clone()), feed, since: Instant::now() });
+        }
+        running.as_ref().map(|running| running.feed.clone())
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        self.groups.feeds.fetch_sub(self.feed.get_mut().is_some().into(), Ordering::Relaxed);
+        let mut by_key = self.groups.by_key.lock();
+        if by_key.get(&self.key).is_some_and(|group| group.strong_count() == 0) {
+            by_key.remove(&self.key);
+        }
+    }
+}
+
+impl Feed {
+    pub(super) fn subscribe(self: Arc<Self>, waker: Waker) -> Subscription {
+        let number = self.last_subscriber.fetch_add(1, Ordering::Relaxed);
+        self.subscribers.lock().insert(number, waker);
+        Subscription { feed: self, number }
+    }
+
+    /// Has the ring reach a revision that the replica has already reported.
+    pub(super) fn want(&self, revision: i64) {
+        if self.wanted.fetch_max(revision, Ordering::Relaxed) < revision {
+            self.asked.notify_one();
+        }
+    }
+
+    pub(super) fn wake_all(&self) {
+        self.subscribers.lock().values().for_each(Waker::wake_by_ref);
+    }
+
+    /// Empties the ring at once, because the reason may be that the watchers have lost their rights.
+    pub(super) fn end(&self) {
+        *self.ring.write() = Ring::default();
+        self.wake_all();
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.feed.subscribers.lock().remove(&self.number);
+    }
+}

@@ -1,0 +1,66 @@
+//! Reports how far a fanout has copied the state, and whether the data fits in its memory.
+
+use std::time::{Duration, Instant};
+
+use tailwater_fanout::Fanout;
+use tailwater_text::size::binary;
+use tailwater_transport::{RemoteSource, fetch_report};
+
+use super::memory::soft_limit;
+use crate::config::Config;
+use crate::metrics::process::resident_bytes;
+use crate::peers::upstream::{Found, TELL_INTERVAL};
+
+/// A transfer adds at most about 100 MB in this time.
+const PERIOD: Duration = Duration::from_millis(100);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+/// What a key takes in memory besides its row.
+const KEY_BYTES: u64 = 200;
+const REMEDY: &str = "give it more memory, or split the keys over several fanouts with --prefixes";
+
+/// Runs until dropped.
+pub(super) async fn report(config: &Config, fanout: &Fanout, remote: &RemoteSource, found: &Found) {
+    let limit = soft_limit(config.soft_memory_bytes);
+    let (mut told, mut warned, mut keys) = (Instant::now(), None::<Instant>, None);
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let is_loading = !fanout.is_ready();
+        keys = match keys {
+            None if is_loading => Some(keys_in_all(config, found).await),
+            known => known.filter(|_| is_loading),
+        };
+        let (total, (rows, bytes)) = (keys.flatten(), remote.transferred());
+        let percent = total.map(|total| (rows * 100 / total).min(100));
+        let share = percent.map(|percent| format!(", {percent}% of the keys")).unwrap_or_default();
+        let progress = format!("copying the state: {} so far{share}", binary(bytes));
+        config.problems.set("transfer", &progress, is_loading.then(String::new));
+        if is_loading && told.elapsed() >= TELL_INTERVAL {
+            told = Instant::now();
+            tracing::info!(rows, bytes, percent, "transferring the state from an upstream");
+        }
+        let needed = resident_bytes().saturating_add(total.map_or(0, |total| still_needed(rows, bytes, total, limit)));
+        let about = if is_loading && total.is_none() { "more than" } else { "about" };
+        let shortage = format!(
+            "this fanout needs {about} {} of memory, and should stay below {}: {REMEDY}",
+            binary(needed),
+            binary(limit)
+        );
+        config.problems.set("memory", &shortage, (needed > limit).then(String::new));
+        if needed > limit && warned.is_none_or(|warned| warned.elapsed() >= WARN_INTERVAL) {
+            warned = Some(Instant::now());
+            tracing::error!("{shortage}");
+        }
+    }
+}
+
+/// Estimates the memory for the keys that are still to come. The first few rows say too little about the others.
+fn still_needed(rows: u64, bytes: u64, total: u64, limit: u64) -> u64 {
+    if bytes < limit / 8 { 0 } else { total.saturating_sub(rows).saturating_mul(bytes / rows.max(1) + KEY_BYTES) }
+}
+
+/// Returns how many keys this fanout will hold, if its preferred upstream holds the same and counts them.
+async fn keys_in_all(config: &Config, found: &Found) -> Option<u64> {
+    let node =
+        fetch_report(found.urls.first()?, found.cluster_id, Duration::from_secs(1), &config.link()).await.ok()?.node;
+    (node.ranges == config.ranges && node.load.keys > 0).then_some(node.load.keys)
+}
