@@ -48,10 +48,14 @@ pub(crate) struct Names {
     pub(crate) leases: Vec<(i64, i64)>,
 }
 
+pub(crate) fn has_gateway() -> bool {
+    tailwater_testkit::number("GATEWAY") == Some(1)
+}
+
 impl Names {
     pub(crate) fn of(status: &pb::StatusResponse) -> Option<Self> {
         let header = status.header.as_ref()?;
-        let leader = if Mirrored::chosen_etcd().is_some() { status.leader } else { header.member_id };
+        let leader = if Mirrored::chosen_etcd().is_some() || has_gateway() { status.leader } else { header.member_id };
         Some(Self { cluster: header.cluster_id, member: header.member_id, leader, leases: Vec::new() })
     }
 
@@ -66,7 +70,9 @@ impl Names {
     pub(crate) fn header(&self, header: &mut Option<pb::ResponseHeader>) {
         if let Some(header) = header {
             header.cluster_id = if header.cluster_id == self.cluster { COMMON_ID } else { header.cluster_id };
-            header.member_id = if header.member_id == self.member { COMMON_ID } else { header.member_id };
+            // A gateway sends writes to the leader.
+            let is_own = header.member_id == self.member || has_gateway() && header.member_id == self.leader;
+            header.member_id = if is_own { COMMON_ID } else { header.member_id };
             header.raft_term = header.raft_term.min(1);
         }
     }

@@ -110,6 +110,8 @@ impl Side {
                 let path = "/etcdserverpb.Maintenance/Defragment";
                 self.told(path, &pb::DefragmentRequest {}, |m: &mut pb::DefragmentResponse| &mut m.header).await
             }
+            // As in etcd, only the leader takes this call.
+            Step::MoveLeader(_) if super::answer::has_gateway() => Ok(String::new()),
             Step::MoveLeader(target) => {
                 let request = pb::MoveLeaderRequest { target_id: self.here(*target) };
                 let path = "/etcdserverpb.Maintenance/MoveLeader";
@@ -120,7 +122,7 @@ impl Side {
             Step::Snapshot => return self.snapshot().await,
         };
         // Some error messages contain the member ID.
-        Ok(format!("{answer:?}").replace(&self.names.member.to_string(), "OWN"))
+        Ok(format!("{answer:?}").replace(&self.names.leader.to_string(), "OWN"))
     }
 
     async fn told<M: Message + Default + std::fmt::Debug>(
@@ -136,7 +138,7 @@ impl Side {
 
     /// Replaces the placeholder `OWN` with this server's member ID.
     fn here(&self, member: u64) -> u64 {
-        if member == OWN { self.names.member } else { member }
+        if member == OWN { self.names.leader } else { member }
     }
 
     async fn status(&self) -> Result<String, Failure> {
@@ -145,7 +147,7 @@ impl Side {
         let holds = status.raft_applied_index <= status.raft_index && status.db_size_in_use <= status.db_size;
         self.names.status(&mut status);
         // The errors come in map iteration order.
-        let own = self.names.member.to_string();
+        let own = self.names.leader.to_string();
         status.errors.iter_mut().for_each(|error| *error = error.replace(&own, "OWN"));
         status.errors.sort();
         Ok(format!("{status:?}, {holds}"))
@@ -161,7 +163,7 @@ impl Side {
         let request = pb::AlarmRequest { action: action as i32, member_id: self.here(member), alarm };
         let mut answer: pb::AlarmResponse = self.call("/etcdserverpb.Maintenance/Alarm", &request).await?;
         self.names.header(&mut answer.header);
-        answer.alarms.sort_by_key(|alarm| (alarm.alarm, alarm.member_id == self.names.member, alarm.member_id));
+        answer.alarms.sort_by_key(|alarm| (alarm.alarm, alarm.member_id == self.names.leader, alarm.member_id));
         Ok(format!("{answer:?}"))
     }
 
@@ -216,7 +218,7 @@ impl Side {
             // A change that etcd started before the cancellation may still take effect.
             tokio::time::sleep(DECIDED).await;
             if !was_lowered && self.versions().await? == before {
-                return Ok(format!("{told:?}").replace(&self.names.member.to_string(), "OWN"));
+                return Ok(format!("{told:?}").replace(&self.names.leader.to_string(), "OWN"));
             }
             let begin = Instant::now();
             while self.versions().await? != before {

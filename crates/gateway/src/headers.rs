@@ -1,16 +1,38 @@
 //! Finds the headers that every call is checked for.
 
+use std::io::Write as _;
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// Like [`HeaderMap::get`]. A call has only a few headers, and lacks most of the dozen that we look for. Comparing their
 /// names is cheaper than hashing ours.
 #[inline]
 pub(crate) fn find<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a HeaderValue> {
-    if has(headers, name) { headers.get(name) } else { None }
+    if has(headers, name) { headers.iter().find(|(known, _)| *known == name).map(|(_, value)| value) } else { None }
 }
 
 /// Like [`HeaderMap::contains_key`]. See [`find`].
 #[inline]
 pub(crate) fn has(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.keys().any(|known| known == name)
+}
+
+/// Like [`HeaderMap::remove`], for a header that is usually absent.
+#[inline]
+pub(crate) fn take(headers: &mut HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
+    if has(headers, name) { headers.remove(name) } else { None }
+}
+
+/// Formats a short value with a single allocation.
+///
+/// # Panics
+/// Panics if the text has control characters.
+pub(crate) fn formatted(text: std::fmt::Arguments<'_>) -> HeaderValue {
+    let mut buffer = [0; 96];
+    let mut rest = &mut buffer[..];
+    let value = match rest.write_fmt(text).map(|()| rest.len()) {
+        Ok(unused) => HeaderValue::from_bytes(&buffer[..buffer.len() - unused]),
+        Err(_) => HeaderValue::try_from(text.to_string()),
+    };
+    value.expect("the text is printable")
 }

@@ -63,7 +63,7 @@ pub use config::{AutoCompaction, GatewayConfig};
 pub use deprecated::run_auto_compaction;
 pub use gateway::{Gateway, HashForwarder, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
-pub use route::headers::HEADERS_BYTES_MAX;
+pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded};
 pub use route::{Cells, Forwarder, ReplicaInfo};
 pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, restore};
 pub use status::{Code, Fault};

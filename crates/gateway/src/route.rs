@@ -313,7 +313,7 @@ impl Forwarder {
             Err(text) => return refusal(&Fault::Other(Code::Unimplemented, text)),
         };
         let credentials = Credentials::of(&head);
-        head.headers.remove(TICKET);
+        crate::headers::take(&mut head.headers, &TICKET);
         name_client(&mut head.headers, credentials.common_name());
         let answer = match self.routes() {
             Some(routes) => Box::pin(routes.route(&method, &head, body)).await,
@@ -425,7 +425,7 @@ pub(crate) fn is_routed(path: &str) -> bool {
 /// Whether the response is an error that calls for a retry on another replica.
 fn is_elsewhere(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    headers.get(grpc::STATUS).is_some_and(|code| code == "14")
+    headers.iter().any(|(name, code)| code == "14" && name == grpc::STATUS)
         && (text("grpc-message").starts_with("tailwater: ") || text("grpc-message") == Fault::Stopped.status().1)
 }
 

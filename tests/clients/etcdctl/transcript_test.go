@@ -126,6 +126,11 @@ func parse(t *testing.T, file string) []step {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if os.Getenv("GATEWAY") == "1" {
+		// The leader answers writes, and a fanout all other calls.
+		text = []byte(strings.NewReplacer(`"member_id":{member}`, `"member_id":{int}`, `"MemberID" : {member}`, `"MemberID" : {int}`,
+			"{endpoint}, {memberhex}", "{endpoint}, {fanouthex}", "{_}, true, false,", "{_}, false, false,").Replace(string(text)))
+	}
 	var steps []step
 	for number, line := range strings.Split(strings.TrimRight(string(text), "\n"), "\n") {
 		switch {

@@ -43,8 +43,8 @@ func TestStatusAndMembers(t *testing.T) {
 		}
 	}
 	equal(t, "the leader is a member", leader, true)
-	// With MIRROR, the server is a fanout.
-	equal(t, "the server is a member", self, os.Getenv("MIRROR") == "")
+	// With MIRROR or GATEWAY, the server is a fanout.
+	equal(t, "the server is a member", self, os.Getenv("MIRROR")+os.Getenv("GATEWAY") == "")
 	equal(t, "cluster id", members.Header.ClusterId, after.Header.ClusterId)
 
 	alarms, err := client.AlarmList(ctx)

@@ -50,7 +50,9 @@ impl Ledger {
         for (slot, cell) in table.cells().iter().enumerate() {
             let peer = if slot == 0 { home_peer } else { &cell.peer_urls[0] };
             let node = describe(peer, cell.cluster_id, PATIENCE, &link).await?.node;
-            let channel = channel(if slot == 0 { home } else { &node.client_urls[0] }, tls)?;
+            // A gateway passes no ticket on.
+            let is_known = slot == 0 && tailwater_testkit::number("GATEWAY") != Some(1);
+            let channel = channel(if is_known { home } else { &node.client_urls[0] }, tls)?;
             cells.push(RawClient::over(channel).with_header("tailwater-cell", &ticket)?);
             strangers.extend((slot > 0).then_some(node.id.0));
             let config = RemoteSourceConfig::new(vec![peer.to_owned()], MemberId(rand::random()));

@@ -15,7 +15,7 @@ use crate::load::histogram;
 use crate::server::{Program, settle};
 use crate::stalled::millis;
 
-const PUTS_PER_SECOND: u64 = 200;
+const PUTS_PER_SECOND: u64 = 50;
 const COLUMNS: [&str; 4] = ["ready after s", "member's CPU, s", "p50 of puts, ms", "p99 of puts, ms"];
 
 /// The experiment's arguments.
@@ -51,10 +51,10 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
                 .zip(values)
                 .for_each(|(column, value)| figures.add(program.name, scenario, column, value));
         };
-        add("from the member", measure(&stack, &member, common.fanouts).await?);
+        add("from the member", measure(&stack, &member, common.fanouts, true).await?);
         if program.name != crate::server::BEFORE {
             let _relay = stack.start(Role::Relay(&member), false).await?;
-            add("beside a relay", measure(&stack, &member, common.fanouts).await?);
+            add("beside a relay, no puts", measure(&stack, &member, common.fanouts, false).await?);
         }
     }
     figures.print(&COLUMNS);
@@ -62,7 +62,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 /// The member's CPU time includes the puts.
-async fn measure(stack: &Stack, member: &Node, fanouts: usize) -> anyhow::Result<[f64; 4]> {
+async fn measure(stack: &Stack, member: &Node, fanouts: usize, has_puts: bool) -> anyhow::Result<[f64; 4]> {
     let target = Target { endpoint: member.url.clone(), prefix: "/puts/", keys: 1000, value_bytes: 256 };
     let (began, cpu, mut latency) = (Instant::now(), member.cpu_seconds()?, histogram());
     let putting = async {
@@ -71,7 +71,7 @@ async fn measure(stack: &Stack, member: &Node, fanouts: usize) -> anyhow::Result
         }
     };
     tokio::select! {
-        failed = putting => return failed,
+        failed = putting, if has_puts => return failed,
         started = try_join_all((0..fanouts).map(|_| stack.start(Role::Fanout(member), true))) => started?,
     };
     let [p50, p99] = [0.5, 0.99].map(|quantile| millis(latency.value_at_quantile(quantile)));

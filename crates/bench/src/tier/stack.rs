@@ -53,7 +53,7 @@ impl Stack {
     }
 
     /// Starts a node, and waits until it answers. With `--pin` it runs on CPU 0, unless it stands for another machine
-    /// (`is_apart`). It then gets what the load leaves of CPU 1.
+    /// (`is_apart`). It then gets the time that the others leave.
     pub(super) async fn start(&self, role: Role<'_>, is_apart: bool) -> anyhow::Result<Node> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let ports = [free_port()?, free_port()?];
@@ -71,10 +71,14 @@ impl Stack {
         };
         let mut command = Command::new("env");
         if self.pin {
-            command.args(if is_apart { "taskset -c 1 nice -n 19" } else { "taskset -c 0" }.split(' '));
+            command.args(if is_apart { "taskset -c 0,1 chrt --idle 0" } else { "taskset -c 0" }.split(' '));
         }
         command.arg(std::path::absolute(&self.program.path)?).args(self.program.subcommand).args(flags.split(' '));
         command.args(["--log-level", "fatal", "--listen-client-urls", &url, "--advertise-client-urls", &url]);
+        if self.tls.is_some() && self.program.subcommand.is_none() {
+            // etcd's gRPC is much slower on a TLS port that also serves plain HTTP.
+            command.arg(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port()?));
+        }
         for ((cert, key), port) in self.tls.iter().cycle().zip(["--", "--peer-"]) {
             let files = [("cert", cert), ("key", key), ("trusted-ca", cert)];
             command
@@ -88,7 +92,7 @@ impl Stack {
                 node.child.try_wait()?.is_none() && began.elapsed() < PATIENCE,
                 "{command:?} doesn't serve: {error:#}"
             );
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(if is_apart { 500 } else { 100 })).await;
         }
         Ok(node)
     }

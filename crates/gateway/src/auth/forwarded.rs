@@ -59,10 +59,10 @@ pub(crate) fn needs_signature(headers: &HeaderMap) -> bool {
 /// Names the client's certificate in a call's headers, in place of anything that the client has claimed. Every call must
 /// pass here before it is forwarded.
 pub(crate) fn name_client(headers: &mut HeaderMap, common_name: Option<&str>) {
-    headers.remove(SIGNATURE);
+    headers::take(headers, &SIGNATURE);
     match common_name.map(|name| HeaderValue::try_from(BASE64.encode(name))) {
         Some(Ok(name)) => headers.insert(CLIENT, name),
-        _ => headers.remove(CLIENT),
+        _ => headers::take(headers, &CLIENT),
     };
 }
 

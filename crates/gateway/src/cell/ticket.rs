@@ -7,6 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
 use tailwater_model::{CellTable, Revision};
 
 use crate::auth::forwarded::believe_name;
+use crate::headers::formatted;
 
 /// Request header: the secret in base64, a slash, and the floor in decimal. A call with a ticket is never routed again.
 pub(crate) const TICKET: HeaderName = HeaderName::from_static("tailwater-cell");
@@ -29,7 +30,7 @@ impl Tickets {
     }
 
     pub(crate) fn make(&self, floor: Revision) -> HeaderValue {
-        HeaderValue::try_from(format!("{}/{floor}", self.0)).expect("base64 and digits are a header's value")
+        formatted(format_args!("{}/{floor}", self.0))
     }
 }
 
@@ -50,8 +51,8 @@ pub(super) fn accept(table: &CellTable, head: &mut Parts) -> Option<i64> {
 
 /// Tells the routing node a revision, and the size of the table.
 pub(crate) fn tell(headers: &mut HeaderMap, revision: i64, cells: usize) {
-    headers.insert(REVISION, revision.into());
-    headers.insert(CELLS, cells.into());
+    headers.insert(REVISION, formatted(format_args!("{revision}")));
+    headers.insert(CELLS, formatted(format_args!("{cells}")));
 }
 
 /// Removes what a replica has told from its response's headers. Returns 0 for what is missing.

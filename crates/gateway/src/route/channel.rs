@@ -41,6 +41,8 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const ENFORCED_WINDOW_BYTES: u32 = 16 << 20;
 /// The number of calls that may begin before the replica has told its limit.
 const EARLY_CALLS_MAX: usize = 100;
+/// How long calls wait for the first answer on a new connection.
+const GREETING_MAX: Duration = Duration::from_millis(500);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -72,6 +74,8 @@ struct Shared {
     /// Each open call holds a clone.
     calls: Arc<()>,
     called: Notify,
+    /// Notified when the first ping is answered, or the connection has ended.
+    greeted: Notify,
     batcher: Batcher,
 }
 
@@ -122,8 +126,11 @@ impl Channel {
         let attempt = self.runtime.spawn(async move {
             let stream = probe.dial().await?;
             keep_alive(&stream, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT)?;
-            let open =
+            let mut open =
                 Connection::open(stream, memory, move || probe.mark_suspect()).await.map_err(io::Error::other)?;
+            // A replica that is stopping closes new connections. A write that isn't sent yet can still go elsewhere.
+            timeout(GREETING_MAX, open.shared.greeted.notified()).await.ok();
+            poll_fn(|cx| open.sender.poll_ready(cx)).await.map_err(io::Error::other)?;
             Ok(current.insert(open).clone())
         });
         attempt.await?
@@ -153,6 +160,7 @@ impl Connection {
             round_trip: None.into(),
             calls: Arc::default(),
             called: Notify::new(),
+            greeted: Notify::new(),
             batcher: Batcher::default(),
         });
         let watched = Arc::clone(&shared);
@@ -167,6 +175,8 @@ impl Connection {
                 },
                 () = watched.ping_until_silent(pings) => on_silence(),
             }
+            drop(connection);
+            watched.greeted.notify_one();
         });
         Ok(Self { sender, shared })
     }
@@ -204,6 +214,7 @@ impl Shared {
             }
             let shortest = self.round_trip.lock().unwrap_or(Duration::MAX).min(asked.elapsed());
             *self.round_trip.lock() = Some(shortest);
+            self.greeted.notify_one();
             self.wire.silent_for(KEEPALIVE_INTERVAL).await;
             // A replica disconnects clients that ping without an open call.
             while Arc::strong_count(&self.calls) == 1 {

@@ -15,6 +15,10 @@ const OVERHEAD_BYTES: usize = 32;
 
 /// Rejects headers that might exceed a replica's limit, either encoded or decoded.
 pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Fault> {
+    let most = headers.iter().map(|(name, value)| 4 * (name.as_str().len() + value.len()) + OVERHEAD_BYTES);
+    if most.sum::<usize>() <= FORWARDED_BYTES_MAX {
+        return Ok(());
+    }
     let text = headers.iter().flat_map(|(name, value)| name.as_str().as_bytes().iter().chain(value.as_bytes()));
     let bytes = text.copied().map(encoded_bytes_max).sum::<usize>() + headers.len() * OVERHEAD_BYTES;
     if bytes > FORWARDED_BYTES_MAX {
@@ -34,4 +38,10 @@ fn encoded_bytes_max(byte: u8) -> usize {
     } else {
         4
     }
+}
+
+/// Whether a call says that another node has forwarded it.
+#[must_use]
+pub fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.contains_key(super::position::POSITION_MIN)
 }

@@ -9,6 +9,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use tailwater_model::{Cursor, HistoryId, Position, Term};
 
+use crate::headers::formatted;
+
 /// Request header: the minimum position for the response. A replica ignores positions from another history.
 pub(crate) const POSITION_MIN: HeaderName = HeaderName::from_static("tailwater-position-min");
 /// Response header: the position that the response reflects. Sent if the request had [`POSITION_MIN`].
@@ -40,8 +42,8 @@ impl Place {
         let Some(asked) = Self::asked(request) else { return };
         answer.insert(POSITION, self.to_header());
         // Gateways from earlier releases don't know the other headers and would pass them on to clients.
-        if request.contains_key(TERM) {
-            answer.insert(TERM, self.term.0.into());
+        if crate::headers::has(request, &TERM) {
+            answer.insert(TERM, formatted(format_args!("{}", self.term.0)));
             if asked.is_given_up(here) {
                 answer.insert(GIVEN_UP, asked.to_header());
             }
@@ -62,13 +64,12 @@ impl Place {
 
     /// Formats the history ID and position as a header value.
     pub(crate) fn to_header(self) -> HeaderValue {
-        let text = format!("{}/{}", self.history.0, self.position.0);
-        HeaderValue::try_from(text).expect("digits and a slash are a header's value")
+        formatted(format_args!("{}/{}", self.history.0, self.position.0))
     }
 }
 
 fn term_in(headers: &HeaderMap) -> Option<Term> {
-    headers.get(TERM)?.to_str().ok()?.parse().ok().map(Term)
+    crate::headers::find(headers, &TERM)?.to_str().ok()?.parse().ok().map(Term)
 }
 
 /// The highest position served so far, with its history ID and term.
@@ -86,14 +87,14 @@ impl Answered {
     pub(super) fn ask(&self, headers: &mut HeaderMap) {
         let place = self.place();
         headers.insert(POSITION_MIN, place.to_header());
-        headers.insert(TERM, place.term.0.into());
+        headers.insert(TERM, formatted(format_args!("{}", place.term.0)));
     }
 
     /// Removes the position headers from a response, then records and returns the position that they reported.
     pub(super) fn remember(&self, headers: &mut HeaderMap) -> Option<Place> {
         let term = term_in(headers).unwrap_or_default();
         headers.remove(TERM);
-        let given_up = headers.remove(GIVEN_UP).as_ref().and_then(Place::parse);
+        let given_up = crate::headers::take(headers, &GIVEN_UP).as_ref().and_then(Place::parse);
         let shown = Place { term, ..Place::parse(&headers.remove(POSITION)?)? };
         if let Some(given_up) = given_up {
             let mut place = self.place.lock();

@@ -1,4 +1,4 @@
-//! The gateway's side of a stream of [batched calls](crate::batch). Whatever waits is sent together, without a timer.
+//! The gateway's side of a stream of [batched calls](crate::batch). Whatever waits is sent together.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -23,6 +23,10 @@ use crate::rpc::mark_as_grpc;
 
 /// While this many bytes wait, the stream's window limits the rate. Further calls then get streams of their own.
 const WAITING_BYTES_MAX: usize = 256 << 10;
+/// While the replica has this many calls, further ones gather for up to `GATHER_MAX`. Each batch of reads costs the replica
+/// a round trip to the leader, and it makes only one at a time anyway.
+const BUSY_CALLS: usize = 32;
+const GATHER_MAX: Duration = Duration::from_millis(1);
 /// A stream ends after one or two such periods without calls, so that its connection can rest or close.
 const IDLE: Duration = Duration::from_millis(100);
 
@@ -33,6 +37,7 @@ pub(super) type Outcome = Result<Option<Response<Body>>, Unanswered>;
 pub(super) struct Batcher {
     state: Mutex<State>,
     queued: Notify,
+    less_busy: Notify,
 }
 
 #[derive(Default)]
@@ -40,6 +45,8 @@ struct State {
     phase: Phase,
     waiting: Vec<u8>,
     unanswered: BTreeMap<u32, oneshot::Sender<Outcome>>,
+    /// How many of the unanswered calls the replica has.
+    sent: usize,
     last_id: u32,
 }
 
@@ -89,7 +96,7 @@ impl Connection {
         let (phase, outcome) = tokio::select! {
             () = shared.batcher.close_when_idle() => return,
             ended = self.exchange(uri) => match ended {
-                Ok(()) => (Phase::Unsupported, Ok(())),
+                Ok(phase) => (phase, Ok(())),
                 Err(why) => (Phase::Closed, Err(why)),
             },
         };
@@ -98,17 +105,17 @@ impl Connection {
         state.unanswered.into_values().for_each(|answer| drop(answer.send(outcome.map(|()| None))));
     }
 
-    /// Runs the stream until it breaks. Returns `Ok` if the replica refuses it unread.
-    async fn exchange(mut self, uri: Uri) -> Result<(), Unanswered> {
+    /// Runs the stream until it breaks. Returns `Ok` if the replica has read none of it.
+    async fn exchange(mut self, uri: Uri) -> Result<Phase, Unanswered> {
         let mut head = Request::post(uri).header("te", "trailers").body(()).expect("all parts are valid");
         mark_as_grpc(head.headers_mut());
         let call = self.open_call();
-        let (response, stream) = self.sender.send_request(head, false)?;
+        let Ok((response, stream)) = self.sender.send_request(head, false) else { return Ok(Phase::Closed) };
         let batcher = &self.shared.batcher;
         let receiving = async {
             let response = response.await?;
             if response.headers().contains_key(grpc::STATUS) || !response.status().is_success() {
-                return Ok(());
+                return Ok(Phase::Unsupported);
             }
             let answers = super::Incoming::eager(response.into_body(), Arc::clone(&self.shared), call);
             batcher.receive(RequestStream::new(answers, usize::MAX)).await;
@@ -126,10 +133,18 @@ impl Connection {
 impl Batcher {
     async fn send(&self, mut stream: h2::SendStream<Bytes>) -> Option<Infallible> {
         loop {
+            let less_busy = self.less_busy.notified();
+            if self.state.lock().sent >= BUSY_CALLS {
+                tokio::time::timeout(GATHER_MAX, less_busy).await.ok();
+            }
             // Let the other waiting calls have their turn first.
             tokio::task::yield_now().await;
             super::await_room(&mut stream).await?;
-            let waiting = std::mem::replace(&mut self.state.lock().waiting, Vec::with_capacity(16 << 10));
+            let waiting = {
+                let mut state = self.state.lock();
+                state.sent = state.unanswered.len();
+                std::mem::replace(&mut state.waiting, Vec::with_capacity(16 << 10))
+            };
             if !waiting.is_empty() {
                 stream.send_data(waiting.into(), false).ok()?;
             }
@@ -149,9 +164,17 @@ impl Batcher {
             if let Some(response) = &mut response {
                 *response.headers_mut() = headers;
             }
-            let answer = self.state.lock().unanswered.remove(&id)?;
-            drop(answer.send(Ok(response)));
+            drop(self.answered(id)?.send(Ok(response)));
         }
+    }
+
+    fn answered(&self, id: u32) -> Option<oneshot::Sender<Outcome>> {
+        let mut state = self.state.lock();
+        if state.sent == BUSY_CALLS {
+            self.less_busy.notify_waiters();
+        }
+        state.sent = state.sent.checked_sub(1)?;
+        state.unanswered.remove(&id)
     }
 
     async fn close_when_idle(&self) {

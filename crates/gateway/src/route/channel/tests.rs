@@ -179,3 +179,15 @@ async fn a_connection_is_pinged_only_during_calls() {
     assert!(call.await.unwrap_err().is_io());
     assert_eq!(begun.elapsed(), KEEPALIVE_TIMEOUT);
 }
+
+/// Otherwise writes fail whenever the leader is restarted.
+#[tokio::test]
+async fn a_write_stays_unsent_if_a_stopping_replica_closes_the_new_connection() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let probe = Probe::new(url.clone(), tailwater_tls::Target::of(&url).unwrap(), None);
+    let (channel, headers) = (Channel::new(url.parse().unwrap(), probe.into(), Memory::default()), HeaderMap::new());
+    let closing = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
+    let (outcome, _) = tokio::join!(channel.call_batched(1, &headers, b""), closing);
+    assert!(matches!(outcome, Err(Unanswered::Unsent)));
+}

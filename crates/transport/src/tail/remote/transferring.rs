@@ -106,6 +106,7 @@ impl Transferring {
             stream.heard = Instant::now();
             self.reached = self.reached.max(Revision(message.reached));
             count(shared, &message.rows);
+            grow_heap(bytes_of(&message.rows));
             let mut chunk = LiveChunk::default();
             for (at, row) in message.rows.into_iter().enumerate() {
                 let event = event_in(at, row).map_err(|error| broken(shared, &stream, error))?;
@@ -127,6 +128,14 @@ impl Transferring {
             }
         }
     }
+}
+
+/// glibc grows a thread's heap with a system call for each page, unless a larger block has been there before. That took a
+/// sixth of a new fanout's time.
+fn grow_heap(bytes: usize) {
+    // Larger blocks don't come from the heap.
+    const BLOCK_BYTES: usize = 120 << 10;
+    std::hint::black_box((0..=bytes / BLOCK_BYTES).map(|_| Vec::<u8>::with_capacity(BLOCK_BYTES)).collect::<Vec<_>>());
 }
 
 /// Counts received rows.

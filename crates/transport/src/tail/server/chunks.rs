@@ -1,10 +1,13 @@
 //! Reads the chunks of transfers. Those that run together share them, so that a member reads its disk once for all.
 //!
-//! A chunk serves any transfer that began no later than the chunk was read. A transfer that is behind takes its chunks
-//! for free, and so catches up with the first.
+//! A chunk serves any transfer that began no later than the chunk was read. To stay together, a transfer that
+//! is a little ahead pauses, but for at most ten seconds in all.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,6 +20,10 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The limits for the chunks that are kept.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 const KEPT_MAX: usize = 256;
+/// A transfer pauses before each chunk while it is this many chunks ahead of another.
+const LEAD: Range<u64> = 64..1024;
+const PAUSE: Duration = Duration::from_millis(10);
+const PAUSES_MAX: u32 = 1000;
 
 #[derive(Clone)]
 pub(super) struct Chunk {
@@ -34,7 +41,44 @@ pub(super) struct Chunk {
 pub(super) struct Recent {
     slots: Mutex<VecDeque<Arc<Slot>>>,
     /// The start and the source of the newest transfer. What that reads is new enough for the others too.
-    pub(super) newest: Mutex<Option<(Cursor, Arc<dyn Source>)>>,
+    newest: Mutex<Option<(Cursor, Arc<dyn Source>)>>,
+    /// How many chunks each transfer has taken.
+    taken: Mutex<Vec<Weak<AtomicU64>>>,
+}
+
+/// The chunks of one transfer.
+pub(super) struct Reader {
+    recent: Arc<Recent>,
+    source: Arc<dyn Source>,
+    at: Cursor,
+    taken: Arc<AtomicU64>,
+    pauses: u32,
+}
+
+impl Reader {
+    /// `source` must have reached `at`.
+    pub(super) fn new(running: &mut Weak<Recent>, source: Arc<dyn Source>, at: Cursor) -> Self {
+        let (recent, taken) = (running.upgrade().unwrap_or_default(), Arc::default());
+        *running = Arc::downgrade(&recent);
+        *recent.newest.lock() = Some((at, source.clone()));
+        recent.taken.lock().push(Arc::downgrade(&taken));
+        Self { recent, source, at, taken, pauses: 0 }
+    }
+
+    pub(super) fn next(&mut self, range: &KeyRange, after: Option<&Bytes>) -> Result<Chunk, SourceError> {
+        let (own, mut is_ahead) = (self.taken.fetch_add(1, Ordering::Relaxed), false);
+        self.recent.taken.lock().retain(|other| {
+            let lead = other.upgrade().map(|other| own.saturating_sub(other.load(Ordering::Relaxed)));
+            is_ahead |= lead.is_some_and(|lead| LEAD.contains(&lead));
+            lead.is_some()
+        });
+        if is_ahead && self.pauses < PAUSES_MAX {
+            self.pauses += 1;
+            std::thread::sleep(PAUSE);
+        }
+        let shared = (Arc::strong_count(&self.recent) > 1).then(|| self.recent.get(self.at, range, after));
+        shared.flatten().map_or_else(|| read(&*self.source, range, after), Ok)
+    }
 }
 
 struct Slot {
@@ -44,7 +88,7 @@ struct Slot {
     read: OnceLock<Option<(Cursor, Chunk)>>,
 }
 
-pub(super) fn read(source: &dyn Source, range: &KeyRange, after: Option<&Bytes>) -> Result<Chunk, SourceError> {
+fn read(source: &dyn Source, range: &KeyRange, after: Option<&Bytes>) -> Result<Chunk, SourceError> {
     let chunk = source.transfer(range, after, CHUNK_BYTES)?;
     let rows: Vec<Bytes> = chunk.events.iter().map(|event| event.to_row().into()).collect();
     let last = chunk.events.last().map(|event| Bytes::copy_from_slice(event.key()));
@@ -53,7 +97,7 @@ pub(super) fn read(source: &dyn Source, range: &KeyRange, after: Option<&Bytes>)
 
 impl Recent {
     /// Returns the next chunk of a transfer that began `at`, unless the transfer must read it by itself.
-    pub(super) fn get(&self, at: Cursor, range: &KeyRange, after: Option<&Bytes>) -> Option<Chunk> {
+    fn get(&self, at: Cursor, range: &KeyRange, after: Option<&Bytes>) -> Option<Chunk> {
         let slot = self.slot(range, after);
         let (read_at, chunk) = slot
             .read

@@ -1,6 +1,5 @@
 //! Serves one transfer: sends the live keys in key order.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_api::tail as wire;
@@ -35,21 +34,12 @@ pub(super) fn serve(
         Some(at) => (at, resumed(inner, &*source, at, sink)?),
     };
     sink.send(begin)?;
-    let recent = {
-        let mut known = inner.recent.lock();
-        let recent = known.upgrade().unwrap_or_default();
-        *known = Arc::downgrade(&recent);
-        recent
-    };
-    *recent.newest.lock() = Some((at, source.clone()));
+    let mut chunks = chunks::Reader::new(&mut inner.recent.lock(), source.clone(), at);
     let mut reached = 0;
     for range in ranges_left(&ranges, after.as_ref()) {
         loop {
-            let is_shared = Arc::strong_count(&recent) > 1;
-            let shared = is_shared.then(|| recent.get(at, &range, after.as_ref())).flatten();
-            let chunk = shared.map_or_else(|| chunks::read(&*source, &range, after.as_ref()), Ok);
             let chunks::Chunk { rows, bytes, reached: seen, last, resume_after } =
-                chunk.map_err(|error| failed(error, sink))?;
+                chunks.next(&range, after.as_ref()).map_err(|error| failed(error, sink))?;
             reached = seen.max(reached);
             sink.send_rows(wire::TransferResponse { rows, reached, ..Default::default() }, bytes)?;
             if let Some(hold) = &hold {
