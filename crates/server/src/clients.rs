@@ -3,3 +3,5 @@
 pub(crate) mod connection;
 pub(crate) mod front;
 pub(crate) mod listener;
+pub(crate) mod rebalance;
+pub(crate) mod watching;

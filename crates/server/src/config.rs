@@ -30,6 +30,7 @@ pub(crate) use self::urls::{
     Listen, PEER_FLAG, Place, authority, lead_to_same, parse as check_urls, with_small_scheme,
 };
 use crate::clients::connection::{ConnectionLimits, Keepalive};
+use crate::clients::watching::Watching;
 use crate::data_dir::{DataDir, Founding, Identity};
 use crate::flags::Flags;
 use crate::problems::Problems;
@@ -82,6 +83,10 @@ pub(crate) struct Config {
     pub(crate) archiving: Option<Archiving>,
     /// Where every part of the node reports what needs an operator.
     pub(crate) problems: Problems,
+    /// Empty if this node doesn't rebalance.
+    pub(crate) rebalance_tier: String,
+    /// Set with `--progress-on-close`.
+    pub(crate) watching: Option<Watching>,
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
@@ -210,6 +215,8 @@ impl Config {
             healing: Healing::from_flags(roles, flags)?,
             archiving: Archiving::from_flags(roles, flags)?,
             problems: Problems::default(),
+            rebalance_tier: rebalance_tier(roles, flags)?,
+            watching: (flags.progress_on_close || !flags.rebalance_tier.is_empty()).then(Watching::default),
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,
@@ -435,6 +442,13 @@ fn skip_unreadable_entries(flags: &Flags) -> Result<bool, String> {
     match flags.skip_unreadable_entries && !flags.force_new_cluster {
         true => Err("--skip-unreadable-entries needs --force-new-cluster: other members would not skip them".into()),
         false => Ok(flags.skip_unreadable_entries),
+    }
+}
+
+fn rebalance_tier(roles: Roles, flags: &Flags) -> Result<String, String> {
+    match !flags.rebalance_tier.is_empty() && (roles.is_member() || roles == Roles::Gateway) {
+        true => Err("--rebalance-tier is for fanouts; other nodes can use --max-connection-age".into()),
+        false => Ok(flags.rebalance_tier.clone()),
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) use self::snapshot::{
 pub(crate) use self::tls::TlsFlags;
 pub(crate) use self::traces::TraceFlags;
 use crate::commands::bench::BenchFlags;
+use crate::commands::chart_scale;
 use crate::commands::dev::DevFlags;
 use crate::commands::moving::MoveFlags;
 use crate::commands::proxy::{self, Started};
@@ -88,6 +89,9 @@ enum Command {
     Cells(Box<CellsFlags>),
     /// Load-test any etcd v3 endpoint: measure throughput and latency, and verify the responses.
     Bench(Box<BenchFlags>),
+    /// For the Helm chart: scale a workload of the Kubernetes cluster that runs this pod.
+    #[command(hide = true)]
+    ChartScale(chart_scale::Flags),
 }
 
 /// Flags of `tailwater status`.
@@ -105,6 +109,12 @@ pub(crate) struct StatusFlags {
     /// Key of --cert
     #[arg(long, default_value = "")]
     pub(crate) key: String,
+    /// Host names, separated by commas; a node at an IP address may have a certificate for one of them, or for the host of an endpoint
+    #[arg(long, value_delimiter = ',', value_parser = tls::host_names)]
+    pub(crate) replica_server_names: Vec<String>,
+    /// Wait up to this long for a leader, and for every listed node to answer and be ready; otherwise exit with an error
+    #[arg(long, value_name = "DURATION", value_parser = tailwater_text::duration::parse)]
+    pub(crate) wait: Option<std::time::Duration>,
     /// "table" or "json"
     #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json"])]
     pub(crate) write_out: String,
@@ -114,6 +124,8 @@ pub(crate) struct StatusFlags {
 pub(crate) enum Parsed {
     /// `tailwater serve`, or this program run under the name `etcd`.
     Serve { flags: Box<Flags>, notes: Vec<Note>, as_etcd: bool },
+    /// `tailwater chart-scale`.
+    ChartScale(chart_scale::Flags),
     /// `tailwater status`.
     Status(StatusFlags),
     /// `tailwater dev`.
@@ -174,6 +186,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
     notes.extend(environment.warnings());
     match read_with(&renamed) {
         Ok(Command::Serve(flags)) => Parsed::Serve { flags, notes, as_etcd: false },
+        Ok(Command::ChartScale(flags)) => Parsed::ChartScale(flags),
         Ok(Command::Status(flags)) => Parsed::Status(flags),
         Ok(Command::Cells(flags)) => Parsed::Cells(flags),
         Ok(Command::Archive(flags)) => Parsed::Archive(flags),

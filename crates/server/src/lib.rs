@@ -53,6 +53,7 @@ pub fn run() -> ExitCode {
         Parsed::Snapshot(command) => return snapshot::run(&command),
         Parsed::Archive(flags) => return commands::archive::run(&flags),
         Parsed::Bench(flags) => return bench::run(*flags),
+        Parsed::ChartScale(flags) => return commands::chart_scale::run(&flags),
         Parsed::Exit(code) => return code,
     };
     let found = etcd_name::check_founding(&flags, &notes).and_then(|()| bootstrap::find(&mut flags));
@@ -107,15 +108,18 @@ fn serve(config: Config) -> anyhow::Result<Ending> {
     threads::prepare(config.roles)?;
     config.tls.prepare()?;
     config.warn();
+    let send_progress = || config.watching.iter().for_each(clients::watching::Watching::send_progress);
     if config.roles == Roles::Gateway {
         let node = GatewayNode::build(&config)?;
         let outcome = node.run();
+        send_progress();
         node.drain();
         return outcome;
     }
     if !config.roles.is_member() {
         let node = FanoutNode::build(&config)?;
         let outcome = node.run();
+        send_progress();
         node.drain();
         return outcome;
     }
@@ -129,6 +133,7 @@ fn serve(config: Config) -> anyhow::Result<Ending> {
     data_dir::claim_log(&config.data_dir)?;
     let Some(node) = MemberNode::build(&config, locked)? else { return removed::go_on(&config) };
     let outcome = node.run();
+    send_progress();
     node.drain();
     match outcome? {
         Ending::Removed => removed::go_on(&config),

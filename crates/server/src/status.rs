@@ -94,6 +94,15 @@ pub(crate) struct Node {
     pub(crate) closed_links: Vec<ClosedLink>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) problems: Vec<Problem>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tier: Option<Tier>,
+}
+
+/// A fanout's `--rebalance-tier`, and its number of clients' connections with watches.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tier {
+    pub(crate) name: String,
+    pub(crate) connections: u64,
 }
 
 /// Something that needs an operator, although the node may still serve.
@@ -265,6 +274,7 @@ impl From<NodeReport> for Node {
                 .iter()
                 .map(|(from, to)| ClosedLink { from: hex(from.0), to: hex(to.0) })
                 .collect(),
+            tier: None,
             problems: node
                 .problems
                 .into_iter()

@@ -102,6 +102,16 @@ impl Surveyed {
 }
 
 impl Survey {
+    /// Returns the first reason why `--wait` goes on.
+    fn unready(&self) -> Option<String> {
+        let node = self.nodes.iter().find(|it| !it.answered || !it.node.ready || it.stands_aside);
+        let cell = self.cells.iter().find(|cell| !matches!(&*cell.state, "" | "ready"));
+        node.map(|it| format!("the node {:?} is not ready, or doesn't answer", it.node.name))
+            .or_else(|| cell.map(|cell| format!("the cell {:?} is not ready", cell.name)))
+            .or_else(|| self.errors.first().map(|error| format!("no answer from {:?}", error.endpoint)))
+            .or_else(|| self.leader.is_empty().then(|| "the cluster has no leader".into()))
+    }
+
     /// Returns a line for each problem, with the names of the nodes that have it.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut names = BTreeMap::<_, Vec<&str>>::new();
@@ -198,22 +208,31 @@ impl Lately {
 pub(crate) fn run(flags: &StatusFlags) -> ExitCode {
     let endpoints: Vec<String> = flags.endpoints.split(',').map(|url| with_scheme(url.trim(), false)).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let surveyed = match runtime {
-        Ok(runtime) => runtime.block_on(survey(&endpoints, link(flags))),
-        Err(error) => Err(error.to_string()),
-    };
-    match surveyed {
-        Ok(survey) if flags.write_out == "json" => {
-            println!("{}", status::json(&survey));
+    let (link, began) = (link(flags, &endpoints), Instant::now());
+    let waiting = async {
+        loop {
+            let surveyed = survey(&endpoints, link.clone()).await;
+            if flags.wait.is_none_or(|wait| began.elapsed() >= wait)
+                || surveyed.as_ref().is_ok_and(|it| it.unready().is_none())
+            {
+                return surveyed;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        Ok(survey) => print!("{}", table::render(&survey)),
+    };
+    let survey = match runtime.map_err(|error| error.to_string()).and_then(|runtime| runtime.block_on(waiting)) {
+        Ok(survey) => survey,
         Err(reason) => return refuse(&reason),
+    };
+    match flags.write_out.as_str() {
+        "json" => println!("{}", status::json(&survey)),
+        _ => print!("{}", table::render(&survey)),
     }
-    ExitCode::SUCCESS
+    flags.wait.and(survey.unready()).map_or(ExitCode::SUCCESS, |reason| refuse(&reason))
 }
 
 /// Builds the connection settings from the etcdctl-style TLS flags.
-fn link(flags: &StatusFlags) -> LinkConfig {
+fn link(flags: &StatusFlags, endpoints: &[String]) -> LinkConfig {
     let path = |text: &str| (!text.is_empty()).then(|| PathBuf::from(text));
     let tls = TlsConfig {
         cert_file: path(&flags.cert),
@@ -221,7 +240,12 @@ fn link(flags: &StatusFlags) -> LinkConfig {
         trusted_ca_file: path(&flags.cacert),
         ..TlsConfig::default()
     };
-    LinkConfig::for_client_urls(ClientTls::new(tls))
+    // Any node with an endpoint's name might have answered there.
+    let hosts = endpoints.iter().filter_map(|url| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned()));
+    let names = hosts.filter(|host| host.parse::<std::net::Ipv4Addr>().is_err() && !host.starts_with('['));
+    LinkConfig::for_client_urls(
+        ClientTls::new(tls).with_server_names(names.chain(flags.replica_server_names.clone()).collect()),
+    )
 }
 
 /// Queries the nodes at these client URLs, and every node that they report.

@@ -41,6 +41,7 @@ pub struct ClientTls {
     state: Arc<parking_lot::Mutex<Option<Arc<Reloading<State>>>>>,
     /// The local address of new connections. By default the system chooses one.
     source: Option<IpAddr>,
+    server_names: Arc<[String]>,
 }
 
 /// One configuration per protocol.
@@ -60,7 +61,14 @@ impl ClientTls {
     /// Creates the connector without reading any files; see [`ClientTls::check`].
     #[must_use]
     pub fn new(config: TlsConfig) -> Self {
-        Self { config: Arc::new(config), state: Arc::default(), source: None }
+        Self { config: Arc::new(config), state: Arc::default(), source: None, server_names: Arc::default() }
+    }
+
+    /// Also accepts a server at an IP address if its certificate is valid for one of `names`. No certificate can name a
+    /// pod's address beforehand.
+    #[must_use]
+    pub fn with_server_names(self, names: Vec<String>) -> Self {
+        Self { server_names: names.into(), state: Arc::default(), ..self }
     }
 
     /// Makes connections start from `source`, so that firewalls and certificate checks see the expected address. This
@@ -92,13 +100,13 @@ impl ClientTls {
         if let Some(state) = &*state {
             return Ok(state.current());
         }
-        let config = self.config.clone();
+        let (config, names) = (self.config.clone(), self.server_names.clone());
         let own = match config.client_cert_file.is_some() || config.client_key_file.is_some() {
             true => OwnCertificate::new(config.client_cert_file.clone(), config.client_key_file.clone(), Use::Client)?,
             false => OwnCertificate::new(config.cert_file.clone(), config.key_file.clone(), Use::Client)?,
         };
         let files = Vec::from_iter(config.trusted_ca_file.clone());
-        let read = Arc::new(Reloading::new(files, move || load(&config, own.clone()))?);
+        let read = Arc::new(Reloading::new(files, move || load(&config, own.clone(), names.clone()))?);
         let current = read.current();
         *state = Some(read);
         Ok(current)
@@ -181,9 +189,9 @@ pub fn loopback(host: &str) -> Option<IpAddr> {
     host.eq_ignore_ascii_case("localhost").then_some(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
-fn load(config: &TlsConfig, own: Arc<OwnCertificate>) -> Result<State, TlsError> {
+fn load(config: &TlsConfig, own: Arc<OwnCertificate>, server_names: Arc<[String]>) -> Result<State, TlsError> {
     let provider = config.provider();
-    let servers = Arc::new(Servers::new(config)?);
+    let servers = Arc::new(Servers::new(config, server_names)?);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions.supported())?
         .dangerous()

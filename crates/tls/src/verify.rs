@@ -133,6 +133,8 @@ pub(crate) struct Servers {
     names: Names,
     /// The host to expect, instead of the one that rustls was given.
     host: Option<String>,
+    /// A server at an IP address may have a certificate for one of these names instead.
+    server_names: Arc<[String]>,
 }
 
 impl Servers {
@@ -140,10 +142,10 @@ impl Servers {
     ///
     /// # Errors
     /// Fails if the CA file can't be used, or the name rules conflict.
-    pub(crate) fn new(config: &TlsConfig) -> Result<Self, TlsError> {
+    pub(crate) fn new(config: &TlsConfig, server_names: Arc<[String]>) -> Result<Self, TlsError> {
         let names = Names::of(config)?;
         let authorities = (!config.is_self_signed).then(|| roots(config.trusted_ca_file.as_ref())).transpose()?;
-        Ok(Self { authorities: authorities.map(Arc::new), names, host: None })
+        Ok(Self { authorities: authorities.map(Arc::new), names, host: None, server_names })
     }
 
     pub(crate) fn expecting(&self, host: &str) -> Self {
@@ -163,8 +165,18 @@ impl ServerCertVerifier for Servers {
         let Some(trusted) = &self.authorities else { return Ok(ServerCertVerified::assertion()) };
         let leaf = verify_chain(trusted, end_entity, intermediates, now, Use::Server).map_err(refuse)?;
         let host = self.host.as_deref().map_or_else(|| server_name.to_str(), Into::into);
-        if !PeerCertificate::of(&leaf).is_valid_for(&host) {
-            return Err(refuse(Invalid::host(&leaf, &host)));
+        let (certificate, is_address) = (PeerCertificate::of(&leaf), host.parse::<std::net::IpAddr>().is_ok());
+        let mut names = self.server_names.iter().filter(|_| is_address).map(String::as_str).chain([&*host]);
+        if !names.any(|name| certificate.is_valid_for(name)) {
+            let mut invalid = Invalid::host(&leaf, &host);
+            if is_address && !self.server_names.is_empty() {
+                invalid.message = format!(
+                    "{}; or correct --replica-server-names ({})",
+                    invalid.message,
+                    self.server_names.join(", ")
+                );
+            }
+            return Err(refuse(invalid));
         }
         self.names.check(&leaf).map_err(refuse)?;
         Ok(ServerCertVerified::assertion())
@@ -235,8 +247,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_server_name_stands_in_only_for_an_address() {
+        use rustls::pki_types::pem::PemObject as _;
+        let folder = tempfile::tempdir().expect("a directory");
+        let (file, _) = crate::self_signed(folder.path(), &["tier".into()], 1).expect("made");
+        let leaf = CertificateDer::from_pem_file(&file).expect("PEM");
+        let config = TlsConfig { trusted_ca_file: Some(file), ..TlsConfig::default() };
+        for (name, host, is_accepted) in [
+            ("tier", "10.0.0.7", true),
+            ("tier", "fd00::7", true),
+            ("other", "10.0.0.7", false),
+            ("tier", "other", false),
+        ] {
+            let servers = Servers::new(&config, [name.into()].into()).expect("loaded");
+            let verified =
+                servers.verify_server_cert(&leaf, &[], &host.try_into().expect("a host"), &[], UnixTime::now());
+            assert_eq!(verified.is_ok(), is_accepted, "{name} at {host}");
+        }
+    }
+
+    #[test]
     fn skipping_verification_loads_no_authorities() {
         let config = TlsConfig { is_self_signed: true, ..TlsConfig::default() };
-        assert!(Servers::new(&config).expect("no files are needed").authorities.is_none());
+        assert!(Servers::new(&config, Arc::default()).expect("no files are needed").authorities.is_none());
     }
 }

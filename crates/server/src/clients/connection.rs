@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use futures_util::future::OptionFuture;
 use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request};
 use hyper::server::conn::http1;
@@ -27,6 +28,7 @@ use self::buffers::{Buffers, Tuned};
 use self::unread::Unread;
 use crate::clients::front::Front;
 use crate::clients::listener::Surface;
+use crate::clients::watching::Watches;
 
 /// HTTP/2 flow control windows: how many bytes a client may send before the server reads them, per stream and per
 /// connection.
@@ -104,8 +106,9 @@ pub(crate) async fn serve(
     if matches!(protocol, Protocol::Http2) && (front.is_shut() || matches!(surface, Surface::Full)) {
         return tracing::debug!("turned a connection away: this node can't answer yet, or has no room");
     }
-    let end = End { limits, draining, chance, end_streams: || front.end_streams_of(peer) };
-    let answering = Answering { front: Arc::new(front.clone()), surface, peer, is_secure, identity };
+    let watches = front.watching.as_ref().filter(|_| matches!(protocol, Protocol::Http2)).map(|all| all.connection());
+    let end = End { limits, draining, chance, watches: watches.clone(), end_streams: || front.end_streams_of(peer) };
+    let answering = Answering { front: Arc::new(front.clone()), surface, peer, is_secure, identity, watches };
     match protocol {
         Protocol::Other => tracing::debug!("closed a connection that speaks no HTTP"),
         Protocol::Http2 => end.serve(pin!(Connection::new(stream, limits.http2(), answering))).await,
@@ -141,6 +144,7 @@ struct Answering {
     peer: SocketAddr,
     is_secure: bool,
     identity: PeerIdentity,
+    watches: Option<Arc<Watches>>,
 }
 
 impl Answering {
@@ -169,7 +173,10 @@ impl Answering {
 
 impl Service<Body> for Answering {
     fn call(&self, request: Request<Incoming>) -> Call<Body> {
-        self.answer(request.map(Body::new))
+        match self.watches.as_ref().filter(|_| request.uri().path() == "/etcdserverpb.Watch/Watch") {
+            Some(watches) => watches.clone().serve(request.map(Body::new), |request| self.answer(request)),
+            None => self.answer(request.map(Body::new)),
+        }
     }
 }
 
@@ -250,12 +257,16 @@ struct End<F> {
     chance: u64,
     /// Ends the connection's watches.
     end_streams: F,
+    watches: Option<Arc<Watches>>,
 }
 
 impl<F: FnOnce()> End<F> {
-    /// Serves until the client disconnects, the server drains, or the connection reaches its maximum age.
+    /// Serves until the client disconnects, the server drains or rebalances, or the connection reaches its maximum age.
     async fn serve<C: Serving>(mut self, mut connection: Pin<&mut C>) {
+        let rebalanced = OptionFuture::from(self.watches.as_ref().map(|watches| watches.rebalanced.cancelled()));
         let grace = tokio::select! {
+            // Calls such as snapshots and waits for a lock may take any time.
+            Some(()) = rebalanced => Duration::MAX,
             ended = connection.as_mut() => return report(ended),
             within = drained(&mut self.draining) => {
                 // Add jitter so that clients don't all reconnect at the same moment.
@@ -271,7 +282,16 @@ impl<F: FnOnce()> End<F> {
         // On HTTP/2, send GOAWAY first, so that the client opens its next stream elsewhere. End the watches only after
         // that, or the client would resume them on this connection.
         connection.as_mut().graceful_shutdown();
-        (self.end_streams)();
+        if let Some(watches) = &self.watches {
+            tokio::select! {
+                ended = connection.as_mut() => return report(ended),
+                () = watches.end() => {}
+            }
+        }
+        // This also ends the watches of calls that wait for a lock.
+        if !self.watches.as_ref().is_some_and(|watches| watches.rebalanced.is_cancelled()) {
+            (self.end_streams)();
+        }
         tokio::select! {
             ended = connection.as_mut() => report(ended),
             () = tokio::time::sleep(grace) => tracing::debug!("closed a connection whose calls outlived its age"),

@@ -16,10 +16,12 @@ use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use crate::clients::rebalance;
+use crate::clients::watching::Watching;
 use crate::config::Config;
 use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
-use crate::status::{self, Status};
+use crate::status::{self, Status, Tier};
 use crate::survey::{Asking, Door, Doors, Lately, ask_all};
 use crate::telemetry::traces::Tracer;
 use crate::ui::{self, Surveying, Ui};
@@ -54,6 +56,8 @@ pub(crate) struct Front {
     ui: Ui,
     metrics: PrometheusHandle,
     tracer: Option<Tracer>,
+    pub(super) watching: Option<Watching>,
+    tier: Arc<str>,
 }
 
 /// Returns the current status of this process.
@@ -83,7 +87,7 @@ impl Front {
         let description = Arc::default();
         let opened = gateway.clone();
         let is_open = move || opened.read().as_ref().is_some_and(Gateway::is_open);
-        let ui = Ui::new(config.name.clone(), surveyor(config, &description), is_open, control.clone());
+        let ui = Ui::new(config.name.clone(), surveyor(config, &description, true), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
         let version = config.reported_version.clone();
         Self {
@@ -98,6 +102,8 @@ impl Front {
             version,
             ui,
             metrics,
+            watching: config.watching.clone(),
+            tier: config.rebalance_tier.as_str().into(),
             tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, control)),
         }
     }
@@ -110,6 +116,17 @@ impl Front {
         let cells = self.cells.clone();
         let describe = move || Status::from(describe()).with_cells(&cells.get().map(Cells::told).unwrap_or_default());
         assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");
+    }
+
+    /// Evens out the connections of this node's tier, if it has one. Runs until dropped.
+    pub(crate) async fn rebalance(&self, config: &Config) {
+        match self.watching.clone().zip(self.description.get()).filter(|_| !self.tier.is_empty()) {
+            Some((watching, describe)) => {
+                let survey = surveyor(config, &self.description, false);
+                rebalance::run(self.tier.to_string(), describe().node.id, watching, survey).await;
+            }
+            None => std::future::pending().await,
+        }
     }
 
     /// Makes `/status` show how the cells are.
@@ -298,7 +315,9 @@ impl Front {
             return response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "this node has no status to report yet\n".into());
         };
         let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
-        let status = describe();
+        let mut status = describe();
+        let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
+        status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")
     }
@@ -340,11 +359,15 @@ fn to_ui() -> Response<Body> {
 
 /// Returns a function that surveys the cluster. It starts from the nodes that this process knows, or from the upstreams
 /// if no members are known yet.
-fn surveyor(config: &Config, description: &Arc<OnceLock<Describe>>) -> impl Fn() -> Surveying + Send + Sync + 'static {
+fn surveyor(
+    config: &Config,
+    description: &Arc<OnceLock<Describe>>,
+    prefers_peers: bool,
+) -> impl Fn() -> Surveying + Send + Sync + use<> {
     let asking = Asking {
         clients: LinkConfig::for_client_urls(config.tls.client_dialer.clone()),
         peers: config.link(),
-        prefers_peers: true,
+        prefers_peers,
         patience: PATIENCE,
         patience_in_all: PATIENCE_IN_ALL,
         nodes_max: NODES_MAX,
@@ -370,5 +393,8 @@ fn response(status: StatusCode, content_type: &'static str, body: String) -> Res
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    if status == StatusCode::NOT_FOUND {
+        response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    }
     response
 }

@@ -95,8 +95,10 @@ impl TlsSides {
         let is_checked = peer.wants_client_certificates();
         let open = peers.iter().filter(|listen| listen.is_plain || !is_checked);
         let open_peer_urls = open.map(|listen| listen.url(!listen.is_plain)).collect();
-        let (client_dialer, peer_dialer) =
-            (ClientTls::new(client.clone()), ClientTls::new(peer.clone()).dialing_from(peer_source));
+        let (client_dialer, peer_dialer) = (
+            ClientTls::new(client.clone()).with_server_names(list(&flags.replica_server_names)),
+            ClientTls::new(peer.clone()).dialing_from(peer_source),
+        );
         let validity_years = flags.self_signed_cert_validity;
         let dials_peers = peers.iter().any(|listen| listen.is_secure)
             || upstream.iter().any(|url| Target::of(url).is_some_and(|target| target.is_secure()));

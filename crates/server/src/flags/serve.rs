@@ -157,6 +157,12 @@ pub(crate) struct Flags {
     /// How long calls may continue after their connection reaches --max-connection-age
     #[arg(long, default_value = "10s")]
     pub(crate) max_connection_age_grace: String,
+    /// A name for the fanouts behind one load balancer; one with far more watching connections than the others closes some, slowly
+    #[arg(long, default_value = "")]
+    pub(crate) rebalance_tier: String,
+    /// Send watchers a progress notification before closing their connection, so that quiet ones can resume after a compaction; --rebalance-tier implies it
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) progress_on_close: bool,
     /// How long a node may be behind the leader without progress, until it turns unready and ends its watches [default: 15s, or five election timeouts if that is longer]
     #[arg(long)]
     pub(crate) stuck_timeout: Option<String>,

@@ -17,6 +17,9 @@ pub(crate) struct TlsFlags {
     /// Key of --client-cert-file
     #[arg(long, default_value = "")]
     pub(crate) client_key_file: String,
+    /// Host names, separated by commas; a node whose client URL is an IP address may have a certificate for one of them instead
+    #[arg(long, default_value = "", value_parser = host_names)]
+    pub(crate) replica_server_names: String,
     /// Require a client certificate, and use its common name as the user
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) client_cert_auth: bool,
@@ -77,4 +80,21 @@ pub(crate) struct TlsFlags {
     /// "TLS1.2" or "TLS1.3" [default: the newest]
     #[arg(long, default_value = "")]
     pub(crate) tls_max_version: String,
+}
+
+/// Checks a list of host names.
+pub(super) fn host_names(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.chars().all(|it| it.is_ascii_alphanumeric() || "-_., ".contains(it));
+    is_valid.then(|| text.to_owned()).ok_or("give host names such as fanouts.example.com, without a scheme or a port")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn urls_and_ports_are_no_host_names() {
+        assert_eq!(
+            ["", "a.test,b-1", "https://a", "a:1"].map(|it| super::host_names(it).is_ok()),
+            [true, true, false, false]
+        );
+    }
 }

@@ -136,6 +136,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_raft_log_recent_bytes", "Bytes of raft entries in memory"),
     ("tailwater_raft_log_written_bytes_total", "Bytes written to the raft log"),
     ("tailwater_ready", "Whether /readyz would succeed, as far as is known without a read, 0 or 1"),
+    ("tailwater_rebalanced_connections_total", "Connections that this fanout has closed to even out its tier"),
     ("tailwater_soft_memory_bytes", "The memory use that this node should stay below"),
     ("tailwater_spare_voters", "On the leader: how many more voters may fail before writes stop"),
     ("tailwater_tail_core_age_seconds", "Seconds since this node last had everything that the leader had committed"),

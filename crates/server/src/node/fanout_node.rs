@@ -130,6 +130,7 @@ impl FanoutNode {
             () = self.forward_rest(started, &upstream, &found) => bail!("replica discovery stopped unexpectedly"),
             () = cells::keep(&started.cells, &self.config, self.host.clients.handle()) => bail!("routing to cells stopped unexpectedly"),
             () = loading::report(&self.config, &started.fanout, &started.remote, &found) => bail!("progress logging stopped unexpectedly"),
+            () = self.front.rebalance(&self.config) => bail!("rebalancing stopped unexpectedly"),
             ended = self.watch_tail(started) => ended.map(|()| Ending::Own),
             moved = upstream.moved(&found, is_followed) => {
                 moved?;

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use super::from_archive;
 use crate::config::{Config, lead_to_same};
 use crate::data_dir::{Beginning, DataDir, EmptyDir, Locked};
-use crate::node::host::{Bound, serve_nodes};
+use crate::node::host::{Bound, end_at_once, serve_nodes, told_to_end};
 
 /// How long one node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,6 +84,11 @@ fn begin_empty(
 ) -> anyhow::Result<(DataDir, Option<WaitingPort>)> {
     if config.force_new_cluster {
         bail!("--force-new-cluster needs the data directory of a member, and {} is empty", empty.path.display());
+    }
+    // Until a member runs, a signal has its default effect. For a container's first process, that is none.
+    let mut ending = JoinSet::new();
+    if std::process::id() == 1 {
+        ending.spawn_on(async { told_to_end().await.map(|_| end_at_once(1)) }, handle);
     }
     let mut founding = config.founding.clone().context("the data directory was emptied while this member started")?;
     let restores = config.archiving.as_ref().is_some_and(|archiving| archiving.restores);

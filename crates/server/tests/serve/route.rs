@@ -2,6 +2,7 @@
 
 mod batches;
 mod new_fanouts;
+mod rebalancing;
 mod shared;
 
 use std::collections::BTreeMap;
@@ -29,19 +30,21 @@ struct Tier {
 impl Tier {
     /// Starts a member, a gateway, and one fanout for each entry in `scopes`.
     fn start(scopes: &[&str]) -> Self {
+        Self::with_flags(&scopes.iter().map(|scope| format!("--prefixes={scope}")).collect::<Vec<_>>())
+    }
+
+    /// Like `start`, with any one flag for each fanout.
+    fn with_flags(flags: &[String]) -> Self {
         let peer = format!("http://127.0.0.1:{}", free_port());
         let listen = [format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")];
         let member = Server::start(&[&listen[0], &listen[1], CHEAP_HASHES]);
         let upstream = format!("--upstream={peer}");
-        let fanout = |scope: &&str| {
-            let prefixes = format!("--prefixes={scope}");
-            Server::start_bare(&["--roles=fanout,gateway", &upstream, &prefixes, CHEAP_HASHES])
-        };
-        let fanouts: Vec<_> = scopes.iter().map(fanout).collect();
+        let fanout = |flag: &String| Server::start_bare(&["--roles=fanout,gateway", &upstream, flag, CHEAP_HASHES]);
+        let fanouts: Vec<_> = flags.iter().map(fanout).collect();
         let gateway = Server::start_bare(&["--roles=gateway", &upstream]);
         let tier = Self { member, fanouts, gateway };
         #[expect(clippy::cast_precision_loss, reason = "a few")]
-        tier.until_ready(1.0 + scopes.len() as f64);
+        tier.until_ready(1.0 + flags.len() as f64);
         tier
     }
 

@@ -6,7 +6,11 @@ use tailwater_testkit::until;
 use super::*;
 use crate::support::tailwater;
 
-const SENT: &str = "etcd_debugging_mvcc_events_total";
+/// The number of events that the fanout has sent. Its metric would be up to a second old.
+fn sent_by(tier: &Tier) -> f64 {
+    let status: serde_json::Value = serde_json::from_str(&get(tier.fanouts[0].port, "/status").body).unwrap();
+    status["node"]["load"]["events"].as_f64().unwrap()
+}
 
 async fn watchers(channel: &tonic::transport::Channel, count: usize, token: &str) -> Vec<Watch> {
     join_all((0..count).map(async |_| {
@@ -49,9 +53,9 @@ async fn expect(watchers: &mut [Watch], revisions: &[i64]) {
 /// Writes until an event leaves the fanout only once for each of the `groups`.
 async fn until_shared(tier: &Tier, token: &str, watchers: &mut [Watch], groups: f64) {
     until("the watchers share", async || {
-        let before = tier.fanouts[0].metric(SENT);
+        let before = sent_by(tier);
         expect(watchers, &[write(tier, token, 1).await]).await;
-        tier.fanouts[0].metric(SENT) - before == groups
+        sent_by(tier) - before == groups
     })
     .await;
 }
@@ -65,7 +69,7 @@ async fn a_thousand_watchers_cost_the_fanout_one_and_stalled_ones_hold_up_nobody
     live.extend(watchers(&narrow, 100, "").await);
     until_shared(&tier, "", &mut live, 1.0).await;
     let mut stalled = live.split_off(1000);
-    let (sent, memory, mut written) = (tier.fanouts[0].metric(SENT), tier.gateway.memory_bytes("VmRSS"), Vec::new());
+    let (sent, memory, mut written) = (sent_by(&tier), tier.gateway.memory_bytes("VmRSS"), Vec::new());
     // The large events add up to more than a shared watch keeps. Unshared, the stalled watchers would wait for 1.2 GB.
     for (readers, bytes) in [(1000, 1000), (3, 200_000)] {
         live.truncate(readers);
@@ -74,14 +78,14 @@ async fn a_thousand_watchers_cost_the_fanout_one_and_stalled_ones_hold_up_nobody
             expect(&mut live, &written[written.len() - 1..]).await;
         }
     }
-    assert_eq!(tier.fanouts[0].metric(SENT) - sent, 60.0);
+    assert_eq!(sent_by(&tier) - sent, 60.0);
     let grown = tier.gateway.memory_bytes("VmRSS").saturating_sub(memory);
     assert!(grown < 48 << 20, "the gateway grew by {grown} bytes");
 
     // A stalled watcher catches up on a watch of its own, and then shares again.
     stalled.truncate(1);
     expect(&mut stalled, &written).await;
-    assert!(tier.fanouts[0].metric(SENT) - sent > 60.0);
+    assert!(sent_by(&tier) - sent > 60.0);
     live.append(&mut stalled);
     until_shared(&tier, "", &mut live, 1.0).await;
     let elsewhere = tier.gateway.kv().await.put(put("/b/", "")).await.unwrap().into_inner().header.unwrap().revision;

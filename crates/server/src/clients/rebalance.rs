@@ -1,0 +1,138 @@
+//! Closes some connections of a fanout that has far more than its share, so that new fanouts get load.
+//!
+//! Each fanout decides alone, from the `/status` of the others. The load balancer decides where a client goes next, and may
+//! send it back. So a fanout checks that closing helps, and pauses for longer and longer if it doesn't.
+
+use std::time::Duration;
+
+use crate::clients::watching::Watching;
+use crate::survey::Survey;
+use crate::ui::Surveying;
+
+const CLOSED: &str = "tailwater_rebalanced_connections_total";
+/// A round is longer in a large cluster, so that no node is asked more than twice a second.
+const ROUND_MIN: Duration = Duration::from_secs(5);
+const ROUND_PER_NODE: Duration = Duration::from_millis(500);
+/// The effect is judged after this many rounds.
+const TRIAL_ROUNDS: u32 = 6;
+/// The first and the longest pause, in rounds.
+const PAUSES: (u32, u32) = (12, 720);
+
+/// The decisions, without IO.
+#[derive(Default)]
+struct Balance {
+    others: usize,
+    trial: Option<Trial>,
+    last_pause: u32,
+    pause_left: u32,
+}
+
+struct Trial {
+    excess: u64,
+    closed: u64,
+    rounds: u32,
+}
+
+impl Balance {
+    /// Returns how many connections to close in this round.
+    fn round(&mut self, own: u64, others: &[u64]) -> u64 {
+        if others.len() > self.others {
+            self.pause_left = self.pause_left.min(PAUSES.0);
+        }
+        self.others = others.len();
+        let mean = (own + others.iter().sum::<u64>()).div_ceil(others.len() as u64 + 1);
+        let excess = own.saturating_sub(mean);
+        // The gap between both limits keeps connections from moving back and forth.
+        let allowed = if self.trial.is_some() { mean / 20 } else { mean / 5 + 1 };
+        self.pause_left = self.pause_left.saturating_sub(1);
+        if excess <= allowed || self.pause_left > 0 {
+            if self.trial.take().is_some() && !others.is_empty() {
+                self.last_pause = 0;
+            }
+            return 0;
+        }
+        let ended = self.trial.take_if(|trial| trial.rounds == TRIAL_ROUNDS);
+        if ended.is_some_and(|trial| excess + trial.closed / 20 >= trial.excess) {
+            self.last_pause = (2 * self.last_pause).clamp(PAUSES.0, PAUSES.1);
+            self.pause_left = self.last_pause;
+            tracing::warn!(
+                own,
+                mean,
+                rounds = self.pause_left,
+                "rebalancing pauses, because clients come back to this fanout"
+            );
+            return 0;
+        }
+        let count = excess.min(own.div_ceil(10));
+        let trial = self.trial.get_or_insert(Trial { excess, closed: 0, rounds: 0 });
+        trial.rounds += 1;
+        trial.closed += count;
+        tracing::info!(own, mean, count, "rebalancing connections");
+        count
+    }
+}
+
+/// Runs until dropped. `id` is this node's ID as a survey shows it.
+pub(super) async fn run(tier: String, id: String, watching: Watching, survey: impl Fn() -> Surveying) {
+    let (mut balance, mut failed_rounds, closed) = (Balance::default(), 0, metrics::counter!(CLOSED));
+    loop {
+        // One or two connections are never too many.
+        let Survey { nodes, errors, .. } = if watching.count() > 2 { survey().await } else { Survey::default() };
+        failed_rounds = if errors.is_empty() { 0 } else { failed_rounds + 1 };
+        if failed_rounds % PAUSES.1 == TRIAL_ROUNDS {
+            tracing::warn!(
+                ?errors,
+                "rebalancing leaves out nodes that don't answer; with TLS, see --replica-server-names"
+            );
+        }
+        let ready = nodes.iter().filter(|it| it.answered && it.node.ready && it.node.id != id);
+        let same = ready.filter_map(|it| it.node.tier.as_ref().filter(|other| other.name == tier));
+        let others: Vec<u64> = same.map(|other| other.connections).collect();
+        let count = u32::try_from(balance.round(watching.count(), &others)).unwrap_or(0);
+        let round = ROUND_MIN.max(ROUND_PER_NODE * u32::try_from(nodes.len()).unwrap_or(0));
+        for _ in 0..count {
+            closed.increment(watching.rebalance_one().into());
+            tokio::time::sleep(round / 2 / count).await;
+        }
+        // The last client must have resumed before the next count.
+        tokio::time::sleep(if count > 0 { round / 2 } else { round }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng as _, SeedableRng as _};
+
+    use super::*;
+
+    #[test]
+    fn four_fanouts_even_out_within_three_minutes_and_then_rest() {
+        for seed in 0..200 {
+            let (mut random, mut counts) = (StdRng::seed_from_u64(seed), [100, 100, 0, 0]);
+            let mut balances = counts.map(|_| Balance::default());
+            for round in 0..200 {
+                for (at, balance) in balances.iter_mut().enumerate() {
+                    let closed = balance.round(counts[at], &[&counts[..at], &counts[at + 1..]].concat());
+                    assert!(round < 36 || closed == 0 && counts[at] <= 61, "seed {seed}, round {round}: {counts:?}");
+                    counts[at] -= closed;
+                    (0..closed).for_each(|_| counts[random.random_range(0..4)] += 1);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn it_backs_off_when_clients_come_back() {
+        let mut balance = Balance::default();
+        let mut hour = || (0..PAUSES.1).map(|_| balance.round(100, &[0])).sum::<u64>();
+        assert_eq!([hour(), hour(), hour()], [360, 60, 60]);
+    }
+
+    #[test]
+    fn a_fanout_that_is_alone_or_near_the_mean_closes_nothing() {
+        for (own, others) in [(100, &[][..]), (3, &[0]), (120, &[80])] {
+            assert_eq!(Balance::default().round(own, others), 0);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Ends a connection's watches so that they resume elsewhere without a relist.
+//!
+//! A client resumes after the last revision that it has seen. For a quiet watch, that may have been compacted long ago. So
+//! this node first requests progress in the client's name.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use http::Request;
+use hyper::body::Frame;
+use parking_lot::Mutex;
+use tailwater_api::grpc;
+use tailwater_gateway::{Fault, is_forwarded};
+use tailwater_http2::Call;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+/// How long a progress notification has to reach the socket.
+const PROGRESS_TIME: Duration = Duration::from_millis(500);
+/// A `WatchRequest` with an empty `progress_request`, after its gRPC prefix.
+const PROGRESS_REQUEST: &[u8] = &[0, 0, 0, 0, 2, 0x1a, 0];
+
+/// The connections that have watches. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watching {
+    /// Each connection's number of streams and its [`Watches::rebalanced`], by a random key. Leaves out other nodes.
+    clients: Arc<Mutex<BTreeMap<u64, (usize, CancellationToken)>>>,
+    closing: CancellationToken,
+}
+
+/// The watches of one connection.
+pub(super) struct Watches {
+    all: Watching,
+    key: u64,
+    /// Asks the connection to send its client elsewhere.
+    pub(super) rebalanced: CancellationToken,
+    closing: CancellationToken,
+    ended: CancellationToken,
+}
+
+type Signal = Option<Pin<Box<WaitForCancellationFutureOwned>>>;
+
+/// The client's requests, and at the signal a request for progress.
+struct Requests {
+    body: Option<Body>,
+    closing: Signal,
+    /// The part of a gRPC prefix that has passed, and the bytes of a message that haven't.
+    prefix: Vec<u8>,
+    missing: usize,
+}
+
+/// The responses, up to the first pause after the signal.
+struct Responses {
+    body: Body,
+    ended: Signal,
+    counted: Option<Arc<Watches>>,
+}
+
+impl Watching {
+    pub(super) fn connection(&self) -> Arc<Watches> {
+        let (all, closing) = (self.clone(), self.closing.child_token());
+        let (rebalanced, ended) = Default::default();
+        Arc::new(Watches { all, key: rand::random(), rebalanced, closing, ended })
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.clients.lock().len() as u64
+    }
+
+    /// Sends a random client elsewhere. Returns whether there was one.
+    pub(super) fn rebalance_one(&self) -> bool {
+        let mut clients = self.clients.lock();
+        let key = clients.range(rand::random::<u64>()..).chain(&*clients).map(|(key, _)| *key).next();
+        key.and_then(|key| clients.remove(&key)).map(|(_, rebalanced)| rebalanced.cancel()).is_some()
+    }
+
+    /// Sends progress on all connections at once, because a gateway needs several of them to pass it on. Blocks.
+    pub(crate) fn send_progress(&self) {
+        self.closing.cancel();
+        std::thread::sleep(PROGRESS_TIME);
+    }
+}
+
+impl Watches {
+    /// Serves a watch call with `answer`.
+    pub(super) fn serve(
+        self: Arc<Self>,
+        request: Request<Body>,
+        answer: impl FnOnce(Request<Body>) -> Call<Body>,
+    ) -> Call<Body> {
+        let [closing, ended] = [&self.closing, &self.ended].map(|it| Some(Box::pin(it.clone().cancelled_owned())));
+        let counted = (!is_forwarded(request.headers())).then_some(self);
+        let answer = answer(
+            request.map(|body| Body::new(Requests { body: Some(body), closing, prefix: Vec::new(), missing: 0 })),
+        );
+        Box::pin(async move {
+            let response = answer.await;
+            if response.headers().contains_key(grpc::STATUS) {
+                return response;
+            }
+            if let Some(Self { all, key, rebalanced, .. }) = counted.as_deref() {
+                all.clients.lock().entry(*key).or_insert_with(|| (0, rebalanced.clone())).0 += 1;
+            }
+            response.map(|body| Body::new(Responses { body, ended, counted }))
+        })
+    }
+
+    /// Sends progress unless that has happened, and then ends the watches.
+    pub(super) async fn end(&self) {
+        if !self.closing.is_cancelled() {
+            self.closing.cancel();
+            tokio::time::sleep(PROGRESS_TIME).await;
+        }
+        self.ended.cancel();
+    }
+}
+
+impl Requests {
+    fn is_between_messages(&self) -> bool {
+        self.prefix.is_empty() && self.missing == 0
+    }
+
+    fn pass(&mut self, mut data: &[u8]) {
+        loop {
+            let passed = self.missing.min(data.len());
+            self.missing -= passed;
+            let Some((byte, rest)) = data[passed..].split_first() else { return };
+            data = rest;
+            self.prefix.push(*byte);
+            if let [_, a, b, c, d] = self.prefix[..] {
+                self.missing = u32::from_be_bytes([a, b, c, d]) as usize;
+                self.prefix.clear();
+            }
+        }
+    }
+}
+
+impl HttpBody for Requests {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if self.is_between_messages() && has_come(&mut self.closing, cx) {
+            return Poll::Ready(Some(Ok(Frame::data(PROGRESS_REQUEST.into()))));
+        }
+        let Some(body) = &mut self.body else { return Poll::Pending };
+        let frame = std::task::ready!(Pin::new(body).poll_frame(cx));
+        match &frame {
+            Some(Ok(frame)) => self.pass(frame.data_ref().map_or(&[], |data| data)),
+            // Watches go on after a half-close, so they still need the request.
+            None if self.is_between_messages() => {
+                self.body = None;
+                return Poll::Pending;
+            }
+            _ => {}
+        }
+        Poll::Ready(frame)
+    }
+}
+
+impl HttpBody for Responses {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        if frame.is_ready() || !has_come(&mut self.ended, cx) {
+            return frame;
+        }
+        self.body = Body::empty();
+        let fault = Fault::Stopped;
+        Poll::Ready(Some(Ok(Frame::trailers(grpc::trailers(fault.status().0 as i32, fault.status().1)))))
+    }
+}
+
+impl Drop for Responses {
+    fn drop(&mut self) {
+        let Some(Watches { all, key, .. }) = self.counted.as_deref() else { return };
+        let mut clients = all.clients.lock();
+        match clients.get_mut(key) {
+            Some((streams, _)) if *streams > 1 => *streams -= 1,
+            _ => drop(clients.remove(key)),
+        }
+    }
+}
+
+/// Is true only once.
+fn has_come(signal: &mut Signal, cx: &mut Context<'_>) -> bool {
+    signal.take_if(|signal| signal.as_mut().poll(cx).is_ready()).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_request_for_progress_never_splits_a_message() {
+        let sent = [PROGRESS_REQUEST, &[0; 5], PROGRESS_REQUEST].concat();
+        for (len, piece) in (0..=sent.len()).flat_map(|len| (1..9).map(move |piece| (len, piece))) {
+            let mut requests = Requests { body: None, closing: None, prefix: Vec::new(), missing: 0 };
+            sent[..len].chunks(piece).for_each(|piece| requests.pass(piece));
+            assert_eq!(requests.is_between_messages(), [0, 7, 12, 19].contains(&len));
+        }
+    }
+}

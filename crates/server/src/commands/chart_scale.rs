@@ -1,0 +1,47 @@
+//! Does what `kubectl scale` does, for a hook of the Helm chart. The image has no other program. The chart's `_scale.tpl`
+//! gives the reason.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, ensure};
+use axum::body::{Body, to_bytes};
+use http::{Request, header};
+use hyper_util::rt::TokioIo;
+use tailwater_tls::{ClientTls, Protocol, TlsConfig, dial};
+
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Flags {
+    /// The path of the scale subresource
+    path: String,
+    /// The new number of pods
+    replicas: u32,
+}
+
+pub(crate) fn run(flags: &Flags) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Into::into);
+    let scaled = runtime.and_then(|runtime| runtime.block_on(scale(flags)));
+    scaled.map_or_else(|error| crate::flags::refuse(&format!("{error:#}")), |()| ExitCode::SUCCESS)
+}
+
+async fn scale(flags: &Flags) -> anyhow::Result<()> {
+    let variable = |name: &'static str| std::env::var(name).context(name);
+    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
+    let token = std::fs::read_to_string(format!("{ACCOUNT}/token")).context("this pod has no service account")?;
+    let tls =
+        ClientTls::new(TlsConfig { trusted_ca_file: Some(format!("{ACCOUNT}/ca.crt").into()), ..TlsConfig::default() });
+    let stream = dial(&host, port, Some(&tls), Protocol::Http1).await.context("no connection to the API server")?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    let request = Request::patch(&flags.path)
+        .header(header::HOST, "kubernetes.default.svc")
+        .header(header::USER_AGENT, "tailwater")
+        .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()))
+        .header(header::CONTENT_TYPE, "application/merge-patch+json")
+        .body(serde_json::json!({ "spec": { "replicas": flags.replicas } }).to_string())?;
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    let body = to_bytes(Body::new(body), 1 << 20).await?;
+    ensure!(head.status.is_success(), "the API server answers {}: {body:?}", head.status);
+    Ok(())
+}
