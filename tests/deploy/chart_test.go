@@ -81,7 +81,10 @@ func TestValuesThatCannotWorkAreRefused(t *testing.T) {
 		{"{members: {terminationGracePeriodSeconds: 12}}", "must be at least 13"},
 		{"{fanout: {drainGraceSeconds: 60}}", "must be at least 68"},
 		{"{tls: {enabled: true}}", "tls.secrets."},
-		{"{tls: {enabled: true, certManager: {enabled: true}}, scopedFanouts: [{name: a, prefixes: [/a/]}]}", "StatefulSet"},
+		{"recovery: {mode: survivor}", "recovery.survivor"},
+		{"recovery: {mode: survivor, survivor: 3}", "recovery.survivor"},
+		{"{recovery: {mode: stop}, members: {replicas: 1, persistence: {enabled: false}}}", "loses its data"},
+		{"members: {directory: ../data}", "directory"},
 		{"{tls: {enabled: true, certManager: {enabled: true, issuerRef: {name: one}}}}", "may be a node"},
 		{"{scopedFanouts: [{name: a}]}", "prefixes"},
 		{"archive: {restore: true}", "needs archive.url"},
@@ -265,7 +268,7 @@ func checkVolumes(t *testing.T, objects []runtime.Object, pods []*pod) {
 			}
 			for _, from := range container.EnvFrom {
 				isSecret := from.SecretRef != nil && has[from.SecretRef.Name]
-				if !isSecret && (from.ConfigMapRef == nil || !configs[from.ConfigMapRef.Name]) {
+				if !isSecret && (from.ConfigMapRef == nil || !configs[from.ConfigMapRef.Name] && from.ConfigMapRef.Optional == nil) {
 					t.Errorf("%s takes variables from %v", pod.name, from)
 				}
 			}

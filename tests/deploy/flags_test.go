@@ -37,7 +37,7 @@ func known(t testing.TB) map[string]map[string]bool {
 	ours := program(t)
 	return map[string]map[string]bool{
 		"serve": helped(t, ours, "serve"), "status": helped(t, ours, "status"), "snapshot save": helped(t, ours, "snapshot", "save"),
-		"snapshot status": helped(t, ours, "snapshot", "status"),
+		"snapshot status": helped(t, ours, "snapshot", "status"), "version": {},
 	}
 }
 

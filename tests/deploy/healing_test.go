@@ -20,6 +20,9 @@ func TestAnUpgradeEndsTheFoundingAndRestartsNoMember(t *testing.T) {
 	if !reflect.DeepEqual(of[*apps.StatefulSet](first)[0].Spec.Template, of[*apps.StatefulSet](later)[0].Spec.Template) {
 		t.Error("the members' pods have changed")
 	}
+	if !reflect.DeepEqual(of[*apps.Deployment](first)[0].Spec.Template, of[*apps.Deployment](later)[0].Spec.Template) {
+		t.Error("the fanouts' pods have changed")
+	}
 	const state = "TAILWATER_INITIAL_CLUSTER_STATE"
 	volatile := upgraded(t, valuesOf(t, "default", "members: {replicas: 1, persistence: {enabled: false}}"))
 	got := []string{podsOf(first)[0].environment[state], podsOf(later)[0].environment[state], podsOf(volatile)[0].environment[state]}

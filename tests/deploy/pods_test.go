@@ -34,10 +34,18 @@ type pod struct {
 func podsOf(objects []runtime.Object) []*pod {
 	var pods []*pod
 	add := func(one pod, template core.PodTemplateSpec) *pod {
+		template = *template.DeepCopy()
 		one.labels, one.spec = template.Labels, template.Spec
 		one.ip = fmt.Sprintf("127.0.1.%d", len(pods)+1)
 		one.environment = map[string]string{}
 		for _, container := range template.Spec.Containers {
+			for i, variable := range container.Env {
+				for _, config := range of[*core.ConfigMap](objects) {
+					if from := variable.ValueFrom; from != nil && from.ConfigMapKeyRef != nil && from.ConfigMapKeyRef.Name == config.Name {
+						container.Env[i] = core.EnvVar{Name: variable.Name, Value: config.Data[from.ConfigMapKeyRef.Key]}
+					}
+				}
+			}
 			for _, from := range container.EnvFrom {
 				for _, config := range of[*core.ConfigMap](objects) {
 					if from.ConfigMapRef != nil && from.ConfigMapRef.Name == config.Name {

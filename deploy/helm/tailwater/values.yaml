@@ -1,4 +1,4 @@
-# docs/operating/running.md explains each part, and docs/operating/sizing.md its size. values.schema.json checks each value.
+# docs/operating/kubernetes.md explains each part, and docs/operating/sizing.md its size. values.schema.json checks each value.
 
 nameOverride: ""
 # What all objects are called; at most 40 characters.
@@ -33,6 +33,8 @@ members:
   clusterState: ""
   # Part of the ids of the cluster, so that two of them never mix; the release's name.
   clusterToken: ""
+  # The data directory in each volume. A restore takes a new name, and so leaves the old data alone.
+  directory: data
   # Above this writes are refused. The volume takes twice as much and 2 GiB more.
   quotaBytes: 8589934592
   # Kubernetes' API server compacts by itself; everybody else needs a retention, as 1h.
@@ -87,10 +89,13 @@ members:
 # Who serves watches and lists from memory: no disk, no vote, any number.
 fanout:
   enabled: true
-  # Deployment, or StatefulSet where each replica needs a name of its own: for clients that list their endpoints, and for
-  # TLS together with scopedFanouts.
+  # Deployment, or StatefulSet for clients that list each replica by name.
   kind: Deployment
+  # Applies when it changes. Otherwise an upgrade keeps the number that `kubectl scale` has set.
   replicas: 2
+  # A replica with far more than its share of connections closes some, so that new ones get load. Watchers get a progress
+  # notification before their connection closes.
+  rebalance: true
   # Connections are sent elsewhere after about so long, so that new replicas get some. "0s": never.
   maxConnectionAge: 30m
   windowBytes: 268435456
@@ -102,8 +107,8 @@ fanout:
   drainGraceSeconds: 5
   preStopSleepSeconds: 3
   terminationGracePeriodSeconds: 30
-  # The metrics come from prometheus-adapter with deploy/prometheus/adapter.yaml, or from something that gives the same
-  # names. A target that is null is left out.
+  # All targets but cpuPercent need prometheus-adapter with deploy/prometheus/adapter.yaml. They are left out if they are
+  # null, or if the cluster has no custom metrics API.
   autoscaling:
     enabled: false
     minReplicas: 2
@@ -173,6 +178,9 @@ tls:
     server: ""
     peer: ""
     client: ""
+  # Fanouts are verified by the name of their Service. Add the full names of those in other cells, if fullnameOverride or
+  # scopedFanouts gives them other names than RELEASE-tailwater-fanout.
+  extraServerNames: []
   # Or let cert-manager make them.
   certManager:
     enabled: false
@@ -247,7 +255,10 @@ snapshot:
   timeZone: Etc/UTC
   # Older ones are deleted after one succeeded, by find of the image below; 0: never.
   keepDays: 0
+  # Also the image of the shell below, and of uploads for a restore.
   pruneImage: busybox:1.37
+  # A pod that mounts the snapshots, for `kubectl cp`.
+  shell: false
   persistence:
     # Of your own, instead of one that is made.
     existingClaim: ""
@@ -258,6 +269,15 @@ snapshot:
     limits: {memory: 256Mi}
   # Containers that run once the snapshot is good, to carry it elsewhere; it is at /snapshots/$(JOB_NAME).db.
   extraContainers: []
+
+# docs/operating/kubernetes-recovery.md has the steps.
+recovery:
+  # stop: no member runs. snapshot: Jobs restore a file into members.directory. survivor: one member drops the others.
+  mode: ""
+  # The number at the end of the survivor's name.
+  survivor: null
+  # A restore raises the snapshot's revision by this much. It must end above every revision that clients have seen.
+  bumpRevision: 1000000000
 
 # Separate clusters behind the same API server, by --etcd-servers-overrides: NOTES prints the flag. Prefer cell, above.
 # - resources: [/events, coordination.k8s.io/leases]

@@ -79,6 +79,7 @@ spec:
         - --listen-metrics-urls=http://0.0.0.0:2381
         - --watch-progress-notify-interval=5s
         - --max-connection-age=30m
+        - --rebalance-tier=tailwater-fanout
         - --drain-grace=5s
         # TAILWATER_UPSTREAM.
         envFrom:

@@ -73,13 +73,14 @@ spec:
         - --listen-peer-urls=http://0.0.0.0:2380
         - --initial-advertise-peer-urls=http://$(POD_NAME).tailwater-peers:2380
         - --listen-metrics-urls=http://0.0.0.0:2381
-        - --initial-cluster-state=new
         - --quota-backend-bytes=8589934592
         - --watch-progress-notify-interval=5s
         - --drain-grace=5s
         # TAILWATER_INITIAL_CLUSTER.
         envFrom:
         - configMapRef: {name: tailwater-members}
+        # TAILWATER_INITIAL_CLUSTER_STATE=existing. Create it once the cluster runs: see docs/operating/kubernetes.md.
+        - configMapRef: {name: tailwater-state, optional: true}
         env:
         - name: POD_NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}

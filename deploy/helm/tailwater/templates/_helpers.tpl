@@ -73,13 +73,6 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{- $tier := mergeOverwrite (deepCopy $.Values.fanout) (deepCopy .) (dict "component" (printf "fanout-%s" .name)) }}
 {{- $tiers = append $tiers $tier }}
 {{- end }}
-{{- if and .Values.tls.enabled (or .Values.scopedFanouts .Values.gateway.enabled .Values.cell.releases) }}
-{{- range $tiers }}
-{{- if ne .kind "StatefulSet" }}
-{{- fail (printf "with tls.enabled and scopedFanouts, gateways or cells, %s must be of kind StatefulSet: calls are sent on to names, which a certificate can hold" .component) }}
-{{- end }}
-{{- end }}
-{{- end }}
 {{- if .Values.gateway.enabled }}
 {{- if and (not $tiers) (ne .Values.members.roles "all") }}
 {{- fail "members.roles=consensus serves no gateways: enable fanout or relay" }}
@@ -93,13 +86,11 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{/* What a tier follows, the preferred first. Takes root and tier. */}}
 {{- define "tailwater.upstream" -}}
 {{- $name := include "tailwater.fullname" .root }}
-{{- $members := include "tailwater.podURLs" (dict "root" .root "set" $name "replicas" .root.Values.members.replicas "port" 2380) }}
 {{- if and .root.Values.relay.enabled (ne .tier.component "relay") }}
 {{- $relays := include "tailwater.podURLs" (dict "root" .root "set" (printf "%s-relay" $name) "replicas" .root.Values.relay.replicas "port" 2380) }}
-{{- $relays }},{{ $members }}
-{{- else }}
-{{- $members }}
-{{- end }}
+{{- $relays }},
+{{- end -}}
+$(MEMBER_URLS)
 {{- end }}
 
 {{/* Takes root; the Secret of one side: server, peer or client. */}}
@@ -115,6 +106,22 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{- $before := dig "data" "TAILWATER_INITIAL_CLUSTER_STATE" "" (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" $name)) }}
 {{- $ready := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- /* An upgrade may repair an installation that has never started. */}}
-{{- $isNew := or .Release.IsInstall (not .Values.members.persistence.enabled) (and (eq $before "new") (not $ready)) }}
+{{- $isNew := or .Release.IsInstall (not .Values.members.persistence.enabled) (and (eq $before "new") (not $ready) (not (.Values.recovery).mode)) }}
 {{- default (ternary "new" "existing" $isNew) .Values.members.clusterState }}
+{{- end }}
+
+{{/* The names by which fanouts are verified, because no certificate names a pod's address. */}}
+{{- define "tailwater.serverNames" -}}
+{{- $services := list (include "tailwater.clientService" .) }}
+{{- range .Values.cell.releases }}
+{{- $other := dict "Chart" $.Chart "Release" (dict "Name" .) "Values" (dict "nameOverride" $.Values.nameOverride "fullnameOverride" "") }}
+{{- $services = append $services (printf "%s-fanout" (include "tailwater.fullname" $other)) }}
+{{- end }}
+{{- $names := default list .Values.tls.extraServerNames }}
+{{- range $services }}{{ $names = append $names (printf "%s.%s" . (include "tailwater.domain" $)) }}{{ end }}
+{{- uniq $names | join "," }}
+{{- end }}
+
+{{- define "tailwater.dataDir" -}}
+/var/lib/tailwater/{{ default "data" .Values.members.directory }}
 {{- end }}

@@ -33,11 +33,15 @@
 {{- end }}
 {{- end }}
 
+{{/* Newer settings are variables, because an older image would refuse them as flags. */}}
 {{- define "tailwater.env" -}}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- if .Values.tls.enabled }}
+- {name: TAILWATER_REPLICA_SERVER_NAMES, value: {{ include "tailwater.serverNames" . | quote }}}
+{{- end }}
 {{- end }}
 
 {{- define "tailwater.containerSecurity" -}}
@@ -46,10 +50,10 @@ readOnlyRootFilesystem: true
 capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* What all pods have. Takes root. */}}
+{{/* What all pods have. Takes root, and account if the pod calls the API server. */}}
 {{- define "tailwater.podSecurity" -}}
-serviceAccountName: {{ include "tailwater.serviceAccountName" .root }}
-automountServiceAccountToken: false
+serviceAccountName: {{ default (include "tailwater.serviceAccountName" .root) (get . "account") }}
+automountServiceAccountToken: {{ hasKey . "account" }}
 # Variables named after Services must not be taken for flags.
 enableServiceLinks: false
 securityContext:

@@ -1,5 +1,6 @@
 {{- $cell := .Values.cell }}
-{{- if $cell.home }}
+{{- if (.Values.recovery).mode }}
+{{- else if $cell.home }}
 {{- if not (and (has .Release.Name $cell.releases) (or $cell.prefixes $cell.ranges)) }}
 {{- fail "cell.home needs this release in cell.releases, and its keys in cell.prefixes or cell.ranges" }}
 {{- end }}

@@ -9,6 +9,14 @@
 {{- $holds := ne $tier.component "gateway" }}
 {{- $url := printf "%s://$(POD_NAME).%s-peers.%s" $scheme $name (include "tailwater.domain" $root) }}
 {{- include "tailwater.checkGrace" (dict "name" $tier.component "pod" $tier) }}
+{{- /* The last change wins: the value sets the number of pods only when it changes. */}}
+{{- $live := lookup "apps/v1" $tier.kind $root.Release.Namespace $name }}
+{{- $wanted := ternary "auto" (int $tier.replicas | toString) $tier.autoscaling.enabled }}
+{{- $replicas := $wanted }}
+{{- if and $live (has $wanted (list "auto" (dig "metadata" "annotations" "tailwater/replicas" "" $live))) }}
+{{- $replicas = toString $live.spec.replicas }}
+{{- end }}
+{{- include "tailwater.scaleFirst" (dict "root" $root "live" $live "replicas" $replicas) }}
 ---
 # What clients are given: replicas that are ready.
 apiVersion: v1
@@ -58,6 +66,10 @@ spec:
 {{- end }}
 {{- if $tier.autoscaling.enabled }}
 {{- $auto := $tier.autoscaling }}
+{{- /* An autoscaler never scales down while a metric is missing. Without a cluster to ask, Helm lists no kinds. */}}
+{{- $apis := $root.Capabilities.APIVersions }}
+{{- $hasCustom := or ($apis.Has "custom.metrics.k8s.io/v1beta1") ($apis.Has "custom.metrics.k8s.io/v1beta2") }}
+{{- $cpuOnly := and (get $auto "cpuPercent") ($apis.Has "apps/v1/Deployment") (not $hasCustom) }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
@@ -70,7 +82,7 @@ spec:
   maxReplicas: {{ int $auto.maxReplicas }}
   metrics:
   {{- range $metric, $value := dict "tailwater_fanout_watchers" (get $auto "watchersPerPod") "tailwater_fanout_egress_bytes_per_second" (get $auto "egressBytesPerSecond") "tailwater_fanout_delivery_seconds_p99" (get $auto "deliverySeconds") }}
-  {{- if $value }}
+  {{- if and $value (not $cpuOnly) }}
   - type: Pods
     pods:
       metric: {name: {{ $metric }}}
@@ -85,7 +97,7 @@ spec:
   {{- end }}
   behavior:
     scaleUp:
-      # A new replica takes time to hold the state, and connections move to it only as they age.
+      # A new replica takes time to hold the state, and connections move to it slowly.
       stabilizationWindowSeconds: 30
       policies:
       - {type: Percent, value: 100, periodSeconds: 60}
@@ -101,9 +113,10 @@ kind: {{ $tier.kind }}
 metadata:
   name: {{ $name }}
   labels: {{- include "tailwater.labels" $of | nindent 4 }}
+  annotations: {tailwater/replicas: {{ quote $wanted }}}
 spec:
-  {{- if not $tier.autoscaling.enabled }}
-  replicas: {{ int $tier.replicas }}
+  {{- if ne $replicas "auto" }}
+  replicas: {{ $replicas }}
   {{- end }}
   {{- if $named }}
   serviceName: {{ $name }}-peers
@@ -167,6 +180,15 @@ spec:
         {{- end }}
         env:
         {{- include "tailwater.env" $root | nindent 8 }}
+        # Not written out, so that another number of members restarts nothing.
+        - name: MEMBER_URLS
+          valueFrom: {configMapKeyRef: {name: {{ $release }}-members, key: MEMBER_URLS}}
+        {{- if dig "rebalance" true $tier }}
+        - {name: TAILWATER_PROGRESS_ON_CLOSE, value: "true"}
+        {{- if $holds }}
+        - {name: TAILWATER_REBALANCE_TIER, value: {{ $name }}}
+        {{- end }}
+        {{- end }}
         {{- include "tailwater.archiveEnv" $of | nindent 8 }}
         {{- with $tier.extraEnv }}
         {{- toYaml . | nindent 8 }}

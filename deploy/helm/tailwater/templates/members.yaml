@@ -8,7 +8,11 @@
 {{- if and (not $members.persistence.enabled) (gt (int $members.replicas) 1) }}
 {{- fail "members.persistence.enabled=false is for a single member: one of several that comes back without its data may vote twice" }}
 {{- end }}
-{{- $before := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $before := dig "spec" "replicas" 0 $live }}
+{{- $mode := default "" (.Values.recovery).mode }}
+{{- $survives := eq $mode "survivor" }}
+{{- $replicas := ternary $members.replicas (ternary 1 0 $survives) (empty $mode) }}
 {{- if and $members.heal (le (mul 2 (int $members.replicas)) (int $before)) }}
 {{- fail (printf "members.replicas=%d leaves no majority of the %d members: go down in smaller steps, or set members.heal=false and remove them by hand first" (int $members.replicas) (int $before)) }}
 {{- end }}
@@ -26,6 +30,7 @@ metadata:
   labels: {{- include "tailwater.labels" $of | nindent 4 }}
 data:
   TAILWATER_INITIAL_CLUSTER: {{ include "tailwater.podURLs" (dict "root" . "set" $name "replicas" $members.replicas "port" 2380 "named" true) }}
+  MEMBER_URLS: {{ include "tailwater.podURLs" (dict "root" . "set" $name "replicas" $members.replicas "port" 2380) }}
   TAILWATER_INITIAL_CLUSTER_STATE: {{ include "tailwater.clusterState" . }}
 ---
 {{- if .Values.serviceAccount.create }}
@@ -94,8 +99,12 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "tailwater.labels" $of | nindent 4 }}
+  annotations: {tailwater/data: {{ include "tailwater.dataUse" . | quote }}}
 spec:
-  replicas: {{ $members.replicas }}
+  replicas: {{ $replicas }}
+  {{- if $survives }}
+  ordinals: {start: {{ int .Values.recovery.survivor }}}
+  {{- end }}
   serviceName: {{ $name }}-peers
   # None is ready before most of them run.
   podManagementPolicy: Parallel
@@ -106,7 +115,7 @@ spec:
   {{- if $members.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ $members.persistence.whenDeleted }}
-    whenScaled: {{ $members.persistence.whenScaled }}
+    whenScaled: {{ ternary $members.persistence.whenScaled "Retain" (empty $mode) }}
   {{- end }}
   template:
     metadata:
@@ -130,7 +139,10 @@ spec:
         args:
         - serve
         - --name=$(POD_NAME)
-        - --data-dir=/var/lib/tailwater/data
+        - --data-dir={{ include "tailwater.dataDir" . }}
+        {{- if $survives }}
+        - --force-new-cluster
+        {{- end }}
         - --roles={{ $members.roles }}
         {{- if $serves }}
         {{- include "tailwater.commonArgs" $of | nindent 8 }}
@@ -207,3 +219,7 @@ spec:
       {{- end }}
       resources: {requests: {storage: {{ $members.persistence.size }}}}
   {{- end }}
+{{- /* The hook scales the old template, so it must neither start nor end a recovery. */}}
+{{- if and (not $mode) (eq (include "tailwater.dataUse" .) (include "tailwater.liveDataUse" .)) }}
+{{- include "tailwater.scaleFirst" (dict "root" . "live" $live "replicas" $replicas) }}
+{{- end }}

@@ -33,7 +33,7 @@ spec:
     - podSelector:
         matchLabels: {{- toYaml (ternary $own $app (empty .Values.cell.releases)) | nindent 10 }}
         matchExpressions:
-        - {key: app.kubernetes.io/component, operator: NotIn, values: [cell, snapshot, test]}
+        - {key: app.kubernetes.io/component, operator: NotIn, values: [cell, restore, scale, snapshot, test]}
         {{- if .Values.cell.releases }}
         {{- toYaml $nodes | nindent 8 }}
         {{- end }}

@@ -17,6 +17,41 @@ spec:
   {{- end }}
   resources: {requests: {storage: {{ $snapshot.persistence.size }}}}
 ---
+{{- if ne (dig "status" "phase" "" (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $name)) "Bound" }}
+{{- $pod := include "tailwater.claimPod" . }}
+# Most storage classes bind a claim only for a pod, and `helm --wait` waits for that. A Job can't change, hence the hash.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-claim-{{ sha1sum $pod | trunc 6 }}
+  labels: {{- include "tailwater.labels" $of | nindent 4 }}
+spec:
+  template: {{- $pod | nindent 4 }}
+---
+{{- end }}
+{{- end }}
+{{- if $snapshot.shell }}
+# For `kubectl cp`, which needs tar.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ $name }}-shell
+  labels: {{- include "tailwater.labels" $of | nindent 4 }}
+spec:
+  {{- include "tailwater.podSecurity" $of | nindent 2 }}
+  terminationGracePeriodSeconds: 1
+  containers:
+  - name: shell
+    image: {{ $snapshot.pruneImage }}
+    command: [sleep, inf]
+    workingDir: /snapshots
+    securityContext: {{- include "tailwater.containerSecurity" . | nindent 6 }}
+    resources: {{ toJson $snapshot.resources }}
+    volumeMounts: [{name: snapshots, mountPath: /snapshots}]
+  volumes:
+  - name: snapshots
+    persistentVolumeClaim: {claimName: {{ default $name $snapshot.persistence.existingClaim }}}
+---
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
@@ -75,6 +110,27 @@ spec:
           - name: snapshots
             persistentVolumeClaim: {claimName: {{ default $name $snapshot.persistence.existingClaim }}}
           {{- include "tailwater.clientTLSVolume" $of | nindent 10 }}
+{{- else if .Values.snapshot.shell }}
+{{- fail "snapshot.shell needs snapshot.enabled" }}
+{{- end }}
+{{- define "tailwater.claimPod" -}}
+{{- $of := dict "root" . "component" "snapshot" -}}
+metadata:
+  labels: {{- include "tailwater.selector" $of | nindent 4 }}
+spec:
+  {{- include "tailwater.podSecurity" $of | nindent 2 }}
+  restartPolicy: Never
+  containers:
+  - name: claim
+    image: {{ include "tailwater.image" . }}
+    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    args: [version]
+    securityContext: {{- include "tailwater.containerSecurity" . | nindent 6 }}
+    resources: {{ toJson .Values.snapshot.resources }}
+    volumeMounts: [{name: snapshots, mountPath: /snapshots}]
+  volumes:
+  - name: snapshots
+    persistentVolumeClaim: {claimName: {{ include "tailwater.fullname" . }}-snapshot}
 {{- end }}
 {{- define "tailwater.snapshotContainer" -}}
 image: {{ include "tailwater.image" . }}

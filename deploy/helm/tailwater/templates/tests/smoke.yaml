@@ -1,5 +1,5 @@
 {{- $of := dict "root" . "component" "test" }}
-# Asks every node, and reads the whole store as a snapshot: names, ports, certificates and a leader are all needed for it.
+# Checks that every node is ready, and reads the whole store as a snapshot: names, ports, certificates and a leader are all needed for it.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -17,6 +17,10 @@ spec:
     imagePullPolicy: {{ .Values.image.pullPolicy }}
     args:
     - status
+    {{- /* Members without clients answer only on their peer port, which this pod may be unable to use. */}}
+    {{- if or (eq .Values.members.roles "all") (not (or .Values.tls.enabled .Values.networkPolicy.enabled)) }}
+    - --wait=30s
+    {{- end }}
     - --endpoints={{ include "tailwater.clientURL" . }}
     {{- include "tailwater.clientTLSArgs" $of | nindent 4 }}
     securityContext: {{- include "tailwater.containerSecurity" . | nindent 6 }}

@@ -1,0 +1,45 @@
+package deploy
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	apps "k8s.io/api/apps/v1"
+	batch "k8s.io/api/batch/v1"
+	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+)
+
+func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
+	const autoscaling = "fanout: {autoscaling: {enabled: true}}"
+	for _, c := range [][3]string{
+		{"{}", "{}", "7 pods, 0 hooks"},
+		{"{}", "fanout: {replicas: 3}", "3 pods, 1 hooks"},
+		{"{}", autoscaling, "7 pods, 0 hooks"},
+		{autoscaling, "{}", "2 pods, 1 hooks"},
+		{"{}", "members: {directory: other}", "set recovery.mode=stop first"},
+		{"recovery: {mode: survivor, survivor: 1}", "{}", "set recovery.mode=stop first"},
+		{"recovery: {mode: stop}", "members: {directory: other}", "7 pods, 0 hooks"},
+	} {
+		objects, live := installed(t, valuesOf(t, "default", c[0])), map[string]map[string]any{}
+		fanouts := of[*apps.Deployment](objects)[0]
+		fanouts.Spec.Replicas = new(int32(7))
+		fanouts.ManagedFields = []meta.ManagedFieldsEntry{{Manager: "kubectl", FieldsV1: &meta.FieldsV1{Raw: []byte(`{"f:spec":{"f:replicas":{}}}`)}}}
+		for _, object := range objects {
+			fields, err := runtime.DefaultUnstructuredConverter.ToUnstructured(object)
+			check(t, err)
+			live[fmt.Sprint(fields["kind"], "/", namespace, "/", object.(meta.Object).GetName())] = fields
+		}
+		manifests, _, err := renderWith(upgrade, valuesOf(t, "default", c[1]), live)
+		got := fmt.Sprint(err)
+		if err == nil {
+			objects, err = decode(manifests)
+			check(t, err)
+			got = fmt.Sprintf("%d pods, %d hooks", *of[*apps.Deployment](objects)[0].Spec.Replicas, len(of[*batch.Job](objects)))
+		}
+		if !strings.Contains(got, c[2]) {
+			t.Errorf("%q: got %s", c, got)
+		}
+	}
+}
