@@ -15,7 +15,7 @@ export PATH := $(HOME)/.cache/tailwater/bin:$(HOME)/.cache/tailwater/go/bin:$(HO
 ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables))
 RELEASE_ROCKSDB = $(if $(ROCKSDB_LIB_DIR),,$(shell scripts/rocksdb.sh variables release))
 
-.PHONY: help prepare prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-reference reference sim fuzz
+.PHONY: help prepare prepare-release prepare-lint prepare-rust-tests prepare-tests build quick run install cluster dist test test-all test-rest test-deploy test-chart test-kubernetes test-kubeadm test-integrations lint acceptance bench bench-quick bench-full bench-long bench-tier bench-reference reference sim fuzz
 
 help: ## What there is to run.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -71,13 +71,16 @@ test-rest: prepare-tests ## Only what test-all adds to test.
 test-deploy: quick prepare-tests ## What is in deploy/: chart, manifests, rules, dashboards and image, rendered, read and started.
 	TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/deploy/run.sh
 
+test-chart: quick prepare-tests ## The Helm chart on a real Kubernetes node; needs micromamba, and root or TEST_KUBECONFIG. ONLY=Recovery: some tests.
+	@$(ROCKSDB) TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" TARGET_DIR="$(TARGET)" tests/chart/run.sh $(ONLY)
+
 test-kubernetes: build reference ## A real Kubernetes API server on tailwater and on etcd; FULL=1: 50,000 objects, 20 rounds of faults; OLDER=1: an older minor.
 	@TAILWATER_BIN="$(TARGET)/release/tailwater" ETCD_BIN="$(TARGET)/reference/etcd" TARGET_DIR="$(TARGET)" tests/kubernetes/run.sh
 
 test-kubeadm: quick reference ## The guide for moving a kubeadm cluster, on real nodes; needs root and KUBERNETES_DIR (docs/internals/testing.md).
 	@TAILWATER_BIN="$${TAILWATER_BIN:-$(TARGET)/debug/tailwater}" ETCD_DIR="$(TARGET)/reference" tests/kubeadm/run.sh $(ONLY)
 
-test-integrations: build prepare-tests ## Programs that expect an etcd, on tailwater: controllers with envtest, kwok, CoreDNS, Patroni. The first run compiles Kubernetes.
+test-integrations: build prepare-tests ## Programs that expect an etcd, on tailwater: controllers with envtest, kwok, CoreDNS, Patroni.
 	TAILWATER_BIN="$(TARGET)/release/tailwater" TARGET_DIR="$(TARGET)" tests/integrations/run.sh
 
 acceptance: prepare-tests ## Every suite with the full counts and fresh seeds; hours.

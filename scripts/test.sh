@@ -102,6 +102,10 @@ run_rest() {
     check 'test: limits of a release build' 0 cargo test --release -p tailwater --test serve -- --ignored
     check 'test: moves at full speed' 0 cargo test --release -p tailwater-tests --test system mirror::rounds
     check 'test: released items of the crates' 0 tests/upgrade/api.py 685be28b
+    check 'test: differential, through a gateway' 0 env GATEWAY=1 cargo nextest run --profile acceptance --workspace differential::
+    check 'test: clients, through a gateway' 0 env GATEWAY=1 tests/clients/run.sh
+    check 'test: Kubernetes, through a gateway' 0 env GATEWAY=1 FULL= tests/kubernetes/run.sh
+    check 'test: chart' 0 tests/chart/run.sh
     check 'test: integrations' 0 tests/integrations/run.sh
   else
     # The page's limit of a second is for a release build.

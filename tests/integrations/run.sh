@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs programs that expect an etcd on tailwater: a controller with envtest and the real kube-apiserver, a cluster of kwok's,
-# CoreDNS, and Patroni. The first run compiles Kubernetes, which takes up to 15 minutes on two cores.
+# CoreDNS, and Patroni. It needs micromamba.
 #   TAILWATER_BIN   program to try
 #   RUN=regexp      only these tests
 #   TARGET_DIR      where the other programs go (default: target)
@@ -9,11 +9,11 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 root=$(cd "$here/../.." && pwd)
 source "$root/scripts/test/common.sh"
+source "$root/scripts/test/packaged.sh"
 export TAILWATER_BIN
 TAILWATER_BIN=$(realpath "${TAILWATER_BIN:?set TAILWATER_BIN}")
 mkdir -p "${TARGET_DIR:-$root/target}/integrations"
 build=$(cd "${TARGET_DIR:-$root/target}/integrations" && pwd)
-coredns=v1.15.0
 kwok=v0.8.0
 patroni='patroni[etcd3,psycopg3]==4.1.5'
 
@@ -32,14 +32,12 @@ trap clean_up EXIT
 
 echo '== programs'
 cd "$here"
-go build -ldflags='-s -w' -o "$build/" k8s.io/kubernetes/cmd/kube-apiserver k8s.io/kubernetes/cmd/kubectl
-# `go install` takes packages of one module at a time.
-GOBIN=$build go install -ldflags='-s -w' "github.com/coredns/coredns@$coredns"
+programs=$(packaged_kubernetes)
 GOBIN=$build go install -ldflags='-s -w' "sigs.k8s.io/kwok/cmd/kwok@$kwok" "sigs.k8s.io/kwok/cmd/kwokctl@$kwok"
 # By this name the program takes etcd's command line.
 ln -s "$TAILWATER_BIN" "$work/etcd"
-export TEST_ASSET_ETCD=$work/etcd TEST_ASSET_KUBE_APISERVER=$build/kube-apiserver TEST_ASSET_KUBECTL=$build/kubectl
-export COREDNS=$build/coredns KWOK=$build/kwok KWOKCTL=$build/kwokctl
+export TEST_ASSET_ETCD=$work/etcd TEST_ASSET_KUBE_APISERVER=$programs/kube-apiserver TEST_ASSET_KUBECTL=$programs/kubectl
+export COREDNS=$programs/coredns KWOK=$build/kwok KWOKCTL=$build/kwokctl
 
 POSTGRES_BIN=$(find /usr/lib/postgresql/*/bin -maxdepth 0 2>/dev/null | sort -V | tail -1)
 if [ -n "$POSTGRES_BIN" ] && /usr/bin/python3 -c 'import ensurepip, venv' 2>/dev/null; then

@@ -1,30 +1,9 @@
 # shellcheck shell=bash
-# Sets up a kubeadm control plane on real etcd, for run.sh. The nodes can't pull images, so these are made from programs.
+# Sets up a kubeadm control plane on real etcd, for run.sh.
 : "${here:?}" "${root:?}"
+source "$root/tests/kubeadm/images.sh"
 
 on() { "$here/node.sh" "$1" run "${@:2}"; }
-
-# pack NAME CONFIG: turns $WORK/root into an image of one layer in $WORK/images.
-pack() {
-  local folder
-  folder=$(mktemp -d -p "$WORK/images")
-  tar -C "$WORK/root" --numeric-owner -cf "$folder/layer.tar" .
-  printf '{"architecture":"%s","os":"linux","config":%s,"rootfs":{"type":"layers","diff_ids":["sha256:%s"]}}' \
-    "$(dpkg --print-architecture)" "$2" "$(openssl sha256 -r <"$folder/layer.tar" | cut -d' ' -f1)" >"$folder/config.json"
-  printf '[{"Config":"config.json","RepoTags":["%s"],"Layers":["layer.tar"]}]' "$1" >"$folder/manifest.json"
-  rm -r "${WORK:?}/root"
-}
-
-# pack_program NAME PROGRAM [ARGUMENT]
-pack_program() {
-  local library
-  install -D "$2" "$WORK/root/usr/bin/$(basename "$2")"
-  # Some Go programs need the loader although ldd calls them static.
-  for library in $({ ldd "$2" || true; ldd /bin/sh; } 2>/dev/null | grep -o '/[^ ]*'); do
-    install -D "$library" "$WORK/root$library"
-  done
-  pack "$1" "{\"Env\":[\"PATH=/usr/bin\"],\"Entrypoint\":[\"${2##*/}\"],\"Cmd\":[\"${3:-}\"]}"
-}
 
 version_in() { "$1/kubeadm" version -o short; }
 
@@ -48,18 +27,13 @@ pack_images() {
   pack_program pause:local /bin/sleep inf
   pack_kubernetes "$KUBERNETES_DIR"
   pack_kubernetes "$UPGRADE_DIR"
-  # As in the last stage of deploy/Dockerfile.
-  "$root/deploy/rootfs.sh" make "$WORK/bin/tailwater" "$WORK/root"
-  pack "$1" '{"Env":["PATH=/usr/bin"],"User":"65532:65532","WorkingDir":"/var/lib/tailwater","Entrypoint":["tailwater"]}'
+  pack_tailwater "$1" "$WORK/bin/tailwater"
 }
 
 # boot N: a node with the images, and a kubelet that is restarted as by systemd.
 boot() {
-  local folder
   "$here/node.sh" "$1" up
-  for folder in "$WORK"/images/*; do
-    tar -C "$folder" -cf - manifest.json config.json layer.tar | on "$1" ctr --namespace k8s.io images import - >/dev/null
-  done
+  load_images on "$1" ctr --namespace k8s.io images import -
   "$here/node.sh" "$1" start kubelet sh -c "while sleep 1; do
     [ -e /var/lib/kubelet/config.yaml ] && kubelet --config=/var/lib/kubelet/config.yaml --node-ip=10.0.0.$1 \
       --kubeconfig=/etc/kubernetes/kubelet.conf --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf

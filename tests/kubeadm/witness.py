@@ -17,6 +17,7 @@ import urllib.request
 from pathlib import Path
 
 PKI = "/etc/kubernetes/pki"
+PORT = 6443
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 CALL_ERRORS = (OSError, http.client.HTTPException, json.JSONDecodeError)
 
@@ -40,7 +41,7 @@ class Witness:
     def call(self, path, body=None, timeout=30):
         data = body and json.dumps(body).encode()
         request = urllib.request.Request(
-            f"https://{self.address}:6443{path}", data, {"Content-Type": "application/json"}
+            f"https://{self.address}:{PORT}{path}", data, {"Content-Type": "application/json"}
         )
         return urllib.request.urlopen(request, context=self.tls, timeout=timeout)
 

@@ -1,0 +1,66 @@
+"""Runs the commands of docs/operating/kubernetes-recovery.md."""
+
+import json
+import time
+
+from harness import Case, until
+
+
+class Recovery(Case):
+    def recover(self, *headings):
+        return self.follow("kubernetes-recovery.md", "Set up your shell", *headings)
+
+    def write(self, value):
+        return json.loads(self.tailwater(f"put key {value} -w json"))["header"]["revision"]
+
+    def lose(self, *members):
+        self.upgrade("members.clusterState=existing")
+        self.kubectl("delete --wait=false " + " ".join(f"pvc/data-tailwater-{number}" for number in members))
+        self.kubectl("delete " + " ".join(f"pod/tailwater-{number}" for number in members))
+
+    def expect(self, value, revision):
+        self.assertEqual(self.tailwater("get key --print-value-only"), value)
+        self.assertGreater(self.write("after"), revision)
+        with self.witness():
+            until("three members vote", lambda: self.tailwater("member list").count("false") == 3)
+
+    def test_snapshot_with_helm_4(self):
+        self.install("--set snapshot.enabled=true,members.persistence.whenScaled=Delete")
+        self.write("saved")
+        self.recover("Take a snapshot now", "Fetch a snapshot")
+        revision = self.write("later")
+        self.assertRaisesRegex(AssertionError, "recovery.mode=stop", self.upgrade, "members.directory=other")
+        self.recover("Restore a snapshot")
+        self.expect("saved", revision)
+        self.recover("Undo a restore")
+        self.expect("later", revision)
+
+    def test_snapshot_after_losing_all_volumes_with_helm_3(self):
+        self.helm = "helm3"
+        self.install("--set snapshot.enabled=true")
+        revision = self.write("saved")
+        self.recover("Take a snapshot now")
+        self.lose(0, 1, 2)
+        self.recover("Fetch a snapshot", "Restore a snapshot")
+        self.expect("saved", revision)
+
+    def test_archive(self):
+        self.start(
+            "store", ["sh", "-c", "mkdir -p /tmp/data/backups; HOME=/tmp MINIO_UPDATE=off minio server /tmp/data"], 9000
+        )
+        self.kubectl("create secret generic store --from-literal=AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY}=minioadmin")
+        self.install("--set=archive.{url=s3://backups/main,endpoint=http://store:9000,credentialsSecret=store}")
+        revision = self.write("archived")
+        check = "exec tailwater-0 -- tailwater archive check --archive=s3://backups/main --archive-endpoint=http://store:9000"
+        until("the write is archived", lambda: f"revision {revision} " in self.kubectl(f"{check} 2>&1"))
+        self.lose(0, 1, 2)
+        self.recover("Restore from the archive")
+        self.expect("archived", revision)
+
+    def test_survivor(self):
+        self.install()
+        revision = self.write("kept")
+        time.sleep(1)
+        self.lose(0, 2)
+        self.recover("Continue with one survivor")
+        self.expect("kept", revision)
