@@ -17,7 +17,7 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 		{"{}", "{}", "7 pods, 0 hooks"},
 		{"{}", "fanout: {replicas: 3}", "3 pods, 1 hooks"},
 		{"{}", autoscaling, "7 pods, 0 hooks"},
-		{autoscaling, "{}", "2 pods, 1 hooks"},
+		{autoscaling, "{}", "7 pods, 1 hooks"},
 		{"{}", "members: {directory: other}", "set recovery.mode=stop first"},
 		{"recovery: {mode: survivor, survivor: 1}", "{}", "set recovery.mode=stop first"},
 		{"recovery: {mode: stop}", "members: {directory: other}", "7 pods, 0 hooks"},

@@ -1,8 +1,9 @@
 {{/*
 Helm 4 refuses to change a field that `kubectl scale` or an autoscaler has set, but may apply the value that is there. So in
-that case a hook scales first. Its account may do only that, and only during the upgrade. Takes root, live and replicas.
+that case a hook scales. Its account may do only that, and only during the upgrade. Takes root, live, replicas,
+and late if it must run after the upgrade.
 */}}
-{{- define "tailwater.scaleFirst" -}}
+{{- define "tailwater.scaleHook" -}}
 {{- $isScaled := false }}
 {{- range dig "metadata" "managedFields" list .live }}
 {{- $isScaled = or $isScaled (and (ne .manager "helm") (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas")) }}
@@ -11,7 +12,7 @@ that case a hook scales first. Its account may do only that, and only during the
 {{- $name := printf "%s-scale-%s" (include "tailwater.fullname" .root) (sha1sum .live.metadata.name | trunc 6) }}
 {{- $resource := printf "%ss" (lower .live.kind) }}
 {{- $labels := include "tailwater.labels" (dict "root" .root "component" "scale") | fromYaml }}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $hook := dict "helm.sh/hook" (ternary "pre-upgrade" "post-upgrade" (empty (get . "late"))) "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $metadata := dict "name" $name "labels" $labels "annotations" $hook | toJson }}
 ---
 apiVersion: v1

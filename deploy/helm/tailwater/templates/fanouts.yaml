@@ -13,10 +13,16 @@
 {{- $live := lookup "apps/v1" $tier.kind $root.Release.Namespace $name }}
 {{- $wanted := ternary "auto" (int $tier.replicas | toString) $tier.autoscaling.enabled }}
 {{- $replicas := $wanted }}
-{{- if and $live (has $wanted (list "auto" (dig "metadata" "annotations" "tailwater/replicas" "" $live))) }}
+{{- $before := dig "metadata" "annotations" "tailwater/replicas" "" $live }}
+{{- if and $live (has $wanted (list "auto" $before)) }}
 {{- $replicas = toString $live.spec.replicas }}
 {{- end }}
-{{- include "tailwater.scaleFirst" (dict "root" $root "live" $live "replicas" $replicas) }}
+{{- /* An autoscaler would undo the hook, so that waits until Helm has deleted it. Older charts left no record of one. */}}
+{{- $late := and $live (has $before (list "auto" "")) }}
+{{- with include "tailwater.scaleHook" (dict "root" $root "live" $live "replicas" $replicas "late" $late) }}
+{{- . }}
+{{- if $late }}{{ $replicas = toString $live.spec.replicas }}{{ end }}
+{{- end }}
 ---
 # What clients are given: replicas that are ready.
 apiVersion: v1

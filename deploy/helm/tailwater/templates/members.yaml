@@ -221,5 +221,5 @@ spec:
   {{- end }}
 {{- /* The hook scales the old template, so it must neither start nor end a recovery. */}}
 {{- if and (not $mode) (eq (include "tailwater.dataUse" .) (include "tailwater.liveDataUse" .)) }}
-{{- include "tailwater.scaleFirst" (dict "root" . "live" $live "replicas" $replicas) }}
+{{- include "tailwater.scaleHook" (dict "root" . "live" $live "replicas" $replicas) }}
 {{- end }}
