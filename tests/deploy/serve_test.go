@@ -65,6 +65,10 @@ func TestAFanoutDrains(t *testing.T) {
 		_, err := writer.Put(ctx, "a", pod.name)
 		check(t, err)
 		response := <-watch
+		// A fanout sends progress before it stops.
+		for response.IsProgressNotify() {
+			response = <-watch
+		}
 		if response.Err() != nil || len(response.Events) != 1 || string(response.Events[0].Kv.Value) != pod.name {
 			t.Fatalf("event %d is %v, %v", i, response.Events, response.Err())
 		}

@@ -7,6 +7,7 @@ use tailwater_tests::cluster::{Cluster, Fanout, Gate, Link, connect};
 use tailwater_tests::{Kind, metric, program};
 use tempfile::NamedTempFile;
 
+use crate::tier::client;
 use super::support::*;
 
 /// A node outside the cluster's slots, which reaches all members.
@@ -40,9 +41,11 @@ impl Node {
         until("the gateway uses that many replicas", async || ready().await == Some(replicas)).await;
     }
 
-    async fn assert_no_put_fails(&self) {
+    async fn assert_no_call_fails(&self) {
         for _ in 0..10 {
-            crate::tier::client::put(&connect(&self.url).unwrap(), "other", "v").await.unwrap();
+            let channel = connect(&self.url).unwrap();
+            client::put(&channel, "other", "v").await.unwrap();
+            client::list(&channel, client::prefix("other")).await.unwrap();
         }
     }
 }
@@ -57,7 +60,7 @@ async fn a_stuck_fanout_is_avoided_until_it_is_ready_again() {
         put(cluster.url(0), LARGE).await;
     })
     .await;
-    gateway.assert_no_put_fails().await;
+    gateway.assert_no_call_fails().await;
     gateway.until_it_uses(1.0).await;
     cluster.links().open_all();
     gateway.until_it_uses(2.0).await;
@@ -74,7 +77,7 @@ async fn replicas_that_lack_the_leader_of_the_others_lose_their_clients() {
     (0..3).for_each(|from| cluster.links().set(from, follower, Link::Cut));
     watch.ends().await;
     gateway.until_it_uses(2.0).await;
-    gateway.assert_no_put_fails().await;
+    gateway.assert_no_call_fails().await;
     cluster.kill_all().unwrap();
     until("the idle gateway turns unready", async || !is_ready(&gateway.url).await).await;
     cluster.finish();

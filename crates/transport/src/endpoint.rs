@@ -185,8 +185,6 @@ async fn open(
         full_streams: 2,
     };
     let endpoint = http2.endpoint(&target.origin()).map_err(|error| bad(error.to_string()))?;
-    // h2 makes a system call for each frame, on both sides.
-    let endpoint = endpoint.max_frame_size(128 << 10);
     let (is_secure, greeted) = (target.is_secure(), CancellationToken::new());
     let (link, greeting) = (config.clone(), greeted.clone());
     let connector = tower::service_fn(move |_: Uri| {

@@ -31,7 +31,7 @@ fn all_guarantees_hold() {
 fn stored_seed(bug: CellsBug) -> u64 {
     match bug {
         CellsBug::Floor => 1,
-        CellsBug::Early => 1,
+        CellsBug::Early => 2,
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
