@@ -10,6 +10,12 @@ class Recovery(Case):
     def recover(self, *headings):
         return self.follow("kubernetes-recovery.md", "Set up your shell", *headings)
 
+    def stop(self):
+        self.sh(
+            f"{self.helm} upgrade tailwater deploy/helm/tailwater -n {self.namespace} --reuse-values --set recovery.mode=stop"
+        )
+        self.kubectl("wait statefulset/tailwater --for=jsonpath={.status.replicas}=0 --timeout=5m")
+
     def write(self, value):
         return json.loads(self.tailwater(f"put key {value} -w json"))["header"]["revision"]
 
@@ -32,6 +38,9 @@ class Recovery(Case):
         self.assertRaisesRegex(AssertionError, "recovery.mode=stop", self.upgrade, "members.directory=other")
         self.recover("Restore a snapshot")
         self.expect("saved", revision)
+        self.stop()
+        forgotten = "recovery.mode=,members.directory=data"
+        self.assertRaisesRegex(AssertionError, "members.directory: restored-1", self.upgrade, forgotten)
         self.recover("Undo a restore")
         self.expect("later", revision)
 
@@ -64,3 +73,10 @@ class Recovery(Case):
         self.lose(0, 2)
         self.recover("Continue with one survivor")
         self.expect("kept", revision)
+
+    def test_a_missing_claim_is_named_also_after_kubectl_scale(self):
+        self.install()
+        self.kubectl("scale statefulset/tailwater --replicas=2")
+        self.stop()
+        self.kubectl("delete pvc/data-tailwater-2")
+        self.assertRaisesRegex(AssertionError, "data-tailwater-2 is missing", self.recover, "Restore a snapshot")

@@ -219,7 +219,8 @@ spec:
       {{- end }}
       resources: {requests: {storage: {{ $members.persistence.size }}}}
   {{- end }}
-{{- /* The hook scales the old template, so it must neither start nor end a recovery. */}}
-{{- if and (not $mode) (eq (include "tailwater.dataUse" .) (include "tailwater.liveDataUse" .)) }}
+{{- /* The hook scales the old template. In a recovery it may only stop pods, and only if their claims stay. */}}
+{{- $stops := and (eq $mode "stop") (ne (dig "spec" "persistentVolumeClaimRetentionPolicy" "whenScaled" "" $live) "Delete") }}
+{{- if or $stops (and (not $mode) (eq (include "tailwater.dataUse" .) (include "tailwater.liveDataUse" .))) }}
 {{- include "tailwater.scaleHook" (dict "root" . "live" $live "replicas" $replicas) }}
 {{- end }}

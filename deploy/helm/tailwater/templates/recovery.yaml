@@ -3,14 +3,19 @@
 {{- $mode := default "" (.Values.recovery).mode }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $runs := or (dig "spec" "replicas" 0 $live) (dig "status" "replicas" 0 $live) }}
+{{- $used := include "tailwater.liveDataUse" . | splitList " " | first }}
+{{- $given := default "data" $members.directory }}
+{{- if and $live (ne $used $given) (or $runs (not $mode)) }}
+{{- fail (printf "the members' data is in %q, and these values would replace it with %q: put `members.directory: %s` into your values. Only a recovery changes it, in a step of its own after recovery.mode=stop" $used $given $used) }}
+{{- end }}
 {{- if and $runs (ne $mode "stop") (ne (include "tailwater.dataUse" .) (include "tailwater.liveDataUse" .)) }}
-{{- fail "recovery.mode and members.directory can't change while members run: set recovery.mode=stop first, and wait until their pods are gone" }}
+{{- fail "recovery.mode can't change while members run: set recovery.mode=stop first, and wait until their pods are gone" }}
 {{- end }}
 {{- if and $mode (not $members.persistence.enabled) }}
 {{- fail "recovery.mode needs members.persistence.enabled: a member without a volume loses its data when it stops" }}
 {{- end }}
 {{- if and (eq $mode "survivor") (or (kindIs "invalid" (index .Values.recovery "survivor")) (ge (int .Values.recovery.survivor) (int $members.replicas))) }}
-{{- fail "recovery.mode=survivor needs recovery.survivor, the number at the end of that member's name" }}
+{{- fail (printf "recovery.mode=survivor needs recovery.survivor, the number at the end of that member's name, from 0 to %d" (sub $members.replicas 1)) }}
 {{- end }}
 {{- if and (eq $mode "snapshot") .Values.cell.releases }}
 {{- fail "recovery.mode=snapshot restores a single cell: see docs/operating/cells.md for several" }}
@@ -24,6 +29,10 @@
 {{- fail (printf "the Job %s has not succeeded: wait for it, or give up with recovery.mode=stop" $job.metadata.name) }}
 {{- end }}
 {{- if eq $mode "snapshot" }}
+{{- $claim := printf "data-%s-%d" $name $i }}
+{{- if and $live (not (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim)) }}
+{{- fail (printf "the claim %s is missing: set recovery.mode= until the members' pods exist, which creates it, and then recovery.mode=stop again" $claim) }}
+{{- end }}
 ---
 # The file is uploaded to each Job, because a volume of snapshots may be in another zone than a member's.
 apiVersion: batch/v1
