@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "tailwater/mirror.proto",
         "tailwater/cells.proto",
         "tailwater/archive.proto",
+        "tailwater/tenants.proto",
         "tailwater/write.proto",
     ];
     for file in files {
@@ -41,6 +42,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".tailwater.write.v1.WriteResponse.response.cells")
         .boxed(".tailwater.write.v1.WriteRequest.request.notes")
         .boxed(".tailwater.write.v1.WriteResponse.response.notes")
+        .boxed(".tailwater.write.v1.Command.command.quotas")
+        .boxed(".tailwater.write.v1.WriteRequest.request.tenants")
+        .boxed(".tailwater.write.v1.WriteResponse.response.tenants")
+        .btree_map(".tailwater")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -246,10 +247,15 @@ func (c *cluster) scraped(objects []runtime.Object) []prometheus.Target {
 // Scrapes the nodes as the chart's ServiceMonitor specifies, and kills one member along the way. Every alert, panel,
 // dashboard variable and autoscaler metric must have data, and so must each selector within them.
 func TestWhatIsLookedAtHasData(t *testing.T) {
-	objects := installed(t, valuesOf(t, "relays-and-scopes", `archive: {url: "file://`+t.TempDir()+`"}`))
+	objects := installed(t, valuesOf(t, "relays-and-scopes", `archive: {url: "file://`+t.TempDir()+`"}`,
+		"members: {extraArgs: [--audit-log=stdout]}", "fanout: {extraArgs: [--audit-log=stdout]}"))
 	c := begin(t, objects)
 	c.start()
 	c.exercise()
+	quota := exec.Command(c.program, "quota", "set", "--prefix=/registry/", "--bytes=1GiB", "--endpoints="+c.serving()[0].ip+":2379")
+	if output, err := quota.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
 	targets := c.scraped(objects)
 	if len(targets) != len(c.nodes()) {
 		t.Fatalf("%d of %d nodes are scraped", len(targets), len(c.nodes()))

@@ -7,8 +7,8 @@ use tailwater_tests::cluster::{Cluster, Fanout, Gate, Link, connect};
 use tailwater_tests::{Kind, metric, program};
 use tempfile::NamedTempFile;
 
-use crate::tier::client;
 use super::support::*;
+use crate::tier::client;
 
 /// A node outside the cluster's slots, which reaches all members.
 struct Node {

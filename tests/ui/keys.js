@@ -5,6 +5,7 @@ const assert = require('node:assert');
 const { writeFileSync } = require('node:fs');
 const path = require('node:path');
 const { run } = require('./run.js');
+const { Store } = require('./store.js');
 
 const HTML_KEY = '/html/<img src=x onerror="window.isRun=1">&amp;';
 const HTML_VALUE = '<script>window.isRun=1</script><b id="bold">bold</b><img src=x onerror="window.isRun=1">';
@@ -15,23 +16,6 @@ const MANY = 250;
 const field = (number, content) => Buffer.concat([Buffer.from([number << 3 | 2, Buffer.byteLength(content)]), Buffer.from(content)]);
 const POD = Buffer.concat([Buffer.from('k8s\0'), field(1, Buffer.concat([field(1, 'v1'), field(2, 'Pod')])),
   field(2, field(1, Buffer.concat([field(1, 'web-0'), field(3, 'default')])))]);
-
-class Store {
-  constructor(port) { this.port = port; }
-
-  async call(method, request) {
-    const response = await fetch(`http://127.0.0.1:${this.port}/v3/${method}`, { method: 'POST', body: JSON.stringify(request) });
-    assert.ok(response.ok, `${method}: ${await response.clone().text()}`);
-    return response.json();
-  }
-
-  async put(key, value) {
-    const { header } = await this.call('kv/put', { key: Buffer.from(key).toString('base64'), value: Buffer.from(value).toString('base64') });
-    return header.revision;
-  }
-
-  remove(key) { return this.call('kv/deleterange', { key: Buffer.from(key).toString('base64') }); }
-}
 
 async function fill(store) {
   await store.put(HTML_KEY, HTML_VALUE);

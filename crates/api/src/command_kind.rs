@@ -54,6 +54,7 @@ impl Command {
             | Self::Cells(_)
             | Self::MemberReplace(_)
             | Self::Clock(_)
+            | Self::Quotas(_)
             | Self::Bootstrap(_)
             | Self::PublishMember(_)
             | Self::ForceNewCluster(_)

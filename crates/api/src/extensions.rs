@@ -37,6 +37,24 @@ impl State {
     }
 }
 
+impl crate::tenants::Amounts {
+    /// Each amount with its name in flags, metrics and logs.
+    #[must_use]
+    pub fn named(self) -> [(&'static str, Option<u64>); 5] {
+        let Self { bytes, keys, history_bytes, leases, watches } = self;
+        [("bytes", bytes), ("keys", keys), ("history-bytes", history_bytes), ("leases", leases), ("watches", watches)]
+    }
+}
+
+impl crate::tenants::QuotasRequest {
+    /// The quota that is set or removed.
+    #[must_use]
+    pub fn changed(&self) -> Option<&crate::tenants::Quota> {
+        use crate::tenants::quotas_request::Change;
+        self.change.as_ref().map(|(Change::Set(quota) | Change::Remove(quota))| quota)
+    }
+}
+
 // Released traits that prost doesn't derive for a message with repeated messages inside.
 impl Eq for crate::archive::NotesRequest {}
 

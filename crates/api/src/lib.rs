@@ -5,6 +5,7 @@
 //! * [`tail`], [`peer`], [`write`](mod@write): the three protocols between nodes, served on the peer URLs.
 //! * [`mirror`]: the state of a cell that mirrors an etcd, and the call that moves it.
 //! * [`cells`]: the table of several cells behind one endpoint, and the calls between them.
+//! * [`tenants`]: the busiest clients, sizes by prefix, and quotas.
 //! * [`wire`]: protobuf primitives for code that writes message bytes by hand, because an event is encoded once and
 //!   then only copied or referenced.
 //! * [`compare`]: evaluates the comparisons of a txn.
@@ -83,6 +84,14 @@ pub mod tailwater {
             "tailwater.tail.v1"
         );
     }
+    /// See [`crate::tenants`].
+    pub mod tenants {
+        generated!(
+            /// Version 1.
+            v1,
+            "tailwater.tenants.v1"
+        );
+    }
     /// See [`crate::archive`].
     pub mod archive {
         generated!(
@@ -127,5 +136,5 @@ pub mod tailwater {
 
 pub use tailwater::{
     archive::v1 as archive, cells::v1 as cells, mirror::v1 as mirror, peer::v1 as peer, tail::v1 as tail,
-    write::v1 as write,
+    tenants::v1 as tenants, write::v1 as write,
 };

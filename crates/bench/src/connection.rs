@@ -47,6 +47,11 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    /// `user` is NAME:PASSWORD.
+    pub(crate) fn as_user(user: String) -> Self {
+        Self { user: Some(user), ..Self::default() }
+    }
+
     /// Opens `count` connections, round-robin across the endpoints.
     ///
     /// # Errors

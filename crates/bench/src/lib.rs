@@ -65,6 +65,8 @@ enum Command {
     Shapes(tier::shapes::Arguments),
     /// Measure how soon new fanouts are ready, and what they cost the member and its writes.
     ScaleOut(tier::scale_out::Arguments),
+    /// Measure a quiet client beside one that misbehaves.
+    Neighbours(tier::neighbours::Arguments),
     /// Plot how cost grows with keys, history, watchers, fanouts and time.
     Growth(tier::growth::Arguments),
     /// Run a no-op server for puts, gets, transactions and keep-alives, to measure the cost of the RPC layer.
@@ -104,6 +106,7 @@ pub async fn main() -> anyhow::Result<()> {
         Command::Topology(arguments) => tier::topology::run(arguments).await,
         Command::Shapes(arguments) => tier::shapes::run(arguments).await,
         Command::ScaleOut(arguments) => tier::scale_out::run(arguments).await,
+        Command::Neighbours(arguments) => tier::neighbours::run(arguments).await,
         Command::Growth(arguments) => tier::growth::run(arguments).await,
         Command::Echo(arguments) => echo::run(arguments).await,
         Command::Clients(arguments) => tier::clients::run(arguments).await,

@@ -16,6 +16,7 @@ pub(crate) mod isolation;
 pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod mirror;
+pub(crate) mod neighbours;
 pub(crate) mod puts;
 pub(crate) mod scale_out;
 pub(crate) mod shapes;

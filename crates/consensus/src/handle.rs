@@ -31,6 +31,8 @@ mod mirror;
 mod plane;
 mod propose;
 mod rejected;
+mod tenant_reports;
+mod tenants;
 
 pub use freshness::MemberFreshness;
 pub use healing::{Claim, ClaimError};

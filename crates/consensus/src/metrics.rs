@@ -26,6 +26,12 @@ pub const LEASES_GRANTED: &str = "etcd_debugging_lease_granted_total";
 pub const LEASES_REVOKED: &str = "etcd_debugging_lease_revoked_total";
 /// Gauge: the cluster's format level, as applied by this member.
 pub const FORMAT_LEVEL: &str = "tailwater_format_level";
+/// A quota's limit, or 0 once it is removed. Labels: prefix, user, resource.
+pub(crate) const QUOTA_LIMIT: &str = "tailwater_quota_limit";
+/// How much of a quota is used. Labels: prefix, user, resource.
+pub(crate) const QUOTA_USED: &str = "tailwater_quota_used";
+/// Writes and leases that a quota has refused. Labels: prefix, user.
+pub(crate) const QUOTA_REFUSALS: &str = "tailwater_quota_refusals_total";
 /// Gauge: on the leader, how many more voters may fail before writes stop. 0 on other members.
 pub const SPARE_VOTERS: &str = "tailwater_spare_voters";
 /// Gauge: learners that the leader will promote once they have caught up.

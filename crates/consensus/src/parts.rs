@@ -110,6 +110,11 @@ impl Parts {
         self.storing.lock().upkeep.step().map(drop)
     }
 
+    /// The quotas and their use in the applied state.
+    pub fn quotas(&self) -> Vec<tailwater_api::tenants::QuotaStatus> {
+        self.applier.machine.quotas()
+    }
+
     /// A view of the raft log.
     #[cfg(test)]
     pub(crate) fn raft_log(&self) -> RaftLogView {

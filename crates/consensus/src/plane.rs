@@ -9,8 +9,10 @@ use std::pin::Pin;
 use tailwater_api::archive::{NotesRequest, NotesResponse};
 use tailwater_api::cells::{LeaderRequest, LeaderResponse};
 use tailwater_api::mirror::{MoveRequest, MoveResponse};
+use tailwater_api::tenants;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_model::{LeaseId, MemberId, Position, Revision};
+use tailwater_model::fair::Flow;
+use tailwater_model::{LeaseId, MemberId, Position, Revision, Stages};
 use tailwater_state::{Applied, Right};
 
 use crate::error::ProposeError;
@@ -47,13 +49,29 @@ pub struct Proposal<'a> {
     pub caller: Option<Caller>,
     /// In a cluster of several cells, the cell first raises its revision to this.
     pub floor: Revision,
+    /// Commands take turns by this, while they wait.
+    pub flow: Flow,
+    /// Gets the times at which the command left the queue and was committed.
+    pub stages: Option<&'a Stages>,
 }
 
 impl Proposal<'_> {
     /// A command of the cluster itself, for which no permissions are checked.
     #[must_use]
     pub fn internal(command: Command) -> Self {
-        Self { command: Cow::Owned(command), caller: None, floor: Revision(0) }
+        Self { command: Cow::Owned(command), caller: None, floor: Revision(0), flow: Flow::URGENT, stages: None }
+    }
+}
+
+/// Returns the flow for a command from a client's connection. Compactions, alarms and changes of members or users come
+/// first, and a revocation doesn't wait for its client's writes.
+#[inline]
+#[must_use]
+pub fn flow_of(command: &Command, connection: Flow) -> Flow {
+    match command {
+        Command::Put(_) | Command::Txn(_) | Command::DeleteRange(_) | Command::LeaseGrant(_) => connection,
+        Command::LeaseRevoke(_) => connection.client(),
+        _ => Flow::URGENT,
     }
 }
 
@@ -83,6 +101,8 @@ pub enum Request {
     Cells(Box<LeaderRequest>),
     /// Reads the metadata journal. The first request makes the cell keep one.
     Journal(Box<NotesRequest>),
+    /// Reports or asks for the busiest clients, asks for sizes, or lists or changes quotas.
+    Tenants(Box<tenants::LeaderRequest>),
 }
 
 macro_rules! responses {
@@ -127,6 +147,8 @@ responses! {
     Cells(Box<LeaderResponse>),
     /// The entries, or why there are none.
     Journal(Box<NotesResponse>),
+    /// Has the field for the request.
+    Tenants(Box<tenants::LeaderResponse>),
 }
 
 /// Boxes one request's work. Each kind is boxed on its own, so that a barrier doesn't pay for the largest kind's state.

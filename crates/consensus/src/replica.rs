@@ -21,6 +21,7 @@ pub(crate) mod progress;
 pub(crate) mod question;
 pub(crate) mod queue;
 pub(crate) mod shared;
+mod timeline;
 pub(crate) mod upkeep;
 pub(crate) mod wall_clock;
 

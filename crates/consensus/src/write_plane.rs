@@ -114,7 +114,7 @@ impl<P: Plane> WritePlane for P {
     }
 
     fn propose_above(&self, floor: Revision, caller: Option<Caller>, command: Command) -> Reply<'_, Applied> {
-        Plane::propose(self, Proposal { command: Cow::Owned(command), caller, floor })
+        Plane::propose(self, Proposal { caller, floor, ..Proposal::internal(command) })
     }
 
     fn alarm_instead_of(&self, command: &Command) -> Option<Command> {
@@ -194,6 +194,10 @@ impl Plane for Adapted {
             Request::MoveLeader(to) => reply(self.0.move_leader(to), |()| Response::MoveLeader),
             Request::Move(request) => reply(self.0.steer_move(request), |it| Response::Move(it.into())),
             Request::Cells(request) => reply(self.0.ask_cells(*request), |it| Response::Cells(it.into())),
+            Request::Tenants(_) => {
+                let refusal = ApplyError::TableRefused("quotas and usage need a `plane::Plane`".into());
+                Box::pin(std::future::ready(Err(refusal.into())))
+            }
             Request::Journal(request) => reply(self.0.read_notes(*request), |it| Response::Journal(it.into())),
         }
     }

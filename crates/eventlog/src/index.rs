@@ -123,6 +123,36 @@ impl KeyIndex {
         tree.range(range).filter(|(_, history, _)| history.live_at(at).is_some()).count()
     }
 
+    /// The length of a live key's value.
+    #[must_use]
+    pub fn value_bytes(&self, key: &[u8]) -> Option<usize> {
+        self.tree.lock().get(key)?.live_at(Revision(i64::MAX))?.value_bytes()
+    }
+
+    /// Passes each live key of `range` after `after` to `visit`, with the length of its value, while that returns `true`.
+    /// Returns whether it always did.
+    pub fn each_live(
+        &self,
+        range: &KeyRange,
+        after: Option<&[u8]>,
+        mut visit: impl FnMut(Vec<u8>, usize) -> bool,
+    ) -> bool {
+        self.tree.lock().live_range_after(range, after).all(|(key, history, _)| {
+            visit(key.to_vec(), history.live_at(Revision(i64::MAX)).and_then(Version::value_bytes).unwrap_or(0))
+        })
+    }
+
+    /// The bytes of keys and values in all puts to `range` above `since`, which must not be below the compacted revision.
+    #[must_use]
+    pub fn bytes_put(&self, range: &KeyRange, since: Revision) -> u64 {
+        let tree = self.tree.lock();
+        let puts = tree.range(range).flat_map(|(key, history, _)| {
+            let versions = history.between((since.next(), 0), Revision(i64::MAX));
+            versions.filter_map(move |version| Some((version.value_bytes()? + key.to_vec().len()) as u64))
+        });
+        puts.sum()
+    }
+
     /// Drops the versions that no read at or above `compacted` can see. Visits at most `keys_max` keys, starting where
     /// the previous call for the same compaction stopped. Returns `true` when done.
     pub fn compact_step(&mut self, compacted: Revision, keys_max: usize) -> bool {

@@ -55,6 +55,7 @@ mod rebuild;
 mod scan;
 mod sparse;
 mod staging;
+mod usage;
 
 pub use backup::{Backup, BackupConfig, BackupEvents};
 pub use copy::{CopyError, CopyPoint, LogCopy, StateRow};

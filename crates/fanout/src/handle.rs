@@ -250,6 +250,11 @@ impl Fanout {
         ListStream::new(self.hub.clone(), query)
     }
 
+    /// Counts a list whose client got [`ReadError::TooManyRequests`].
+    pub fn count_refused_list(&self) {
+        self.hub.lists.count_refusal();
+    }
+
     /// Bytes that big lists hold while they are sent.
     #[must_use]
     pub fn list_bytes(&self) -> usize {

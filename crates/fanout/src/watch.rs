@@ -174,6 +174,12 @@ impl WatchControl {
         self.shared.delivery.lock().backlog()
     }
 
+    /// Number of watchers.
+    #[must_use]
+    pub fn watchers(&self) -> usize {
+        self.shared.delivery.lock().watcher_count()
+    }
+
     /// Ends the stream.
     pub fn end(&self, end: StreamEnd) {
         self.shared.inbox.end(end);

@@ -103,7 +103,7 @@ pub(crate) fn other_seeds() -> Vec<Vec<u8>> {
         seed(3, &refusal.encode_to_vec()),
         seed(4, &failure(FailureCode::StorageFormat)),
         seed(4, &failure(FailureCode::NotLeader)),
-        seed(4, &answer(Response::Applied(write::Applied { position: 9, answer: Some(put) }))),
+        seed(4, &answer(Response::Applied(write::Applied { position: 9, answer: Some(put), ..Default::default() }))),
         seed(4, &answer(Response::TimeToLive(write::LeaseRemaining { lease: Some(lease) }))),
         seed(5, &description.encode_to_vec()),
     ];

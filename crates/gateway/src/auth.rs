@@ -14,10 +14,11 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, request};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::{Auth, AuthError};
-use tailwater_model::AuthFacts;
+use tailwater_model::{AuthFacts, Stages};
 
 use crate::methods::Method;
 use crate::status::Fault;
+use crate::tenants::origin::Origin;
 use crate::{Gateway, headers};
 
 pub(crate) mod access;
@@ -51,20 +52,27 @@ pub struct PeerIdentity {
     pub common_name: Option<Arc<str>>,
 }
 
-/// The credentials that a client sends with a call.
+/// The credentials that a client sends with a call, and what else every step of that call needs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Credentials {
     token: Option<HeaderValue>,
     common_name: Option<Arc<str>>,
+    pub(crate) origin: Origin,
+    pub(crate) stages: Stages,
 }
 
 impl Credentials {
     /// Reads a request's credentials: the token, from either of etcd's two headers, and the certificate's common name.
     /// The certificate is ignored for calls that came through a JSON gateway, because it belongs to that gateway.
     pub(crate) fn of(head: &request::Parts) -> Self {
+        Self::with_origin(head, Origin::default())
+    }
+
+    #[inline]
+    pub(crate) fn with_origin(head: &request::Parts, origin: Origin) -> Self {
         let token = token_of(&head.headers).cloned();
         let peer = head.extensions.get::<PeerIdentity>().filter(|_| !head.headers.contains_key(PROXIED));
-        Self { token, common_name: peer.and_then(|peer| peer.common_name.clone()) }
+        Self { token, common_name: peer.and_then(|peer| peer.common_name.clone()), origin, stages: Stages::default() }
     }
 
     /// The user that the client's certificate names.

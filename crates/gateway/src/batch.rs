@@ -40,11 +40,12 @@ pub(crate) const CALLS_MAX: usize = 1024;
 const HEADERS_MAX: usize = MESSAGE_BYTES_MAX / 32;
 
 /// The names in nearly every call. Any other name is allocated.
-static USUAL: [HeaderName; 11] = [
+static USUAL: [HeaderName; 12] = [
     crate::route::position::POSITION_MIN,
     crate::route::position::POSITION,
     crate::route::position::TERM,
     crate::auth::PROXIED,
+    crate::tenants::origin::REMOTE,
     crate::rpc::TIMEOUT,
     crate::rpc::CLIENT_VERSION,
     crate::cell::ticket::TICKET,
@@ -75,7 +76,7 @@ pub(crate) fn put_head(out: &mut Vec<u8>, id: u32, kind: u8, headers: &HeaderMap
 /// Returns the ID, kind and headers, or `None` if the head is malformed.
 pub(crate) fn parse_head(head: &Bytes) -> Option<(u32, u8, HeaderMap)> {
     let mut rest = &head[..];
-    let (id, kind, mut headers) = (rest.try_get_u32().ok()?, rest.try_get_u8().ok()?, HeaderMap::with_capacity(6));
+    let (id, kind, mut headers) = (rest.try_get_u32().ok()?, rest.try_get_u8().ok()?, HeaderMap::with_capacity(7));
     crate::rpc::mark_as_grpc(&mut headers);
     while !rest.is_empty() && headers.len() <= HEADERS_MAX {
         let mut text = || rest.try_get_u16().ok().and_then(|len| rest.split_off(..len.into()));

@@ -12,9 +12,9 @@ use prost::Message;
 use tailwater_api::grpc;
 use tokio::time::Sleep;
 
-use crate::metrics::Observation;
-use crate::range::RangeChunks;
+use crate::range::{CHUNK_BYTES, RangeChunks};
 use crate::status::{Code, Fault};
+use crate::tenants::Observation;
 use crate::write_lists::WriteLists;
 
 /// Yields the framed messages of a response, in chunks of any size.
@@ -30,6 +30,8 @@ pub(crate) trait Chunks: Send {
 pub(crate) enum Answer {
     /// One encoded message with its prefix.
     Message(Bytes),
+    /// The same, if it holds list memory.
+    Counted(Bytes),
     /// A range response.
     Range(Box<RangeChunks>),
     /// One message made up of several range responses.
@@ -57,7 +59,60 @@ impl Answer {
     pub(crate) fn with_lists(message: &impl Message, lists: WriteLists) -> Result<Self, Fault> {
         let len = message.encoded_len();
         check_len(len)?;
-        Ok(Self::Message(lists.keep_for(framed_with_len(message, len))))
+        Ok(lists.keep_for(framed_with_len(message, len)))
+    }
+
+    /// The list memory that the response holds.
+    pub(crate) fn list_bytes(&self) -> usize {
+        match self {
+            Self::Counted(message) => message.len(),
+            Self::Range(list) => list.list_bytes(),
+            Self::Lists(lists) => lists.iter().map(RangeChunks::list_bytes).sum(),
+            Self::Message(_) | Self::Stream(_) | Self::Done => 0,
+        }
+    }
+
+    /// The start of an unsent message, without its prefix. Empty for a stream.
+    pub(crate) fn start(&self) -> Bytes {
+        match self {
+            Self::Message(message) | Self::Counted(message) => message.slice(grpc::PREFIX_BYTES..),
+            Self::Range(list) => list.start(),
+            Self::Lists(lists) => lists.front().map(RangeChunks::start).unwrap_or_default(),
+            Self::Stream(_) | Self::Done => Bytes::new(),
+        }
+    }
+
+    /// Polls for the next chunk, or for the final status.
+    pub(crate) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, (i32, String)>> {
+        let end = match self {
+            Self::Message(_) => {
+                let Self::Message(bytes) = std::mem::replace(self, Self::Done) else { unreachable!("matched above") };
+                return Poll::Ready(Ok(bytes));
+            }
+            // Copies let the memory go even if the client never reads on.
+            Self::Counted(rest) if !rest.is_empty() => {
+                return Poll::Ready(Ok(Bytes::copy_from_slice(&rest.split_to(rest.len().min(CHUNK_BYTES)))));
+            }
+            Self::Range(chunks) => match chunks.next_chunk() {
+                Some(chunk) => return Poll::Ready(Ok(chunk)),
+                None => (0, String::new()),
+            },
+            Self::Lists(lists) => loop {
+                match lists.front_mut().map(RangeChunks::next_chunk) {
+                    Some(Some(chunk)) => return Poll::Ready(Ok(chunk)),
+                    // Free each list's memory as soon as it has been sent.
+                    Some(None) => drop(lists.pop_front()),
+                    None => break (0, String::new()),
+                }
+            },
+            Self::Stream(chunks) => match ready!(chunks.poll_chunk(cx)) {
+                Some(chunk) => return Poll::Ready(Ok(chunk)),
+                None => chunks.status(),
+            },
+            Self::Counted(_) | Self::Done => (0, String::new()),
+        };
+        *self = Self::Done;
+        Poll::Ready(Err(end))
     }
 }
 
@@ -100,15 +155,15 @@ pub(crate) struct CallBody {
     answer: Answer,
     /// The client's deadline. Used for streams.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Records the call's metrics. `None` once the trailers have been sent.
-    observation: Option<Observation>,
+    /// Ends with the trailers.
+    observation: Observation,
 }
 
 impl CallBody {
     /// Creates a body that ends with `DeadlineExceeded` after `limit`.
     pub(crate) fn new(answer: Answer, limit: Option<Duration>, observation: Observation) -> Self {
         let deadline = limit.map(|limit| Box::pin(tokio::time::sleep(limit)));
-        Self { answer, deadline, observation: Some(observation) }
+        Self { answer, deadline, observation }
     }
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, (i32, String)>> {
@@ -119,33 +174,7 @@ impl CallBody {
             let (code, text) = Fault::DeadlineExceeded.status();
             return Poll::Ready(Err((code as i32, text.to_owned())));
         }
-        let end = match &mut self.answer {
-            Answer::Message(_) => {
-                let Answer::Message(bytes) = std::mem::replace(&mut self.answer, Answer::Done) else {
-                    unreachable!("matched above")
-                };
-                return Poll::Ready(Ok(bytes));
-            }
-            Answer::Range(chunks) => match chunks.next_chunk() {
-                Some(chunk) => return Poll::Ready(Ok(chunk)),
-                None => (0, String::new()),
-            },
-            Answer::Lists(lists) => loop {
-                match lists.front_mut().map(RangeChunks::next_chunk) {
-                    Some(Some(chunk)) => return Poll::Ready(Ok(chunk)),
-                    // Free each list's memory as soon as it has been sent.
-                    Some(None) => drop(lists.pop_front()),
-                    None => break (0, String::new()),
-                }
-            },
-            Answer::Stream(chunks) => match ready!(chunks.poll_chunk(cx)) {
-                Some(chunk) => return Poll::Ready(Ok(chunk)),
-                None => chunks.status(),
-            },
-            Answer::Done => (0, String::new()),
-        };
-        self.answer = Answer::Done;
-        Poll::Ready(Err(end))
+        self.answer.poll_chunk(cx)
     }
 }
 
@@ -157,20 +186,16 @@ impl http_body::Body for CallBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, std::convert::Infallible>>> {
-        if self.observation.is_none() {
+        if self.observation.is_ended() {
             return Poll::Ready(None);
         }
         Poll::Ready(Some(Ok(match ready!(self.poll_chunk(cx)) {
             Ok(chunk) => {
-                if let Some(observation) = &mut self.observation {
-                    observation.sent(&chunk);
-                }
+                self.observation.sent(&chunk);
                 Frame::data(chunk)
             }
             Err((code, text)) => {
-                if let Some(observation) = self.observation.take() {
-                    observation.end(code);
-                }
+                self.observation.end((code != 0).then(|| Fault::Other(Code::from_number(code), text.clone())));
                 Frame::trailers(grpc::trailers(code, &text))
             }
         })))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::plane::{Plane, Proposal};
-use tailwater_consensus::{ApplyError, CELLS_LEVEL, ProposeError};
+use tailwater_consensus::{ApplyError, ProposeError};
 use tailwater_model::{MemberId, Revision, stride};
 
 use crate::AutoCompaction;
@@ -21,12 +21,13 @@ const PERIOD_MAX: Duration = Duration::from_secs(3600);
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Compacts as configured whenever this member, whose ID is `own`, is the leader. Runs until dropped. `newest` returns
-/// the newest revision known to this node.
+/// the newest revision known to this node, and `has_cells` whether it has a table of cells.
 pub async fn auto_compact(
     mode: AutoCompaction,
     write_plane: Arc<dyn Plane>,
     own: MemberId,
     newest: impl Fn() -> Revision,
+    has_cells: impl Fn() -> bool,
 ) {
     let (mut plan, interval) = match mode {
         AutoCompaction::Off => return std::future::pending().await,
@@ -36,7 +37,7 @@ pub async fn auto_compact(
     loop {
         tokio::time::sleep(interval).await;
         let status = write_plane.status();
-        plan.stride = stride(status.format_level >= CELLS_LEVEL);
+        plan.stride = stride(has_cells());
         let Some(revision) = plan.tick(newest().0, status.leader == own) else { continue };
         let request = pb::CompactionRequest { revision, physical: false };
         match write_plane.propose(Proposal::internal(Command::Compact(request))).await {

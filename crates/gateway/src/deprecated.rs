@@ -43,5 +43,7 @@ pub async fn run_auto_compaction(
     own: MemberId,
     newest: impl Fn() -> Revision,
 ) {
-    auto_compact(mode, adapt(write_plane), own, newest).await;
+    let plane = adapt(write_plane);
+    let may_have_cells = || plane.status().format_level >= tailwater_consensus::CELLS_LEVEL;
+    auto_compact(mode, plane.clone(), own, newest, may_have_cells).await;
 }

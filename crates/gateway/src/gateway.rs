@@ -5,17 +5,18 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::wire;
 use tailwater_api::write::{Caller, command::Command};
-use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
+use tailwater_consensus::plane::{Plane, Proposal, Request, Response, flow_of};
 use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, check_limits};
 use tailwater_eventlog::{EventLog, StoreHash};
 use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
-use tailwater_model::{Cursor, ForwardingSecret, Position, Revision};
+use tailwater_model::{Cursor, ForwardingSecret, Position, Revision, Stage, Stages};
 use tokio::sync::watch;
 
 use crate::GatewayConfig;
@@ -27,6 +28,7 @@ use crate::route::position::Place;
 use crate::route::{Forwarder, WeakCells};
 use crate::snapshot::{SnapshotPieces, Snapshots};
 use crate::status::{Code, Fault};
+use crate::tenants::Tenants;
 use answered::Answered;
 
 mod answered;
@@ -77,6 +79,7 @@ struct Shared {
     unready: RwLock<Option<&'static str>>,
     draining: AtomicBool,
     calls: Calls,
+    tenants: Tenants,
     render_metrics: Box<dyn Fn() -> String + Send + Sync>,
 }
 
@@ -123,6 +126,7 @@ impl Gateway {
                 unready: RwLock::default(),
                 draining: AtomicBool::new(false),
                 calls,
+                tenants: Tenants::default(),
                 render_metrics,
             }),
         }
@@ -238,6 +242,10 @@ impl Gateway {
 
     pub(crate) fn hashes(&self) -> Option<&HashForwarder> {
         self.shared.hashes.get()
+    }
+
+    pub(crate) fn tenants(&self) -> &Tenants {
+        &self.shared.tenants
     }
 
     pub(crate) fn calls(&self) -> &Calls {
@@ -418,7 +426,7 @@ impl Gateway {
             (snapshot.past, self.leases_of_home(&snapshot, &command), snapshot.cells.is_none())
         };
         let answer = if !view.rules.is_enabled() && leases.is_empty() {
-            self.settle_proposal(past, self.propose_for(caller, &command).await).await
+            self.settle_proposal(&credentials.stages, past, self.propose_for(credentials, caller, &command).await).await
         } else {
             Box::pin(self.propose_with_retry(credentials, caller, &command, (past, leases))).await
         };
@@ -438,22 +446,24 @@ impl Gateway {
         command: &Command,
         (past, leases): (u64, Vec<i64>),
     ) -> Result<Answer, Fault> {
-        let mut proposed = self.propose_for(caller.clone(), command).await;
+        let mut proposed = self.propose_for(credentials, caller.clone(), command).await;
         if proposed.as_ref().is_err_and(is_stale) {
             self.settle(false).await?;
             (caller, _) = self.authorize_command(credentials, command).await?;
-            proposed = self.propose_for(caller.clone(), command).await;
+            proposed = self.propose_for(credentials, caller.clone(), command).await;
         }
         if !leases.is_empty() && matches!(proposed, Err(ProposeError::Refused(ApplyError::LeaseNotFound))) {
             self.hear_home(leases).await?;
-            proposed = self.propose_for(caller, command).await;
+            proposed = self.propose_for(credentials, caller, command).await;
         }
-        self.settle_proposal(past, proposed).await
+        self.settle_proposal(&credentials.stages, past, proposed).await
     }
 
-    fn propose_for<'a>(&'a self, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
+    fn propose_for<'a>(&'a self, by: &'a Credentials, caller: Caller, command: &'a Command) -> Reply<'a, Applied> {
         self.shared.write_plane.propose(Proposal {
             command: Cow::Borrowed(command),
+            flow: flow_of(command, by.flow(&caller.user)),
+            stages: Some(&by.stages),
             caller: Some(caller),
             floor: self.seen().get(),
         })
@@ -463,18 +473,29 @@ impl Gateway {
     /// the client's permissions.
     pub(crate) async fn propose_as_system(&self, command: Command) -> Result<Answer, Fault> {
         let past = self.fanout().peek().past;
-        self.settle_proposal(past, self.shared.write_plane.propose(Proposal::internal(command)).await).await
+        self.settle_proposal(
+            &Stages::default(),
+            past,
+            self.shared.write_plane.propose(Proposal::internal(command)).await,
+        )
+        .await
     }
 
     /// Returns the result of a proposal once its effect is visible on this node.
-    async fn settle_proposal(&self, past: u64, proposed: Result<Applied, ProposeError>) -> Result<Answer, Fault> {
+    async fn settle_proposal(
+        &self,
+        stages: &Stages,
+        past: u64,
+        proposed: Result<Applied, ProposeError>,
+    ) -> Result<Answer, Fault> {
         if let Err(error) = &proposed
             && !matches!(error, ProposeError::Refused(_) | ProposeError::TooLarge)
         {
             self.shared.calls.proposal_failed();
         }
         let applied = proposed?;
-        self.follow_up(applied.position).await;
+        stages.mark(Stage::Applied, Instant::now());
+        self.follow_up(stages, applied.position).await;
         self.shared.answered.shown(past, applied.position);
         Ok(applied.answer)
     }
@@ -483,11 +504,12 @@ impl Gateway {
     /// to the client that early would make local reads wait for the write, or for an election if the leader dies. So
     /// the response waits instead, as in etcd, where a member responds after applying. If the leader is gone and the
     /// wait fails, the error is ignored, because the write has taken effect.
-    async fn follow_up(&self, position: Position) {
-        if self.write_plane().status().applied < position
-            && let Err(fault) = self.reach(position).await
-        {
-            tracing::debug!(reason = fault.status().1, "answered before it is visible here");
+    async fn follow_up(&self, stages: &Stages, position: Position) {
+        if self.write_plane().status().applied < position {
+            match self.reach(position).await {
+                Ok(()) => stages.mark(Stage::Visible, Instant::now()),
+                Err(fault) => tracing::debug!(reason = fault.status().1, "answered before it is visible here"),
+            }
         }
     }
 

@@ -236,7 +236,7 @@ async fn health(gateway: &Gateway, query: &Query) -> Response<Body> {
 
 /// Returns the reason if the node is unhealthy. Checks in etcd's order: alarms, the leader, then a read.
 async fn unhealthy(gateway: &Gateway, query: &Query) -> Option<String> {
-    if let Some(reason) = gateway.unready() {
+    if let Some(reason) = gateway.unfit() {
         return Some(reason.into());
     }
     let snapshot = gateway.fanout().snapshot();
@@ -293,7 +293,7 @@ async fn run_checks(
     (probe, checks): (&'static str, &[Check]),
     query: &Query,
 ) -> Response<Body> {
-    if let Some(reason) = gateway.unready() {
+    if let Some(reason) = gateway.unfit() {
         // The node is alive but not ready. Skip the checks, whose reads would wait for missing data.
         return match probe {
             "livez" => plain(StatusCode::OK, "ok\n".into()),

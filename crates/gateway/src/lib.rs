@@ -10,6 +10,8 @@
 //! In a cluster of several cells, [`Cells`] stands in front of all that. It sends each call to the cells that hold its
 //! keys, and joins their answers.
 //!
+//! The node that serves a call also counts, logs and audits it, as a [`CallRecord`].
+//!
 //! Invariants:
 //!
 //! * The gateway never goes back below the highest position that its clients have seen. This holds for reads, for the
@@ -48,6 +50,7 @@ mod route;
 mod rpc;
 mod snapshot;
 mod status;
+mod tenants;
 mod txn;
 mod watch;
 mod write_lists;
@@ -67,3 +70,4 @@ pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded};
 pub use route::{Cells, Forwarder, ReplicaInfo};
 pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, restore};
 pub use status::{Code, Fault};
+pub use tenants::{AuditLevel, Auditor, CallRecord, Traced};

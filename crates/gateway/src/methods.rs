@@ -1,4 +1,4 @@
-//! Every method of the services that etcd registers, and our own for `tailwater move` and for cells.
+//! Every method of the services that etcd registers, and our own for `tailwater move`, cells and tenants.
 
 /// A method's streaming mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,11 @@ pub(crate) struct Method {
 }
 
 impl Method {
+    /// Whether the method belongs to the KV, Watch or Lease service, which come first.
+    pub(crate) fn is_frequent(&self) -> bool {
+        self.index < 12
+    }
+
     pub(crate) fn service(&self) -> &'static str {
         self.path[1..].split('/').next().unwrap_or_default()
     }
@@ -95,9 +100,13 @@ pub(crate) const METHODS: &[(&str, Kind)] = &[
     ("/tailwater.mirror.v1.Mirror/Move", Kind::Unary),
     ("/tailwater.cells.v1.Cells/Consult", Kind::Unary),
     ("/tailwater.cells.v1.Cells/Steer", Kind::Unary),
+    ("/tailwater.tenants.v1.Tenants/Top", Kind::Unary),
+    ("/tailwater.tenants.v1.Tenants/Usage", Kind::Unary),
+    ("/tailwater.tenants.v1.Tenants/Quotas", Kind::Unary),
+    ("/tailwater.tenants.v1.Tenants/Report", Kind::Unary),
 ];
 
-/// Returns the paths of the methods that etcd has too. Only their messages can be JSON.
+/// Returns the paths of the methods that etcd has too.
 pub(crate) fn of_etcd() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|&(path, _)| path).filter(|path| !path.starts_with("/tailwater."))
 }
@@ -134,6 +143,7 @@ mod tests {
             "grpc/health.proto",
             "tailwater/mirror.proto",
             "tailwater/cells.proto",
+            "tailwater/tenants.proto",
         ] {
             let text = std::fs::read_to_string(root.join(file)).expect("the proto file is there");
             let (mut package, mut service) = ("", "");

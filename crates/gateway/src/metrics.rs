@@ -1,7 +1,7 @@
 //! The gateway's metric names and per-call accounting. Names and labels follow etcd's.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 use parking_lot::Mutex;
@@ -138,6 +138,25 @@ impl Calls {
         }
     }
 
+    pub(crate) fn started(&self, method: &Method) {
+        self.methods[method.index].started.increment(1);
+    }
+
+    pub(crate) fn sent(&self, method: &Method, messages: u64, bytes: u64) {
+        self.sent_bytes.increment(bytes);
+        self.methods[method.index].messages_sent.increment(messages);
+    }
+
+    pub(crate) fn ended(&self, method: &Method, code: i32, duration: Duration) {
+        let counters = &self.methods[method.index];
+        if code == 0 {
+            counters.succeeded.increment(1)
+        } else {
+            handled(method, code).increment(1)
+        }
+        counters.seconds.iter().for_each(|seconds| seconds.record(duration));
+    }
+
     /// Counts a message of `bytes` from a client.
     pub(crate) fn received(&self, method: &Method, bytes: usize) {
         self.methods[method.index].messages_received.increment(1);
@@ -199,7 +218,7 @@ fn handled(method: &Method, code: i32) -> Counter {
 
 /// Counts the messages in a response, regardless of how the response is split into chunks.
 #[derive(Debug, Default)]
-struct Meter {
+pub(crate) struct Meter {
     /// Number of bytes of the current prefix seen so far.
     prefix_bytes: usize,
     /// The length from the current prefix, as decoded so far.
@@ -210,7 +229,7 @@ struct Meter {
 
 impl Meter {
     /// Returns the number of messages that start in `piece`, and the size of `piece` without the gRPC prefixes.
-    fn push(&mut self, mut piece: &[u8]) -> (u64, u64) {
+    pub(crate) fn push(&mut self, mut piece: &[u8]) -> (u64, u64) {
         let (mut messages, mut payload_bytes) = (0, 0);
         while let Some((&byte, rest)) = piece.split_first() {
             if self.remaining > 0 {
@@ -235,86 +254,6 @@ impl Meter {
     }
 }
 
-/// Tracks one call from start to end. If it is dropped before [`Observation::end`], the call counts as cancelled.
-pub(crate) struct Observation {
-    gateway: Gateway,
-    method: Method,
-    start: Instant,
-    request_bytes: usize,
-    sent_bytes: u64,
-    sent: Meter,
-    is_ended: bool,
-}
-
-impl Observation {
-    pub(crate) fn start(gateway: Gateway, method: Method) -> Self {
-        gateway.calls().methods[method.index].started.increment(1);
-        Self {
-            gateway,
-            method,
-            start: Instant::now(),
-            request_bytes: 0,
-            sent_bytes: 0,
-            sent: Meter::default(),
-            is_ended: false,
-        }
-    }
-
-    pub(crate) fn received(&mut self, bytes: usize) {
-        self.request_bytes = bytes;
-        self.gateway.calls().received(&self.method, bytes);
-    }
-
-    /// Counts the messages and bytes in a chunk of the response.
-    pub(crate) fn sent(&mut self, piece: &[u8]) {
-        let (messages, payload_bytes) = self.sent.push(piece);
-        self.sent_bytes += payload_bytes;
-        let calls = self.gateway.calls();
-        calls.sent_bytes.increment(payload_bytes);
-        calls.methods[self.method.index].messages_sent.increment(messages);
-    }
-
-    pub(crate) fn end(mut self, code: i32) {
-        self.finish(code);
-    }
-
-    fn finish(&mut self, code: i32) {
-        self.is_ended = true;
-        if code == 0 {
-            self.gateway.calls().methods[self.method.index].succeeded.increment(1);
-        } else {
-            handled(&self.method, code).increment(1);
-        }
-        let duration = self.start.elapsed();
-        if let Some(seconds) = &self.gateway.calls().methods[self.method.index].seconds {
-            seconds.record(duration);
-        }
-        if self.method.kind == crate::methods::Kind::Unary && duration > self.gateway.config().slow_request {
-            self.warn(duration, code);
-        }
-    }
-
-    fn warn(&self, duration: Duration, code: i32) {
-        // Use etcd's field names, including the spaces, so that tools that parse etcd's log also work with ours.
-        tracing::warn!(
-            "time spent" = format!("{duration:?}"),
-            "response type" = self.method.path,
-            "request size" = self.request_bytes,
-            "response size" = self.sent_bytes,
-            code = code_name(code),
-            "request stats"
-        );
-    }
-}
-
-impl Drop for Observation {
-    fn drop(&mut self) {
-        if !self.is_ended {
-            self.finish(1);
-        }
-    }
-}
-
 /// Sets the gauge `tailwater_ready`.
 pub fn tell_whether_ready(is_ready: bool) {
     gauge!(READY).set(f64::from(u8::from(is_ready)));
@@ -327,7 +266,7 @@ pub(crate) fn refresh_gauges(gateway: &Gateway) {
     let snapshot = gateway.fanout().snapshot();
     let config = gateway.config();
     let flag = |is_set: bool| f64::from(u8::from(is_set));
-    tell_whether_ready(gateway.unready().is_none() && *gateway.serving().borrow());
+    tell_whether_ready(gateway.unfit().is_none() && *gateway.serving().borrow());
     gauge!("etcd_server_has_leader").set(flag(status.leader.0 != 0));
     gauge!("etcd_server_is_leader").set(flag(status.leader.0 == config.member_id));
     gauge!("etcd_server_is_learner").set(flag(status.is_learner));

@@ -15,7 +15,7 @@ use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_consensus::{Auth, Right};
 use tailwater_fanout::{ListPermit, RangeAnswer, RangeQuery, SortBy};
-use tailwater_model::{CellTable, Event, KeyRange, Revision};
+use tailwater_model::{CellTable, Event, KeyRange, Revision, Stage};
 
 use crate::Gateway;
 use crate::auth::Credentials;
@@ -29,7 +29,7 @@ mod stream;
 use kvs::Kvs;
 
 /// Small events are batched into chunks of about this size, so that one write carries many events.
-const CHUNK_BYTES: usize = 48 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 48 * 1024;
 /// Events of at least this size are sent by reference instead of being copied.
 const SHARED_BYTES_MIN: usize = 16 * 1024;
 /// Field numbers of `RangeResponse`.
@@ -50,7 +50,9 @@ impl Gateway {
         checks::range(&request)?;
         let start = Instant::now();
         let message = self.list(credentials, &request).await;
-        self.calls().range(start.elapsed(), message.is_ok());
+        let end = Instant::now();
+        credentials.stages.mark(Stage::Walk, end);
+        self.calls().range(end - start, message.is_ok());
         message?.into_chunks()
     }
 
@@ -64,18 +66,22 @@ impl Gateway {
         checks::range_stream(&request)?;
         let start = Instant::now();
         let message = self.list(credentials, &request).await;
-        self.calls().range(start.elapsed(), message.is_ok());
+        let end = Instant::now();
+        credentials.stages.mark(Stage::Walk, end);
+        self.calls().range(end - start, message.is_ok());
         message?.into_wrapped_chunks()
     }
 
     async fn list(&self, credentials: &Credentials, request: &pb::RangeRequest) -> Result<RangeMessage, Fault> {
         let owners = |table: &CellTable| table.owners(&request.key, &request.range_end);
-        self.settle_keys(request.serializable, request.revision, owners).await?;
+        let settled = self.settle_keys(request.serializable, request.revision, owners).await;
+        credentials.stages.mark(Stage::Barrier, Instant::now());
+        settled?;
         let may =
             |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &request.key, &request.range_end);
         let (_, view) = self.authorize_settled(credentials, may).await?;
         let revision = (request.revision > 0).then_some(Revision(request.revision));
-        let answer = self.read(request, revision, 0).await?;
+        let answer = self.read(credentials, request, revision, 0).await?;
         self.recheck(&view, credentials, may)?;
         self.check_cell(owners)?;
         // The snapshot that was read is no newer than the one that is visible now.
@@ -87,12 +93,13 @@ impl Gateway {
     /// Runs `request` at `revision`. `beside` is the number of bytes held by other range results in the same response.
     pub(crate) async fn read(
         &self,
+        by: &Credentials,
         request: &pb::RangeRequest,
         revision: Option<Revision>,
         beside: usize,
     ) -> Result<RangeAnswer, Fault> {
         let plan = Plan::of(request);
-        let query = RangeQuery {
+        let query = || RangeQuery {
             range: KeyRange::from_etcd(request.key.clone(), request.range_end.clone()),
             revision,
             limit: if plan.sort_after.is_some() { plan.limit + 1 } else { plan.limit },
@@ -106,7 +113,7 @@ impl Gateway {
                 request.max_create_revision,
             ),
         };
-        let mut answer = self.fanout().range_beside(query, beside).await?;
+        let mut answer = self.range_in_turn(by, query, beside).await?;
         if let Some(by) = plan.sort_after {
             sort(&mut answer.events, by);
             answer.more = answer.events.len() > plan.limit;
@@ -272,6 +279,20 @@ enum ChunkState {
 }
 
 impl RangeChunks {
+    pub(crate) fn list_bytes(&self) -> usize {
+        self.message.permit.as_ref().map_or(0, |permit| permit.bytes())
+    }
+
+    /// The fields before the keys, if this is the first list of its response.
+    pub(crate) fn start(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        match &self.lead {
+            Lead::Bytes(lead) => out.put_slice(lead.get(grpc::PREFIX_BYTES..).unwrap_or_default()),
+            Lead::Framed | Lead::Wrapped(_) => self.message.write_head(&mut out),
+        }
+        out.freeze()
+    }
+
     /// Returns the next chunk of the framed message.
     pub(crate) fn next_chunk(&mut self) -> Option<Bytes> {
         if self.state == ChunkState::Ended {

@@ -14,6 +14,7 @@
 //! consumes them.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,7 +25,9 @@ use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
 use metrics::{Counter, counter, gauge};
 use parking_lot::RwLock;
+use prost::Message as _;
 use tailwater_api::grpc;
+use tailwater_api::tenants::{Activity, NodeActivity};
 use tailwater_fanout::{SocketShare, TextMemory};
 use tailwater_model::{ForwardingSecret, KeyRange};
 use tailwater_tls::ClientTls;
@@ -33,12 +36,14 @@ use tokio::sync::{Notify, watch as signal};
 
 use crate::auth::Credentials;
 use crate::auth::forwarded::name_client;
-use crate::caller::Answering;
+use crate::caller::{Answering, Answers};
 use crate::cell::ticket::TICKET;
 use crate::methods::{self, Kind, Method};
 use crate::metrics::{FORWARDED, REPLICAS};
 use crate::rpc::{Decoded, not_post, refusal};
 use crate::status::{Code, Fault};
+use crate::tenants::REPORT;
+use crate::tenants::origin::{name_peer, peer_of};
 use crate::{AccessControl, Gateway, inflate, json};
 
 mod body;
@@ -63,6 +68,7 @@ use channel::Memory;
 use position::Answered;
 pub use replica::ReplicaInfo;
 use replica::{Call, Replica, Unanswered};
+pub(crate) use watch::FIRST_SWAPPED;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// Maximum number of replicas to try for one call.
@@ -291,6 +297,26 @@ impl Forwarder {
 
     /// Serves one gRPC call.
     pub async fn call(&self, request: Request<Body>) -> Response<Body> {
+        self.call_from(peer_of(request.extensions()), request).await
+    }
+
+    /// Tells the leader how many connections each address has here. See [`Gateway::report_activity`].
+    pub async fn report_activity(&self, node_id: u64, clients: Vec<Activity>) {
+        let message = NodeActivity { node_id, clients, ..NodeActivity::default() }.encode_to_vec().into();
+        let (head, _) = crate::caller::call_of(REPORT, Body::empty()).into_parts();
+        let method = methods::find(REPORT).expect("it is a method");
+        let answer = match self.routes() {
+            Some(routes) => routes.route(&method, &head, framed(&message).into()).await,
+            None => self.forward_unary(&method, &head.headers, &message).await,
+        };
+        if let Err(fault) = async { Answers::of(answer?)?.end().await }.await {
+            tracing::debug!(reason = fault.status().1, "no replica took the report of clients");
+        }
+    }
+
+    /// Like [`Forwarder::call`], for the client at `peer`.
+    pub async fn call_from(&self, peer: SocketAddr, mut request: Request<Body>) -> Response<Body> {
+        name_peer(request.headers_mut(), peer);
         let names_encoding = inflate::names_encoding(request.headers());
         let mut response = self.answer(request).await;
         if names_encoding {

@@ -19,11 +19,12 @@ use crate::body::{Answer, CallBody};
 use crate::cell::ticket;
 use crate::lease::KeepAliveCall;
 use crate::methods::{self, Kind, Method};
-use crate::metrics::Observation;
 use crate::route::is_routed;
 use crate::route::position::{POSITION_MIN, Place};
 use crate::snapshot::SnapshotCall;
 use crate::status::{Code, Fault};
+use crate::tenants::origin::{Origin, Via, name_peer, peer_of};
+use crate::tenants::{self, Observation, Traced};
 use crate::watch::WatchCall;
 use crate::{Gateway, headers, inflate};
 
@@ -76,41 +77,50 @@ impl Decoded {
 impl Gateway {
     /// Serves one client request. An HTTP/2 request with gRPC's content type is a gRPC call. Anything else is plain
     /// HTTP.
-    pub async fn serve(&self, mut request: Request<Body>) -> Response<Body> {
+    pub async fn serve(&self, request: Request<Body>) -> Response<Body> {
+        self.serve_from(peer_of(request.extensions()), request).await
+    }
+
+    /// Like [`Gateway::serve`], for a connection from `peer`.
+    pub async fn serve_from(&self, peer: SocketAddr, mut request: Request<Body>) -> Response<Body> {
         let content_type = request.headers().get(http::header::CONTENT_TYPE);
         let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
         if is_grpc && request.version() == http::Version::HTTP_2 {
             if inflate::names_encoding(request.headers()) {
-                return Box::pin(self.serve_inflated(request)).await;
+                return Box::pin(self.serve_inflated(peer, request)).await;
             }
+            let is_first = !headers::has(request.headers(), &POSITION_MIN);
+            let is_from_node = !is_first && self.name_key().is_some_and(|key| key.is_from_node(request.headers()));
+            let origin =
+                if is_from_node { Origin::named(request.headers()) } else { Origin { peer, via: Via::Direct } };
             if headers::has(request.headers(), &SIGNATURE) {
                 request = match self.accept_signed_name(request) {
                     Ok(request) => request,
                     Err(fault) => return refusal(&fault),
                 };
             }
-            let is_first = !headers::has(request.headers(), &POSITION_MIN);
             if let Some(routes) = self.routes().filter(|_| !headers::has(request.headers(), &ticket::TICKET)) {
                 // A node that forwards without a ticket lacks the table. It sends no floors, so its clients could see
                 // revisions go back.
                 if !is_first {
                     return refusal(&Fault::other_cell());
                 }
+                name_peer(request.headers_mut(), peer);
                 let (head, body) = request.into_parts();
                 return routes.call(&head, body).await;
             }
             // Never forward a call that has already been forwarded, because that could cause a loop.
             return match self.forwarder().filter(|_| is_first && is_routed(request.uri().path())) {
-                Some(forwarder) => Box::pin(forwarder.call(self.vouch(request))).await,
-                None => self.call(request).await,
+                Some(forwarder) => Box::pin(forwarder.call_from(peer, self.vouch(request))).await,
+                None => self.call(origin, request).await,
             };
         }
         Box::pin(crate::http::serve(self, request)).await
     }
 
-    async fn serve_inflated(&self, request: Request<Body>) -> Response<Body> {
+    async fn serve_inflated(&self, peer: SocketAddr, request: Request<Body>) -> Response<Body> {
         let mut response = match inflate::inflated(request, self.config().message_bytes_max()) {
-            Ok(request) => self.serve(request).await,
+            Ok(request) => self.serve_from(peer, request).await,
             Err(fault) => refusal(&fault),
         };
         inflate::tell(response.headers_mut());
@@ -124,13 +134,13 @@ impl Gateway {
     }
 
     /// Serves a gRPC call using the local fanout and the write plane.
-    pub(crate) async fn call(&self, request: Request<Body>) -> Response<Body> {
+    pub(crate) async fn call(&self, origin: Origin, request: Request<Body>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let has_ticket = headers::has(&head.headers, &ticket::TICKET);
         if has_ticket && let Err(fault) = self.accept_ticket(&mut head) {
             return refusal(&fault);
         }
-        let mut response = self.call_here(&head, Input::Unread(body)).await;
+        let mut response = self.call_here(origin, &head, Input::Unread(body)).await;
         if has_ticket {
             ticket::tell(response.headers_mut(), self.current_header().revision, self.cell_count());
         }
@@ -138,7 +148,7 @@ impl Gateway {
     }
 
     /// Like [`Gateway::call`], for a call whose ticket has been checked, or that needs none.
-    pub(crate) async fn call_here(&self, head: &Parts, input: Input) -> Response<Body> {
+    pub(crate) async fn call_here(&self, origin: Origin, head: &Parts, input: Input) -> Response<Body> {
         if head.method != http::Method::POST {
             return not_post(head);
         }
@@ -152,7 +162,7 @@ impl Gateway {
             Ok(method) => method,
             Err(text) => return refusal(&Fault::Other(Code::Unimplemented, text)),
         };
-        let mut observation = Observation::start(self.clone(), method);
+        let mut observation = Observation::start(self.clone(), method, head, origin);
         let answer = match limit {
             Some(limit) if method.kind == Kind::Unary => {
                 let answer = self.answer(&method, head, input, &mut observation);
@@ -162,6 +172,7 @@ impl Gateway {
         };
         match answer {
             Ok(answer) => {
+                let answer = observation.answered(answer);
                 // A unary response is already complete, so don't cut it off. A stream runs until the client's deadline.
                 let limit = limit.filter(|_| method.kind != Kind::Unary);
                 let mut response = Response::new(Body::new(CallBody::new(answer, limit, observation)));
@@ -172,7 +183,7 @@ impl Gateway {
                 response
             }
             Err(fault) => {
-                observation.end(fault.status().0 as i32);
+                observation.end(Some(fault.clone()));
                 let mut response = refusal(&fault);
                 if self.unready() == Some(fault.status().1) {
                     response.headers_mut().insert(UNREADY, HeaderValue::from_static("true"));
@@ -209,18 +220,19 @@ impl Gateway {
         if let Some(place) = Place::asked(headers) {
             self.reach_place(place).await?;
         }
-        let credentials = Credentials::of(head);
-        self.learn(&credentials).await?;
-        self.admit(method, &credentials).await?;
+        let credentials = &observation.credentials;
+        self.learn(credentials).await?;
+        self.admit(method, credentials).await?;
         let (message, mut request) = match input {
             Input::Unread(body) if method.kind == Kind::BidiStream => {
                 return Ok(Answer::Stream(match method.path {
                     "/etcdserverpb.Watch/Watch" => {
                         let peer = head.extensions.get::<SocketAddr>().copied();
-                        let call = WatchCall::open(self.clone(), *method, credentials, body, requires_leader, peer);
+                        let call =
+                            WatchCall::open(self.clone(), *method, credentials.clone(), body, requires_leader, peer);
                         Box::new(call.with_floors(headers::has(headers, &ticket::TICKET)))
                     }
-                    _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials, body)),
+                    _ => Box::new(KeepAliveCall::open(self.clone(), *method, credentials.clone(), body)),
                 }));
             }
             Input::Unread(body) => {
@@ -228,11 +240,11 @@ impl Gateway {
             }
             Input::Read(message, request) => (message, request),
         };
-        observation.received(message.len());
+        observation.received(message)?;
+        let (by, message) = (&observation.credentials, observation.request());
         if matches!(request, Decoded::Nothing) {
-            request = Decoded::of(method, &message)?;
+            request = Decoded::of(method, message)?;
         }
-        let by = &credentials;
         Ok(match request {
             Decoded::Range(range) if is_learner && !range.serializable => return Err(Fault::NotSupportedForLearner),
             Decoded::Range(range) => Answer::Range(Box::new(self.range(by, range).await?)),
@@ -241,18 +253,28 @@ impl Gateway {
             // Rarer methods are boxed, because every call allocates and copies the largest state that it could need.
             Decoded::Nothing => match method.service() {
                 "v3electionpb.Election" | "v3lockpb.Lock" => {
-                    Box::pin(self.dispatch_recipe(method, head, message)).await?
+                    Box::pin(self.dispatch_recipe(method, head, by.origin, message.clone())).await?
                 }
                 "tailwater.cells.v1.Cells" if method.name() == "Consult" => {
-                    Answer::message(&Box::pin(self.consult(head, decode(message)?)).await?)?
+                    Answer::message(&Box::pin(self.consult(head, decode(message.clone())?)).await?)?
                 }
-                _ => Box::pin(self.dispatch(method, by, message)).await?,
+                tenants::SERVICE => Box::pin(self.dispatch_tenants(method, by, message.clone())).await?,
+                _ => Box::pin(self.dispatch(method, by, message.clone())).await?,
             },
         })
     }
 
     /// Dispatches the election and lock methods, which are built from other calls.
-    async fn dispatch_recipe(&self, method: &Method, head: &Parts, message: bytes::Bytes) -> Result<Answer, Fault> {
+    async fn dispatch_recipe(
+        &self,
+        method: &Method,
+        head: &Parts,
+        origin: Origin,
+        message: bytes::Bytes,
+    ) -> Result<Answer, Fault> {
+        let head = &mut head.clone();
+        head.extensions.insert(origin);
+        head.extensions.remove::<Traced>();
         Ok(match method.path {
             "/v3electionpb.Election/Campaign" => Answer::message(&self.campaign(head, decode(message)?).await?)?,
             "/v3electionpb.Election/Proclaim" => Answer::message(&self.proclaim(head, decode(message)?).await?)?,
@@ -321,7 +343,7 @@ impl Gateway {
     async fn dispatch_auth(&self, method: &Method, by: &Credentials, message: bytes::Bytes) -> Result<Answer, Fault> {
         Ok(match method.name() {
             "AuthStatus" => Answer::message(&self.auth_status().await?)?,
-            "Authenticate" => Answer::message(&self.authenticate(decode(message)?).await?)?,
+            "Authenticate" => Answer::message(&self.authenticate(by, decode(message)?).await?)?,
             "AuthEnable" => Answer::message(&self.auth_enable(by).await?)?,
             "AuthDisable" => Answer::message(&self.auth_disable(by, decode(message)?).await?)?,
             "UserAdd" => Answer::message(&self.user_add(by, decode(message)?).await?)?,

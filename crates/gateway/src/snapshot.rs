@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use tailwater_api::etcdserverpb as pb;
-use tailwater_consensus::StoredState;
+use tailwater_api::tenants::Quota;
+use tailwater_consensus::{StoredState, quotas_in};
 use tailwater_eventlog::{Backup, BackupConfig, CopyError, EventLog};
 use tailwater_model::{Background, EventKind};
 use tailwater_snapshot::{Facts, Lease, RowRevision, SnapshotPlan, SnapshotPlanner, SnapshotWriter, WriteError};
@@ -164,6 +165,7 @@ struct Planned<R> {
     revision: i64,
     facts: Facts,
     leases: Vec<Lease>,
+    quotas: Vec<Quota>,
     plan: SnapshotPlan,
 }
 
@@ -174,12 +176,13 @@ impl Planned<Backup> {
         let stored = StoredState::from_rows(numbers, backup.state()).map_err(|error| Ended::Failed(unknown(error)))?;
         let (facts, leases) = facts(&stored, &numbers);
         check_names(&facts.auth).map_err(Ended::Failed)?;
-        Self::new(backup, numbers.revision.0, facts, leases)
+        let quotas = quotas_in(backup.state().iter().map(|(key, value)| (key, value)));
+        Self::new(backup, numbers.revision.0, facts, leases, quotas.map_err(|error| Ended::Failed(unknown(error)))?)
     }
 }
 
 impl<R: Rows> Planned<R> {
-    fn new(rows: R, revision: i64, facts: Facts, leases: Vec<Lease>) -> Result<Self, Ended> {
+    fn new(rows: R, revision: i64, facts: Facts, leases: Vec<Lease>, quotas: Vec<Quota>) -> Result<Self, Ended> {
         let mut planner = SnapshotPlanner::new(&facts)?;
         rows.each(|at, row| match row {
             Row::Put(key_value) => planner.put(at, key_value.len()),
@@ -189,8 +192,9 @@ impl<R: Rows> Planned<R> {
         for lease in &leases {
             planner.lease(lease)?;
         }
+        planner.quotas(&quotas);
         let plan = planner.finish()?;
-        Ok(Self { rows, revision, facts, leases, plan })
+        Ok(Self { rows, revision, facts, leases, quotas, plan })
     }
 
     /// Runs the second pass, which writes the file.
@@ -204,6 +208,7 @@ impl<R: Rows> Planned<R> {
         for lease in &self.leases {
             writer.lease(lease)?;
         }
+        writer.quotas(&self.quotas);
         Ok(writer.finish()?)
     }
 }

@@ -9,7 +9,7 @@ use tailwater_api::write::Caller;
 use tailwater_api::{grpc, wire};
 use tailwater_consensus::Auth;
 use tailwater_fanout::RangeQuery;
-use tailwater_model::{CellTable, Event, KeyRange, Revision};
+use tailwater_model::{CellTable, Event, KeyRange, Revision, Stage};
 
 use crate::Gateway;
 use crate::auth::Credentials;
@@ -66,6 +66,7 @@ impl Gateway {
     pub(crate) async fn read_txn(&self, credentials: &Credentials, request: &pb::TxnRequest) -> Result<Answer, Fault> {
         let owners = |table: &CellTable| table.owners_of_txn(request);
         self.settle_keys(is_serializable(request), named_revision(request), owners).await?;
+        credentials.stages.mark(Stage::Barrier, std::time::Instant::now());
         let may = |rules: &Auth, caller: &Caller| rules.check_txn(caller, request, &|_| None);
         let (_, view) = self.authorize_settled(credentials, may).await?;
         let mut attempts = 0;
@@ -73,7 +74,7 @@ impl Gateway {
             attempts += 1;
             let snapshot = self.fanout().snapshot();
             self.remember(&snapshot);
-            let answer = self.read_txn_at(request, snapshot.cursor.revision, snapshot.compacted).await;
+            let answer = self.read_txn_at(credentials, request, snapshot.cursor.revision, snapshot.compacted).await;
             let overtaken = self.fanout().snapshot().compacted > snapshot.cursor.revision;
             if answer.as_ref().is_err_and(|fault| *fault == Fault::Compacted) && overtaken && attempts < ATTEMPTS_MAX {
                 continue;
@@ -86,11 +87,12 @@ impl Gateway {
 
     async fn read_txn_at(
         &self,
+        by: &Credentials,
         request: &pb::TxnRequest,
         revision: Revision,
         compacted: Revision,
     ) -> Result<Answer, Fault> {
-        let (succeeded, branch) = self.branch(request, revision).await?;
+        let (succeeded, branch) = self.branch(by, request, revision).await?;
         for range in ranges(branch.iter()) {
             check_revision(range.revision, revision, compacted)?;
         }
@@ -98,7 +100,7 @@ impl Gateway {
         let mut held = 0;
         for range in ranges(branch.iter()) {
             let at = if range.revision > 0 { Revision(range.revision) } else { revision };
-            let answer = self.read(range, Some(at), held).await?;
+            let answer = self.read(by, range, Some(at), held).await?;
             held += answer.permit.bytes();
             let header = pb::ResponseHeader { revision: revision.0, ..Default::default() };
             responses.push(RangeMessage::new(header, answer, range.keys_only));
@@ -109,19 +111,20 @@ impl Gateway {
     /// Evaluates the comparisons at a revision. Returns whether they all hold, and the chosen branch.
     pub(crate) async fn branch<'a>(
         &self,
+        by: &Credentials,
         request: &'a pb::TxnRequest,
         revision: Revision,
     ) -> Result<(bool, &'a [pb::RequestOp]), Fault> {
         for compare in &request.compare {
-            if !self.holds(compare, revision).await? {
+            if !self.holds(by, compare, revision).await? {
                 return Ok((false, &request.failure));
             }
         }
         Ok((true, &request.success))
     }
 
-    async fn holds(&self, compare: &pb::Compare, revision: Revision) -> Result<bool, Fault> {
-        let query = RangeQuery {
+    async fn holds(&self, by: &Credentials, compare: &pb::Compare, revision: Revision) -> Result<bool, Fault> {
+        let query = || RangeQuery {
             range: KeyRange::from_etcd(compare.key.clone(), compare.range_end.clone()),
             revision: Some(revision),
             limit: 0,
@@ -130,7 +133,7 @@ impl Gateway {
             keys_only: false,
             revision_bounds: (0, 0, 0, 0),
         };
-        let answer = self.fanout().range(query).await?;
+        let answer = self.range_in_turn(by, query, 0).await?;
         Ok(holds_for(compare, answer.events.iter().map(|event| compared(event))))
     }
 }

@@ -28,6 +28,7 @@ use crate::auth::{AuthView, Credentials};
 use crate::body::Chunks;
 use crate::methods::Method;
 use crate::status::Fault;
+use crate::tenants::WatchCount;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.
 const REQUESTS_PER_TURN: usize = 64;
@@ -50,6 +51,7 @@ pub(crate) struct WatchCall {
     /// Whether the client has closed its side. Its watches continue, as in etcd.
     half_closed: bool,
     control: WatchControl,
+    count: WatchCount,
     stream: Pin<Box<WatchStream>>,
     /// A create request that is waiting for this node to reach the highest position that clients have seen.
     waiting: Option<Waiting>,
@@ -93,6 +95,7 @@ impl WatchCall {
         Self {
             requests: RequestStream::new(body, gateway.config().message_bytes_max()),
             view: gateway.auth(),
+            count: WatchCount::new(gateway.clone(), &credentials),
             gateway,
             method,
             credentials,
@@ -198,13 +201,10 @@ impl WatchCall {
         let (key, range_end) = create.range.to_etcd();
         self.gateway.check_cell(|table| table.owners(&key, &range_end))?;
         let may = |rules: &Auth, caller: &Caller| rules.check_range(caller, Right::Read, &key, &range_end);
-        let denied = match self.gateway.authorize_here(&self.credentials, may) {
-            Ok((caller, _)) => {
-                self.caller = Some(caller);
-                None
-            }
-            Err(fault) => Some(fault.in_band()),
-        };
+        let authorized =
+            self.gateway.authorize_here(&self.credentials, may).map(|(caller, _)| &*self.caller.insert(caller));
+        self.count.set(self.control.watchers());
+        let denied = self.count.admit((&self.method, &self.credentials), &create, authorized)?;
         self.control.create(create, denied);
         Ok(())
     }
@@ -248,6 +248,7 @@ impl Chunks for WatchCall {
         }
         self.poll_floors(cx);
         self.recheck();
+        self.count.set(self.control.watchers());
         self.stream.as_mut().poll_next(cx)
     }
 

@@ -22,7 +22,7 @@ use tailwater_model::{KeyRange, Revision};
 
 use crate::Gateway;
 use crate::auth::Credentials;
-use crate::body::check_len;
+use crate::body::{Answer, check_len};
 use crate::status::{Code, Fault};
 
 /// About the size of a key's revisions, version and lease in a response.
@@ -52,8 +52,12 @@ impl AsRef<[u8]> for Counted {
 
 impl WriteLists {
     /// Attaches the reservation to `answer`, so that it is released once the response has been sent.
-    pub(crate) fn keep_for(self, answer: Bytes) -> Bytes {
-        if self.permits.is_empty() { answer } else { Bytes::from_owner(Counted { answer, _lists: self }) }
+    pub(crate) fn keep_for(self, answer: Bytes) -> Answer {
+        if self.bytes() == 0 {
+            Answer::Message(answer)
+        } else {
+            Answer::Counted(Bytes::from_owner(Counted { answer, _lists: self }))
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -92,12 +96,16 @@ impl Gateway {
         self.authorize_command(credentials, command).await?;
         let now = self.fanout().snapshot().cursor.revision;
         match command {
-            Command::Txn(request) => self.admit_txn(request, now, &mut lists).await?,
-            Command::DeleteRange(request) => self.admit_list(deleted(request), now, &mut lists).await?,
+            Command::Txn(request) => self.admit_txn(credentials, request, now, &mut lists).await?,
+            Command::DeleteRange(request) => self.admit_list(credentials, deleted(request), now, &mut lists).await?,
             _ => {}
         }
         lists.puts.clear();
-        let permit = self.fanout().reserve_list(lists.loose_bytes, lists.bytes())?;
+        let reserve = || self.fanout().reserve_list(lists.loose_bytes, lists.bytes());
+        let permit = match reserve() {
+            Ok(permit) => permit,
+            Err(_) => self.await_list_memory(credentials, || std::future::ready(reserve())).await?,
+        };
         lists.permits.push(Arc::new(permit));
         check_len(lists.bytes())?;
         // A lone read may exceed the limit, but a txn's lists are copied while all other writes wait.
@@ -110,13 +118,21 @@ impl Gateway {
         Ok(lists)
     }
 
-    async fn admit_txn(&self, request: &pb::TxnRequest, now: Revision, lists: &mut WriteLists) -> Result<(), Fault> {
-        let Ok((_, branch)) = self.branch(request, now).await else { return Ok(()) };
+    async fn admit_txn(
+        &self,
+        credentials: &Credentials,
+        request: &pb::TxnRequest,
+        now: Revision,
+        lists: &mut WriteLists,
+    ) -> Result<(), Fault> {
+        let Ok((_, branch)) = self.branch(credentials, request, now).await else { return Ok(()) };
         for op in branch {
             match &op.request {
-                Some(Request::RequestTxn(request)) => Box::pin(self.admit_txn(request, now, lists)).await?,
+                Some(Request::RequestTxn(request)) => {
+                    Box::pin(self.admit_txn(credentials, request, now, lists)).await?
+                }
                 Some(request) => {
-                    self.admit_list(list(request), now, lists).await?;
+                    self.admit_list(credentials, list(request), now, lists).await?;
                     if let Request::RequestPut(put) = request {
                         lists.puts.insert(put.key.clone(), put.value.len());
                     }
@@ -129,6 +145,7 @@ impl Gateway {
 
     async fn admit_list(
         &self,
+        credentials: &Credentials,
         request: Option<pb::RangeRequest>,
         now: Revision,
         lists: &mut WriteLists,
@@ -138,7 +155,7 @@ impl Gateway {
         if request.revision <= 0 {
             lists.count_own_puts(&request, self.fanout().list_memory_bytes_max());
         }
-        match self.read(&request, Some(at), lists.bytes()).await {
+        match self.read(credentials, &request, Some(at), lists.bytes()).await {
             Ok(answer) if answer.permit.bytes() > 0 => lists.permits.push(answer.permit),
             Ok(answer) => {
                 for event in &answer.events {

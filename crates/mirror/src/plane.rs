@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tailwater_api::archive::NotesResponse;
 use tailwater_api::mirror::{MoveRequest, MoveResponse, Phase};
-use tailwater_api::write::{Caller, command::Command};
+use tailwater_api::write::command::Command;
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, LeaseInfo, ProposeError, Reply};
 use tailwater_model::{LeaseId, Position};
@@ -46,7 +46,7 @@ impl Mirror {
 impl Plane for Mirror {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
         match follows_writes(&proposal.command, proposal.caller.is_some()) && !self.is_ordinary() {
-            true => Box::pin(self.shared.propose(proposal.caller, proposal.command.into_owned())),
+            true => Box::pin(self.shared.propose(proposal)),
             false => Plane::propose(&self.shared.consensus, proposal),
         }
     }
@@ -64,9 +64,11 @@ impl Plane for Mirror {
                 let refusal = "a mirror is archived only after its move is finished".to_owned();
                 reply(ready(Ok(Box::new(NotesResponse { refusal, ..NotesResponse::default() }))), Response::Journal)
             }
-            Request::Leases | Request::CheckLease(..) | Request::MoveLeader(_) | Request::Cells(_) => {
-                shared.consensus.ask_leader(request)
-            }
+            Request::Leases
+            | Request::CheckLease(..)
+            | Request::MoveLeader(_)
+            | Request::Cells(_)
+            | Request::Tenants(_) => shared.consensus.ask_leader(request),
         }
     }
 
@@ -89,18 +91,18 @@ impl Shared {
         Ok(Box::new(self.report()))
     }
 
-    async fn propose(&self, caller: Option<Caller>, command: Command) -> Result<Applied, ProposeError> {
+    async fn propose(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+        let Proposal { caller, command, .. } = &proposal;
         let deadline = self.deadline();
         loop {
             let tried = match self.server(deadline).await? {
-                Server::Cell(_) => match self.consensus.propose_as(caller.clone(), command.clone()).await {
+                Server::Cell(_) => match Plane::propose(&self.consensus, proposal.clone()).await {
                     Err(ProposeError::Refused(ApplyError::WrongPhase)) => None,
                     applied => Some(applied?),
                 },
                 Server::Source(session) => {
                     let number = session.traffic.lock().on_send(self.revision());
-                    let passed =
-                        timeout_at(deadline, Box::pin(self.pass_on(&session, caller.as_ref(), &command))).await;
+                    let passed = timeout_at(deadline, Box::pin(self.pass_on(&session, caller.as_ref(), command))).await;
                     let passed = passed.unwrap_or(Err(ProposeError::Timeout));
                     session.traffic.lock().on_result(number, &passed);
                     passed?

@@ -181,6 +181,13 @@ impl CellTable {
         used.fold(compared, Slots::and)
     }
 
+    /// Returns the cells with keys under a quota's prefix. A user's quota has no prefix, and belongs to the home.
+    #[must_use]
+    pub fn owners_of_quota(&self, prefix: &Bytes) -> Slots {
+        let (key, range_end) = KeyRange::prefixed(prefix.clone()).to_etcd();
+        if prefix.is_empty() { Slots::of(Slot::HOME) } else { self.owners(&key, &range_end) }
+    }
+
     /// Returns the cells that hold keys in the folder `path`, which may end with a slash.
     #[must_use]
     pub fn owners_below(&self, path: &[u8]) -> Slots {

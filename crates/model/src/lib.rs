@@ -5,6 +5,7 @@
 //! * A [`Frame`] carries events and [`Fact`]s, and a [`Tail`] holds the newest frames for its readers.
 //! * A [`Source`] feeds a fanout. Start there: its documentation shows how a reader uses the other types.
 //! * [`Freshness`] decides how old a node's data is, and whether the node is stuck.
+//! * [`fair`] lets clients take turns. [`activity`] and [`usage`] add up what they do and store.
 //! * [`CountedTree`] is the ordered map that holds the keys in members and in fanouts.
 //!
 //! Invariants:
@@ -12,11 +13,13 @@
 //! * The positions and revisions in a tail never decrease.
 //! * At and above the compacted revision, every source returns complete records with identical bytes.
 
+pub mod activity;
 mod cells;
 mod cursor;
 pub mod defaults;
 mod event;
 mod fact;
+pub mod fair;
 mod frame;
 mod freshness;
 mod history;
@@ -28,11 +31,13 @@ mod revision;
 mod scope;
 mod secret;
 mod source;
+mod stages;
 mod storage_error;
 mod tail;
 mod term_table;
 mod terms;
 mod tree;
+pub mod usage;
 
 pub use cells::{CELLS_MAX, CellTable, Slot, Slots, stride};
 pub use cursor::Cursor;
@@ -43,11 +48,12 @@ pub use freshness::{Freshness, FreshnessReport};
 pub use history::{History, HistoryChunk, HistoryError, HistoryEvent, HistoryPoint, StateChunk, StateQuery};
 pub use load::{NodeLoad, PrefixLoad, SlowStream};
 pub use priority::Background;
-pub use range::KeyRange;
+pub use range::{KeyRange, readable};
 pub use revision::{HistoryId, LeaseId, MemberId, Position, Revision, Term};
 pub use scope::Scope;
 pub use secret::ForwardingSecret;
 pub use source::{LiveChunk, Source, SourceError};
+pub use stages::{Stage, Stages};
 pub use storage_error::StorageError;
 pub use tail::{Bookmark, Tail, TailConfig, TailError};
 pub use term_table::TermTable;

@@ -41,6 +41,14 @@ impl KeyRange {
         Self::From(Bytes::new())
     }
 
+    /// The keys that begin with `prefix`.
+    #[must_use]
+    pub fn prefixed(prefix: Bytes) -> Self {
+        let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else { return Self::From(prefix) };
+        let end = [&prefix[..last], &[prefix[last] + 1]].concat();
+        Self::Span(prefix, end.into())
+    }
+
     /// The inclusive lower bound.
     #[must_use]
     pub fn start(&self) -> &Bytes {
@@ -73,5 +81,41 @@ impl KeyRange {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Span(start, end) if start >= end)
+    }
+}
+
+/// Returns a key or name as text that is safe in a terminal or log. Invisible characters and invalid UTF-8 become `\xNN`,
+/// and a backslash is doubled.
+#[must_use]
+pub fn readable(key: &[u8]) -> String {
+    let mut text = String::with_capacity(key.len());
+    let hex = |byte: u8| format!("\\x{byte:02x}");
+    for chunk in key.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            match letter {
+                '\\' => text.push_str("\\\\"),
+                _ if letter.is_ascii_graphic() || letter.escape_debug().len() == 1 => text.push(letter),
+                _ => text.extend(letter.encode_utf8(&mut [0; 4]).bytes().map(hex)),
+            }
+        }
+        text.extend(chunk.invalid().iter().copied().map(hex));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_may_end_in_the_highest_byte() {
+        let end = |prefix: &'static [u8]| KeyRange::prefixed(prefix.into()).to_etcd().1;
+        assert_eq!([end(b"/a/"), end(b"a\xff"), end(b"\xff"), end(b"")], ["/a0", "b", "\0", "\0"]);
+    }
+
+    #[test]
+    fn keys_stay_text() {
+        assert_eq!(readable("zoë's \"a\"\\\n\x1b\u{202e}".as_bytes()), r#"zoë's "a"\\\x0a\x1b\xe2\x80\xae"#);
+        assert_eq!(readable(b"a\xff"), r"a\xff");
     }
 }

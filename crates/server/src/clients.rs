@@ -1,5 +1,6 @@
 //! The client ports: accepts connections and passes their requests to the gateway.
 
+mod addresses;
 pub(crate) mod connection;
 pub(crate) mod front;
 pub(crate) mod listener;

@@ -11,3 +11,4 @@ pub(crate) mod moving;
 pub(crate) mod proxy;
 mod question;
 pub(crate) mod snapshot;
+pub(crate) mod tenants;

@@ -10,6 +10,7 @@ mod tls;
 mod urls;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tailwater_consensus::{ConsensusConfig, REQUEST_BYTES_MAX};
@@ -36,6 +37,7 @@ use crate::flags::Flags;
 use crate::problems::Problems;
 use crate::startup::founding;
 use crate::telemetry::LogConfig;
+use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::TraceConfig;
 
 /// Default URL for clients.
@@ -90,6 +92,7 @@ pub(crate) struct Config {
     /// Initial identity and membership for a member's new data directory. An existing directory already stores them.
     pub(crate) founding: Option<Founding>,
     pub(crate) log: LogConfig,
+    pub(crate) audit: Option<Arc<AuditLog>>,
     /// `None` if tracing is off.
     pub(crate) traces: Option<TraceConfig>,
     pub(crate) reported_version: String,
@@ -220,6 +223,7 @@ impl Config {
             peer_urls,
             founding,
             log: LogConfig::from_flags(flags)?,
+            audit: AuditLog::from_flags(roles, flags)?,
             traces: TraceConfig::from_flags(&flags.traces)?,
             reported_version: reported_version(&flags.reported_version)?,
             initial_corrupt_check: flags.initial_corrupt_check,

@@ -2,6 +2,7 @@
 //! When the program runs as `etcd`, etcd's rules apply first (see `etcd_name`).
 
 mod archive;
+mod audit;
 mod cells;
 mod connect;
 mod discovery;
@@ -25,6 +26,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 pub(crate) use self::archive::{
     ArchiveCommand, ArchiveFlags, ArchivingFlags, DiffFlags, HistoryFlags, PointFlags, PruneFlags, StoreFlags,
 };
+pub(crate) use self::audit::AuditFlags;
 pub(crate) use self::cells::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, SpanFlags};
 pub(crate) use self::connect::ConnectFlags;
 pub(crate) use self::discovery::DiscoveryFlags;
@@ -43,6 +45,7 @@ use crate::commands::chart_scale;
 use crate::commands::dev::DevFlags;
 use crate::commands::moving::MoveFlags;
 use crate::commands::proxy::{self, Started};
+use crate::commands::tenants::TenantsCommand;
 use crate::etcd_name::{self, Asked, Note};
 use crate::telemetry::{self, LogConfig};
 use crate::{config, version};
@@ -73,6 +76,8 @@ enum Command {
     /// Show the members, the tree of fanouts, their lag, and the slowest watch streams.
     #[command(args_override_self = true)]
     Status(StatusFlags),
+    #[command(flatten)]
+    Tenants(TenantsCommand),
     /// Save, inspect and restore snapshots in etcd's format.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -128,6 +133,8 @@ pub(crate) enum Parsed {
     ChartScale(chart_scale::Flags),
     /// `tailwater status`.
     Status(StatusFlags),
+    /// `tailwater top`, `du` or `quota`.
+    Tenants(TenantsCommand),
     /// `tailwater dev`.
     Dev(DevFlags),
     /// `tailwater cells`.
@@ -190,6 +197,7 @@ fn parse_as_tailwater(arguments: &[String], environment: &Environment) -> Parsed
         Ok(Command::Status(flags)) => Parsed::Status(flags),
         Ok(Command::Cells(flags)) => Parsed::Cells(flags),
         Ok(Command::Archive(flags)) => Parsed::Archive(flags),
+        Ok(Command::Tenants(command)) => Parsed::Tenants(command),
         Ok(Command::Dev(flags)) => Parsed::Dev(flags),
         Ok(Command::Move(flags)) => Parsed::Move(flags),
         Ok(Command::Snapshot(command)) => Parsed::Snapshot(command),

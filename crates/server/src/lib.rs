@@ -48,6 +48,7 @@ pub fn run() -> ExitCode {
         Parsed::Serve { flags, notes, as_etcd } => (flags, notes, as_etcd),
         Parsed::Status(flags) => return survey::run(&flags),
         Parsed::Cells(flags) => return cells::run(&flags),
+        Parsed::Tenants(command) => return commands::tenants::run(&command),
         Parsed::Dev(flags) => return dev::run(&flags),
         Parsed::Move(flags) => return moving::run(&flags),
         Parsed::Snapshot(command) => return snapshot::run(&command),
@@ -108,6 +109,7 @@ fn serve(config: Config) -> anyhow::Result<Ending> {
     threads::prepare(config.roles)?;
     config.tls.prepare()?;
     config.warn();
+    let _audit = config.audit.as_ref().map(|audit| audit.start(config.problems.clone())).transpose()?;
     let send_progress = || config.watching.iter().for_each(clients::watching::Watching::send_progress);
     if config.roles == Roles::Gateway {
         let node = GatewayNode::build(&config)?;

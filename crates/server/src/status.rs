@@ -96,6 +96,8 @@ pub(crate) struct Node {
     pub(crate) problems: Vec<Problem>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tier: Option<Tier>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_audit_log: bool,
 }
 
 /// A fanout's `--rebalance-tier`, and its number of clients' connections with watches.
@@ -275,6 +277,7 @@ impl From<NodeReport> for Node {
                 .map(|(from, to)| ClosedLink { from: hex(from.0), to: hex(to.0) })
                 .collect(),
             tier: None,
+            has_audit_log: false,
             problems: node
                 .problems
                 .into_iter()

@@ -112,6 +112,16 @@ impl Survey {
             .or_else(|| self.leader.is_empty().then(|| "the cluster has no leader".into()))
     }
 
+    /// Names the replicas whose clients are missing in the audit logs that others keep.
+    fn unaudited(&self) -> Option<String> {
+        let nodes = self.nodes.iter().filter(|it| it.answered).map(|it| &it.node);
+        let serving = nodes.filter(|node| !node.is_only_gateway() && node.roles.iter().any(|role| role == "gateway"));
+        let names: Vec<_> = serving.clone().filter(|node| !node.has_audit_log).map(|node| &*node.name).collect();
+        (1..serving.count())
+            .contains(&names.len())
+            .then(|| format!("{}: no audit log is reported, unlike on other nodes; see --audit-log", names.join(", ")))
+    }
+
     /// Returns a line for each problem, with the names of the nodes that have it.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut names = BTreeMap::<_, Vec<&str>>::new();
@@ -306,7 +316,7 @@ pub(crate) async fn ask_all(doors: Vec<Doors>, own: Option<Status>, lately: Vec<
     }
     errors.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
     let mut survey = compose(&answers.by_id, lately, errors);
-    survey.warnings.extend(answers.warnings);
+    survey.warnings.extend(answers.warnings.into_iter().chain(survey.unaudited()));
     survey
 }
 

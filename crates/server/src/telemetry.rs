@@ -3,6 +3,7 @@
 //! The log consists of JSON lines in etcd's format. A terminal gets human-readable lines instead, unless `--log-format`
 //! is set.
 
+pub(crate) mod audit;
 mod rotation;
 mod terminal;
 pub(crate) mod traces;

@@ -1,5 +1,5 @@
 //! The web UI. `/ui` shows the cluster on one page, drawn from the server-sent events at `/ui/events`. `/ui/keys`
-//! browses keys and values through the JSON API, with the user's permissions.
+//! browses keys and values through the JSON API, with the user's permissions. `/ui/usage` shows clients and sizes that way.
 //!
 //! While any page is open, a single task surveys the nodes once a second, and all viewers share the result. There are
 //! at most [`STREAMS_MAX`] streams, each with at most [`FRAMES_WAITING_MAX`] queued frames. A viewer that stops reading
@@ -110,6 +110,7 @@ impl Ui {
         match request.uri().path() {
             PAGE => Some(page::CLUSTER.response()),
             KEYS => Some(page::KEYS.response()),
+            "/ui/usage" => Some(page::USAGE.response()),
             EVENTS => Some(self.events(request.extensions().get().copied(), may_see_keys)),
             _ => None,
         }

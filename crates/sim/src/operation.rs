@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tailwater_api::etcdserverpb as pb;
+use tailwater_api::tenants::quotas_request::Change;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::first_start::Standing;
 use tailwater_consensus::{Applied, Claim, ClaimError, ProposeError};
@@ -67,6 +68,7 @@ pub(crate) struct Operation {
 #[derive(Clone, Debug)]
 pub(crate) enum Ask {
     Propose(Command),
+    Quota(Box<Change>),
     Barrier,
     KeepAlive(LeaseId),
     MoveLeader(MemberId),
@@ -81,6 +83,7 @@ pub(crate) enum Reply {
     Barrier(Result<Position, ProposeError>),
     KeepAlive(Result<Option<i64>, ProposeError>),
     MoveLeader,
+    Quota(Result<(), ProposeError>),
     Claim(MemberId, Result<(), ClaimError>),
 }
 

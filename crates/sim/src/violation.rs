@@ -37,6 +37,8 @@ pub enum Guarantee {
     Healing,
     /// An archive restores exactly the state of a revision, or names what is in the way.
     Archived,
+    /// The counters of quotas equal a fresh count of the member's data.
+    Counted,
     /// A member never stops unexpectedly, and can always restart from its disk.
     Sound,
 }

@@ -11,6 +11,7 @@ mod first_start;
 mod freshness;
 mod heal;
 mod nodes;
+mod quotas;
 mod reads;
 mod replace;
 mod setback;

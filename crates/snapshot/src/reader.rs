@@ -4,6 +4,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::KeyValue;
+use tailwater_api::tenants::Quota;
 
 use crate::bolt::{BoltFile, Limits, ReadAt, ReadError, Rows};
 use crate::schema::{Facts, FactsReader, RowError, RowKey, RowRevision, bucket};
@@ -132,6 +133,19 @@ impl<R: ReadAt> SnapshotReader<R> {
     pub fn history(&self) -> Result<History<'_, R>, SnapshotError> {
         let bucket = self.bolt.bucket(bucket::KEY.as_bytes())?.ok_or(SnapshotError::NoBucket(bucket::KEY))?;
         Ok(History { rows: self.bolt.rows(&bucket) })
+    }
+
+    /// Returns Tailwater's quotas.
+    ///
+    /// # Errors
+    /// Fails if the database can't be read ([`SnapshotError::Read`]) or a row is malformed ([`SnapshotError::Row`]).
+    pub fn quotas(&self) -> Result<Vec<Quota>, SnapshotError> {
+        let Some(bucket) = self.bolt.bucket(bucket::QUOTAS.as_bytes())? else { return Ok(Vec::new()) };
+        let (mut rows, mut quotas) = (self.bolt.rows(&bucket), Vec::new());
+        while let Some(row) = rows.next()? {
+            quotas.push(Quota::decode(row.value).map_err(|error| RowError::new(bucket::QUOTAS, row.key, error))?);
+        }
+        Ok(quotas)
     }
 
     /// Returns the leases in ID order.

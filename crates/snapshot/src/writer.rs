@@ -4,6 +4,7 @@ use std::io::Write;
 
 use prost::Message;
 use tailwater_api::leasepb::Lease;
+use tailwater_api::tenants::Quota;
 
 use crate::bolt::{BoltPlan, BoltPlanner, BoltWriter, Pass, Value, WriteError};
 use crate::schema::{FactRows, Facts, RowKey, RowRevision, bucket};
@@ -73,6 +74,11 @@ impl SnapshotPlanner {
     /// See [`SnapshotWriter::lease`].
     pub fn lease(&mut self, lease: &Lease) -> Result<(), WriteError> {
         self.0.lease(lease)
+    }
+
+    /// Plans the quotas.
+    pub fn quotas(&mut self, quotas: &[Quota]) {
+        self.0.quotas(quotas);
     }
 
     /// Ends the pass.
@@ -156,6 +162,11 @@ impl<W: Write> SnapshotWriter<W> {
         self.0.lease(lease)
     }
 
+    /// Adds Tailwater's quotas. Call this at most once, at any time.
+    pub fn quotas(&mut self, quotas: &[Quota]) {
+        self.0.quotas(quotas);
+    }
+
     /// Writes the remaining pages and the trailer. Doesn't flush the sink.
     ///
     /// # Errors
@@ -219,6 +230,12 @@ impl<P: Pass> Snapshot<P> {
     fn lease(&mut self, lease: &Lease) -> Result<(), WriteError> {
         assert!(self.reached.is_none(), "leases come behind the history");
         self.pass.row(&lease.id.to_be_bytes(), Value::Bytes(&lease.encode_to_vec()))
+    }
+
+    fn quotas(&mut self, quotas: &[Quota]) {
+        for (number, quota) in (0_u64..).zip(quotas) {
+            self.facts.entry(bucket::QUOTAS).or_default().insert(number.to_be_bytes().into(), quota.encode_to_vec());
+        }
     }
 
     fn finish(mut self) -> Result<P, WriteError> {

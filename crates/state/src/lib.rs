@@ -4,13 +4,14 @@
 //! entry, the caller decodes its commands with [`entry`], calls `advance` and `apply`, and then writes and publishes
 //! what `take_output` returns.
 //!
-//! Three features have a substate of their own in the machine. Each is empty in a cluster that doesn't use it:
+//! Four features have a substate of their own in the machine. Each is empty in a cluster that doesn't use it:
 //!
 //! | substate | holds |
 //! |---|---|
 //! | `machine/mirror.rs` | which side takes writes while the cell mirrors an etcd |
 //! | `machine/cells.rs` | the cell's place among several raft groups |
 //! | `machine/journal.rs` | the metadata journal: the changes without a revision that an archive needs |
+//! | `machine/tenants.rs` | quotas by prefix and by user, and their use |
 //!
 //! [`lessor`] has the leader's lease timers, which aren't replicated. [`check_limits`] says what may be proposed.
 

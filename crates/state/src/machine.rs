@@ -25,6 +25,7 @@ mod mirror;
 pub mod quota;
 mod range;
 pub(crate) mod rows_of;
+mod tenants;
 mod txn;
 
 #[cfg(test)]
@@ -51,8 +52,10 @@ pub use encode::{ARCHIVED, NOTE, note_key};
 pub use journal::archived;
 pub use lease::LeaseChange;
 pub(crate) use lease::LeaseRecord;
-pub use level::{CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, MIRROR_AUTH_LEVEL, NOTES_LEVEL, USUAL_LEVEL};
+pub use level::{CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, MIRROR_AUTH_LEVEL, NOTES_LEVEL, QUOTAS_LEVEL, USUAL_LEVEL};
 pub use members::{Cell, conf_state_of, member_message};
+pub use rows_of::{quota_rows, quotas_in};
+pub use tenants::{ANY_USER, quota_in_the_way};
 
 /// The machine's read access to storage: one event at a time, located through the key index.
 pub trait Values {
@@ -137,6 +140,7 @@ pub struct Machine {
     mirror: mirror::Mirror,
     cells: cells::Cells,
     journal: journal::Journal,
+    tenants: tenants::Tenants,
     /// Whether [`Machine::index_step`] has work left.
     index_behind: bool,
     /// Output that the driver hasn't taken yet. Events are in (revision, sub) order.
@@ -183,6 +187,7 @@ impl Machine {
             mirror: mirror::Mirror::default(),
             cells: cells::Cells { membership: None, delta: state.applied.into() },
             journal: journal::Journal::default(),
+            tenants: tenants::Tenants::default(),
             output: Output::default(),
             output_bytes: 0,
         };
@@ -194,6 +199,7 @@ impl Machine {
         }
         machine.attach_all();
         machine.find_slot();
+        machine.count_tenants();
         Ok(machine)
     }
 
@@ -296,6 +302,9 @@ impl Machine {
         if std::mem::replace(&mut self.state.applied_term, term) != term {
             self.note_term();
         }
+        if self.is_counting() {
+            self.count_step();
+        }
     }
 
     /// Speeds up the next commands, which use `keys`.
@@ -326,7 +335,7 @@ impl Machine {
             Command::DeleteRange(request) => self.delete_range(values, request, waiting),
             Command::Txn(request) => self.txn(values, request, waiting),
             Command::Compact(request) => self.compact(request),
-            Command::LeaseGrant(request) => self.lease_grant(&request),
+            Command::LeaseGrant(request) => self.lease_grant(&request, caller),
             Command::LeaseRevoke(request) => self.lease_revoke(&request),
             Command::LeaseExpire(request) => Ok(self.lease_expire(&request)),
             Command::LeaseCheckpoint(request) => Ok(self.lease_checkpoint(&request)),
@@ -335,6 +344,7 @@ impl Machine {
             Command::SetDowngrade(request) => Ok(self.set_downgrade(request.target_version)),
             Command::RaiseLevel(request) => self.raise_level(&request),
             Command::Clock(clock) => Ok(self.set_clock(clock)),
+            Command::Quotas(request) => Ok(self.change_quota(*request)?),
             Command::Mirror(step) => self.mirror_step(values, *step),
             Command::Cells(step) => self.cells_step(*step),
             Command::Bootstrap(request) => Ok(self.bootstrap(request)?),
@@ -378,6 +388,7 @@ impl Machine {
         } else {
             self.state.compacted = at;
             self.index_behind = true;
+            self.restart_history();
             self.output.compacted = true;
             self.output.facts.push(Fact::Compacted(at));
         }

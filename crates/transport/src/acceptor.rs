@@ -81,14 +81,11 @@ impl Caller {
     /// Returns a permit if a connection from this kind of caller may stay open.
     #[must_use]
     pub fn admit(self, stream: &impl AsRawFd) -> Option<Permit> {
-        // Read each time, because an operator can change the limit of a running process.
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        self.admit_descriptor(u64::try_from(stream.as_raw_fd()).ok()?, limit)
+        self.admit_descriptor(u64::try_from(stream.as_raw_fd()).ok()?, limit())
     }
 
     fn admit_descriptor(self, number: u64, limit: u64) -> Option<Permit> {
-        let for_nodes = (limit / 16).clamp(FOR_NODES_MIN, FOR_NODES_MAX);
-        let first_reserved = limit.saturating_sub(storage_files_max(limit) + for_nodes + FOR_PROBES);
+        let (for_nodes, first_reserved) = reserve(limit);
         match self {
             _ if number < first_reserved => Some(Permit(None)),
             Self::Client => None,
@@ -104,6 +101,18 @@ impl Caller {
             Self::Node => "peer",
         }
     }
+}
+
+/// Read each time, because an operator can change the limit of a running process.
+fn limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Returns the allowance of nodes, and the first descriptor that no client gets.
+fn reserve(limit: u64) -> (u64, u64) {
+    let for_nodes = (limit / 16).clamp(FOR_NODES_MIN, FOR_NODES_MAX);
+    let first_reserved = limit.saturating_sub(storage_files_max(limit) + for_nodes + FOR_PROBES);
+    (for_nodes, first_reserved)
 }
 
 /// Accepts the connections of one listener.
@@ -165,16 +174,31 @@ impl<L: Listening> Acceptor<L> {
     /// Returns a permit if an accepted connection may stay open. If not, the refusal is counted and logged, and the
     /// caller of this function closes the connection.
     pub fn admit(&mut self, stream: &L::Stream) -> Option<Permit> {
-        let permit = self.caller.admit(stream);
-        if permit.is_none() {
-            self.refused.increment(1);
-            if let Some(refused) = self.refusals.count(Instant::now()) {
-                let limit = getrlimit(Resource::Nofile).current;
-                let port = self.caller.name();
-                tracing::warn!(port, refused, limit, "refusing connections: too few file descriptors are left");
-            }
+        self.caller.admit(stream).or_else(|| self.refuse(None))
+    }
+
+    /// Like [`Acceptor::admit`], for a client whose address is one of `addresses`, and has `held` connections. The last
+    /// tenth of the clients' descriptors is kept for addresses with less than an equal share.
+    pub fn admit_fairly(&mut self, stream: &L::Stream, peer: SocketAddr, held: u64, addresses: u64) -> Option<Permit> {
+        let (_, for_clients) = reserve(limit());
+        let is_scarce = u64::try_from(stream.as_raw_fd()).ok()? >= for_clients - for_clients / 10;
+        let is_greedy = self.caller == Caller::Client && is_scarce && held > (for_clients / (addresses + 1)).max(1);
+        self.caller.admit(stream).filter(|_| !is_greedy).or_else(|| self.refuse(Some(peer)))
+    }
+
+    fn refuse(&mut self, peer: Option<SocketAddr>) -> Option<Permit> {
+        self.refused.increment(1);
+        if let Some(refused) = self.refusals.count(Instant::now()) {
+            let (port, remote) = (self.caller.name(), peer.map(tracing::field::display));
+            tracing::warn!(
+                port,
+                refused,
+                limit = limit(),
+                remote,
+                "refusing connections: too few file descriptors are left"
+            );
         }
-        permit
+        None
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use prost::Message as _;
 use tailwater_api::archive::Mark;
-use tailwater_consensus::RestoredState;
+use tailwater_consensus::{RestoredState, quota_rows, quotas_in};
 use tailwater_eventlog::Founder;
 use tailwater_model::{Event, Revision, StorageError};
 
@@ -51,7 +51,9 @@ impl Replayed<Directory> {
         let stored = self.state()?;
         let state =
             RestoredState { leases: stored.leases, alarms: Vec::new(), auth: stored.auth, digest: digest.into() };
-        let rows = state.to_rows().map_err(|error| StorageError::Inconsistent(error.to_string()))?;
+        let unreadable = |error: prost::DecodeError| StorageError::Inconsistent(error.to_string());
+        let mut rows = state.to_rows().map_err(unreadable)?;
+        rows.extend(quota_rows(&quotas_in(&self.rows).map_err(unreadable)?));
         self.sink.0.finish_overlaid(revision, &rows).map(drop)
     }
 }

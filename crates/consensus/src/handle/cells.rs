@@ -83,22 +83,7 @@ impl Consensus {
         if matches!(step.change, Some(Change::Init(_) | Change::Join(_))) {
             self.check_no_archive().await?;
         }
-        self.reach_cells_level().await
-    }
-
-    /// Waits until all members can read the steps of cells.
-    async fn reach_cells_level(&self) -> Result<(), ProposeError> {
-        let config = &self.shared.config;
-        for _ in 0..3 * config.election_ticks {
-            if self.want_level(CELLS_LEVEL, None).is_ok() {
-                return Ok(());
-            }
-            // Fails unless this member leads.
-            self.barrier().await?;
-            sleep(config.heartbeat_interval).await;
-        }
-        Err(ApplyError::TableRefused("every member of a cell must be up, and run a release that has cells".into())
-            .into())
+        self.reach_level(CELLS_LEVEL, "cells").await
     }
 
     async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {

@@ -5,11 +5,30 @@ use std::sync::atomic::Ordering;
 use tailwater_model::{Member, MemberId};
 
 use super::Consensus;
+use crate::{ApplyError, ProposeError};
 
 /// How many election timeouts a wish lasts unless it is repeated.
 const WISH_TIMEOUTS: u64 = 2;
 
 impl Consensus {
+    /// Waits a little for the level of a feature.
+    pub(super) async fn reach_level(&self, level: u32, feature: &str) -> Result<(), ProposeError> {
+        let config = &self.shared.config;
+        for _ in 0..3 * config.election_ticks {
+            if self.want_level(level, None).is_ok() {
+                return Ok(());
+            }
+            // Fails unless this member leads.
+            self.barrier().await?;
+            tokio::time::sleep(config.heartbeat_interval).await;
+        }
+        self.want_level(level, None).map_err(|members| {
+            let behind = if members.is_empty() { "try again".into() } else { format!("check {}", members.join(", ")) };
+            let reason = format!("every member of a cell must be up, and run a release that has {feature}; {behind}");
+            ApplyError::TableRefused(reason).into()
+        })
+    }
+
     /// Asks the leader's driver to raise the format level to `level`, without regard to the member `excused`.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use crate::status::ConsensusStatus;
 
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        Box::pin(self.submit(proposal.floor, proposal.caller, proposal.command))
+        Box::pin(self.submit(proposal))
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
@@ -27,6 +27,7 @@ impl Plane for Consensus {
             // A replica by itself runs no move.
             Request::Move(_) => reply(ready(Ok(Box::default())), Response::Move),
             Request::Cells(request) => reply(self.ask_cells(*request), |it| Response::Cells(it.into())),
+            Request::Tenants(request) => reply(self.ask_tenants(*request), |it| Response::Tenants(it.into())),
             Request::Journal(request) => reply(self.read_notes(*request), |it| Response::Journal(it.into())),
         }
     }

@@ -1,12 +1,14 @@
 //! Completes a command, proposes it, and waits for its answer.
 
-use std::borrow::{Borrow, Cow};
+use std::borrow::Cow;
 
 use tailwater_api::write::{self, Caller, command::Command};
 use tailwater_model::Revision;
+use tailwater_model::fair::Flow;
 use tailwater_state::machine::quota;
 
 use super::Consensus;
+use crate::plane::Proposal;
 use crate::replica::core::Change;
 use crate::replica::enqueue::{AnswerReceiver, enqueue, no_space_alarm, over_quota, raise_no_space};
 use crate::{Applied, ApplyError, ProposeError, reconfig_check};
@@ -40,26 +42,26 @@ impl Consensus {
         caller: Option<Caller>,
         command: Command,
     ) -> Result<Applied, ProposeError> {
-        self.submit(floor, caller, command).await
+        self.submit(Proposal { floor, caller, ..Proposal::internal(command) }).await
     }
 
     /// Proposes a command, which may be borrowed. An owned one is freed as soon as it is encoded.
-    pub(crate) async fn submit(
-        &self,
-        floor: Revision,
-        caller: Option<Caller>,
-        command: impl Borrow<Command>,
-    ) -> Result<Applied, ProposeError> {
-        if let Command::Cells(step) = command.borrow() {
+    pub(crate) async fn submit(&self, proposal: Proposal<'_>) -> Result<Applied, ProposeError> {
+        if let Command::Cells(step) = &*proposal.command {
             Box::pin(self.admit_step(step)).await?;
         }
-        let answer = self.check_and_enqueue(floor, caller, command.borrow())?;
-        drop(command);
-        answer.await.unwrap_or(Err(ProposeError::Stopped))
+        let answer = self.check_and_enqueue(proposal.flow, proposal.floor, proposal.caller, &proposal.command)?;
+        drop(proposal.command);
+        let answer = answer.await.unwrap_or(Err(ProposeError::Stopped));
+        if let (Ok(applied), Some(stages)) = (&answer, proposal.stages) {
+            self.shared.timeline.mark(applied.position.0, stages);
+        }
+        answer
     }
 
     fn check_and_enqueue(
         &self,
+        flow: Flow,
         floor: Revision,
         caller: Option<Caller>,
         command: &Command,
@@ -75,7 +77,7 @@ impl Consensus {
             raise_no_space(shared);
             return Err(ApplyError::NoSpace.into());
         }
-        enqueue(shared, floor, caller, &command)
+        enqueue(shared, flow, floor, caller, &command)
     }
 
     /// See [`crate::plane::Plane::alarm_instead_of`].

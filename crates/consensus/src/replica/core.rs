@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, HardState, Message};
 use raft::{Config, RawNode, StateRole};
+use tailwater_model::fair::FairQueue;
 use tailwater_model::{Member, MemberId, Position, Term};
 use tailwater_raft_log::{LogPoint, RaftLogView};
 use tailwater_state::machine::Cell;
@@ -132,7 +133,9 @@ pub(crate) struct Outputs {
 pub(crate) struct ReplicaCore {
     node: RawNode<RaftStore>,
     config: CoreConfig,
-    queue: VecDeque<Pending>,
+    queue: FairQueue<Pending>,
+    /// The index and size of this leader's recent batches.
+    uncommitted: VecDeque<(u64, usize)>,
     /// Queued membership changes, which are proposed one at a time.
     changes: VecDeque<Pending>,
     refused: Vec<(u64, ProposeError)>,
@@ -215,7 +218,8 @@ impl ReplicaCore {
         let node = RawNode::new(&raft_config, store, &logger)?;
         let mut core = Self {
             node,
-            queue: VecDeque::new(),
+            queue: FairQueue::default(),
+            uncommitted: VecDeque::new(),
             changes: VecDeque::new(),
             refused: Vec::new(),
             members: cell.members,
@@ -458,7 +462,13 @@ impl ReplicaCore {
     /// had no effect.
     pub(crate) fn abandon(&mut self) -> Vec<u64> {
         self.barriers.abandon();
-        self.queue.drain(..).chain(self.changes.drain(..)).map(|pending| pending.proposal_id).collect()
+        self.uncommitted.clear();
+        self.queue
+            .take(usize::MAX)
+            .into_iter()
+            .chain(self.changes.drain(..))
+            .map(|pending| pending.proposal_id)
+            .collect()
     }
 }
 

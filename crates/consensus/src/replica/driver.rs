@@ -24,7 +24,7 @@
 //!
 //! This design was chosen for three reasons. First, the core has one owner, so it needs no lock. Second, syncing and
 //! applying run on other threads. Heartbeats continue during a slow sync, and the proposals that arrive meanwhile are
-//! batched into one entry with one sync. Third, only `Driver::run` sleeps or reads the clock. A simulation calls
+//! batched into one entry with one sync. Third, only `Driver::run` sleeps or acts on the clock. A simulation calls
 //! `Driver::step` instead, and runs the production code of a whole cell on one thread, reproducibly from a seed.
 
 use std::collections::VecDeque;
@@ -38,6 +38,7 @@ use crossbeam::sync::Parker;
 use prost::Message;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, command::Command};
+use tailwater_model::fair::Flow;
 use tailwater_model::{LeaseId, MemberId, Position, Term};
 use tailwater_state::machine::Cell;
 
@@ -57,8 +58,9 @@ const SLOW_SYNC: Duration = Duration::from_millis(4);
 /// After a slow sync, the next batch collects commands for the sync's duration divided by this number. Otherwise
 /// clients split into two alternating sets, and no batch ever includes more than half of them.
 const GATHERING_PART: u32 = 4;
-/// Proposals pause while more than this many bytes of committed entries are waiting to be applied.
-const APPLYING_BYTES_MAX: usize = 64 << 20;
+/// Proposals pause while more than this many bytes of committed entries are waiting to be applied. No call can
+/// overtake them.
+const APPLYING_BYTES_MAX: usize = 4 << 20;
 
 /// How many election timeouts a removed member waits for confirmation that the others know of its removal.
 const REMOVED_TIMEOUTS_MAX: usize = 300;
@@ -266,15 +268,15 @@ impl Driver {
         }
     }
 
-    fn take_proposals(&mut self, mut proposals: Vec<Pending>, elsewhere: bool) {
+    fn take_proposals(&mut self, mut proposals: Vec<(Flow, Pending)>, elsewhere: bool) {
         if !proposals.is_empty() {
             let waiters = self.shared.waiters.lock();
-            proposals.retain(|pending| waiters.contains_key(&pending.proposal_id));
+            proposals.retain(|(_, pending)| waiters.contains_key(&pending.proposal_id));
         }
-        for pending in proposals {
+        for (flow, pending) in proposals {
             match elsewhere {
                 true => self.shared.fail_waiter(pending.proposal_id, ProposeError::NoLeader),
-                false => self.core.propose(pending),
+                false => self.core.propose_in(flow, pending),
             }
         }
         self.core.spare_commit_messages();
@@ -336,6 +338,9 @@ impl Driver {
     }
 
     fn carry_out(&mut self, mut outputs: Outputs) -> Result<(), String> {
+        if self.standing.is_leader {
+            self.shared.timeline.note(&outputs);
+        }
         // 1. Send messages that depend on no unsynced data, so the leader replicates while it syncs.
         self.write_report(&mut outputs.messages);
         send_all(&*self.peers, outputs.messages);

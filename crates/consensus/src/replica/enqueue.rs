@@ -7,6 +7,7 @@ use prost::Message as _;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::{self, Caller, command::Command};
 use tailwater_eventlog::EventLog;
+use tailwater_model::fair::Flow;
 use tailwater_model::{MemberId, Revision};
 use tailwater_state::entry::is_readable;
 use tailwater_state::{AUTH_BYTES_MAX, REQUEST_BYTES_MAX, check_limits, grows_auth};
@@ -27,7 +28,7 @@ pub(crate) fn over_quota(events: &EventLog, quota: u64, cost: u64) -> bool {
 
 /// Proposes this member's NOSPACE alarm without waiting for the result.
 pub(crate) fn raise_no_space(shared: &Arc<Shared>) {
-    if let Err(error) = enqueue(shared, Revision(0), None, &no_space_alarm(shared.config.member_id)) {
+    if let Err(error) = enqueue(shared, Flow::URGENT, Revision(0), None, &no_space_alarm(shared.config.member_id)) {
         tracing::warn!(%error, "NOSPACE could not be raised");
     }
 }
@@ -45,6 +46,7 @@ pub(crate) type AnswerReceiver = oneshot::Receiver<Result<Applied, ProposeError>
 /// Adds a command to the inbox, unless that would exceed a limit.
 pub(crate) fn enqueue(
     shared: &Arc<Shared>,
+    flow: Flow,
     floor: Revision,
     caller: Option<Caller>,
     command: &Command,
@@ -71,17 +73,19 @@ pub(crate) fn enqueue(
     if lag > config.apply_lag_max {
         return Err(ProposeError::TooManyRequests);
     }
-    if shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > config.proposal_queue_bytes_max {
+    let is_full = shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > config.proposal_queue_bytes_max;
+    let reserved = if is_full { shared.reserve.take(config.proposal_queue_bytes_max, flow, bytes) } else { None };
+    if is_full && reserved.is_none() {
         shared.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         return Err(ProposeError::TooManyRequests);
     }
     let (answer, receiver) = oneshot::channel();
     let deadline = shared.ticks.load(Ordering::Relaxed) + timeout_ticks(config);
-    shared.waiters.lock().insert(proposal_id, Waiter { answer, deadline, bytes });
+    shared.waiters.lock().insert(proposal_id, Waiter { answer, deadline, bytes, _reserved: reserved });
     let mut encoded = Vec::with_capacity(bytes);
     envelope.encode_raw(&mut encoded);
     command.encode(&mut encoded);
-    shared.inbox.lock().proposals.push(Pending { proposal_id, command: encoded.into(), change });
+    shared.inbox.lock().proposals.push((flow, Pending { proposal_id, command: encoded.into(), change }));
     shared.wake();
     if shared.stopping() {
         shared.fail_waiter(proposal_id, ProposeError::Stopped);

@@ -22,12 +22,15 @@ pub(crate) enum Question {
     Word(WordRequest, oneshot::Sender<Result<(Word, Vec<Cell>), ApplyError>>),
     /// Whether a client may access the keys of one lease, or of all leases (`None`).
     CheckLease(Caller, Right, Option<LeaseId>, oneshot::Sender<Result<(), ApplyError>>),
+    /// Anything else. The function sends its own answer.
+    Read(Box<dyn FnOnce(&Machine) + Send>),
 }
 
 impl Question {
     /// Sends the answer. It is discarded if the caller has stopped waiting.
     pub(super) fn answer(self, machine: &Machine) {
         match self {
+            Self::Read(read) => read(machine),
             Self::LeaseKeys(id, reply) => drop(reply.send(machine.lease_keys(id))),
             Self::LeaseTable(reply) => {
                 let leases = machine.lease_times().map(|(id, ttl, _)| Lease { id: id.0, ttl }).collect();

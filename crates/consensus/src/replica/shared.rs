@@ -2,7 +2,7 @@
 
 mod divergence;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tailwater_api::archive::{Mark, WriterReport};
 use tailwater_api::mirror::Phase;
+use tailwater_api::tenants::NodeActivity;
+use tailwater_model::fair::{Flow, Reserve, Reserved};
 use tailwater_model::{Fact, MemberId, Position};
 use tailwater_state::lessor::Lessor;
 use tailwater_state::machine::{Cell, Machine};
@@ -20,6 +22,7 @@ use tokio::sync::{oneshot, watch};
 use super::core::{BarrierWaiter, CatchUp, Health, Install, PeerCommit, Pending};
 use super::progress::Progress;
 use super::question::Question;
+use super::timeline::Timeline;
 use crate::error::REMOVED;
 use crate::replica::cells::CellsState;
 use crate::status::{LeaderReport, UpstreamLag};
@@ -34,7 +37,7 @@ pub(crate) const INBOX_MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// Pending input for the replica thread.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    pub(crate) proposals: Vec<Pending>,
+    pub(crate) proposals: Vec<(Flow, Pending)>,
     pub(crate) barriers: Vec<BarrierWaiter>,
     pub(crate) messages: Vec<Message>,
     /// The encoded size of `messages` in bytes.
@@ -72,6 +75,8 @@ pub(crate) struct Waiter {
     pub(crate) deadline: u64,
     /// The command's size, which counts against the queue limit until it is answered.
     pub(crate) bytes: usize,
+    /// Set if the queue was full.
+    pub(crate) _reserved: Option<Box<Reserved>>,
 }
 
 /// State shared by the handle and all threads. Each lock is a leaf in the lock order, and is held for only a few
@@ -85,6 +90,12 @@ pub(crate) struct Shared {
     /// Waiting callers, ordered by proposal ID and therefore by deadline.
     pub(crate) waiters: Mutex<BTreeMap<u64, Waiter>>,
     pub(crate) waiting_bytes: AtomicUsize,
+    pub(crate) reserve: Reserve,
+    pub(crate) timeline: Timeline,
+    /// What the nodes have reported about their clients, with the tick of each report, oldest first.
+    pub(crate) activity: Mutex<VecDeque<(u64, Arc<NodeActivity>)>>,
+    /// Held while sizes are added up, so that this never takes more than one core.
+    pub(crate) measuring: Arc<tokio::sync::Mutex<()>>,
     /// Bytes of committed entries that were passed to the apply thread and aren't applied yet.
     pub(crate) applying_bytes: AtomicUsize,
     /// Bytes of users and roles in the applied state.

@@ -1,5 +1,7 @@
 //! The versions of one key.
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 
 use super::KeyMeta;
@@ -13,9 +15,8 @@ pub(crate) struct Version {
     version: i64,
     lease: LeaseId,
     pub(crate) sub: u32,
-    pub(crate) kind: EventKind,
-    /// The value's length, capped so that it fits into the struct's padding.
-    value_bytes: u16,
+    /// The value's length plus 2, or 1 for a delete.
+    size: NonZeroU32,
 }
 
 const _: () = assert!(size_of::<Version>() <= 40, "the index holds one for each version of each key");
@@ -28,20 +29,31 @@ impl Version {
             version: envelope.version,
             lease: envelope.lease,
             sub: envelope.sub,
-            kind: envelope.kind,
-            value_bytes: u16::try_from(value_bytes).unwrap_or(u16::MAX),
+            size: NonZeroU32::MIN.saturating_add(match envelope.kind {
+                EventKind::Put => u32::try_from(value_bytes + 1).unwrap_or(u32::MAX),
+                EventKind::Delete => 0,
+            }),
         }
     }
 
-    /// Whether the value is known to have at least this many bytes.
+    /// The value's length, or `None` for a delete.
+    pub(crate) fn value_bytes(&self) -> Option<usize> {
+        (self.size.get() as usize).checked_sub(2)
+    }
+
+    pub(crate) fn kind(&self) -> EventKind {
+        if self.value_bytes().is_some() { EventKind::Put } else { EventKind::Delete }
+    }
+
+    /// Whether the value has at least this many bytes.
     pub(crate) fn has_bytes(&self, bytes: usize) -> bool {
-        usize::from(self.value_bytes) >= bytes
+        self.value_bytes().unwrap_or(0) >= bytes
     }
 
     /// Returns this put without its value. The event doesn't name its previous version.
     pub(crate) fn without_value(&self, key: &[u8]) -> Event {
-        let Self { revision, create_revision, version, lease, sub, kind, .. } = *self;
-        let envelope = Envelope { kind, revision, sub, create_revision, version, lease, prev: None };
+        let Self { revision, create_revision, version, lease, sub, .. } = *self;
+        let envelope = Envelope { kind: self.kind(), revision, sub, create_revision, version, lease, prev: None };
         Event::put_without_value(envelope, key).expect("the sub-revision came from an event")
     }
 
@@ -99,7 +111,7 @@ impl KeyHistory {
 
     /// The newest version at or below `at`, when it is a put.
     pub(crate) fn live_at(&self, at: Revision) -> Option<&Version> {
-        self.newest_at(at).filter(|version| version.kind == EventKind::Put)
+        self.newest_at(at).filter(|version| version.kind() == EventKind::Put)
     }
 
     /// The newest version at or below `at`.
@@ -144,7 +156,7 @@ impl KeyHistory {
         let last = if newest_is_below { Some(&self.newest) } else { below.checked_sub(1).map(|last| &older[last]) };
         match last {
             None => 0,
-            Some(version) if version.kind == EventKind::Delete => below,
+            Some(version) if version.kind() == EventKind::Delete => below,
             Some(_) => below - 1,
         }
     }

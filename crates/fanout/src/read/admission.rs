@@ -1,8 +1,8 @@
 //! Limits the total memory of large lists.
 //!
 //! A single-message list pins every version that it returns until its last byte is sent, even versions that the store
-//! has since replaced. So large lists are counted, and rejected immediately when memory runs out. Making them wait
-//! would put their clients in an invisible queue. Small lists are not counted.
+//! has since replaced. So large lists are counted, and fail at once when memory runs out. The gateway decides
+//! which of them wait and try again. Small lists are not counted.
 //!
 //! Invariant: `held` exceeds the limit only while a single response is larger than the limit.
 
@@ -32,6 +32,10 @@ impl ListMemory {
         self.held.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn count_refusal(&self) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Number of lists rejected so far.
     pub(crate) fn refused(&self) -> usize {
         self.refused.load(Ordering::Relaxed)
@@ -56,7 +60,6 @@ impl ListMemory {
         let (own, more) = (permit.bytes, permit.uncounted);
         let admit = |held: usize| (held == permit.beside + own || held + more <= self.bytes_max).then(|| held + more);
         if self.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_err() {
-            self.refused.fetch_add(1, Ordering::Relaxed);
             return Err(ReadError::TooManyRequests);
         }
         (permit.bytes, permit.uncounted) = (own + more, 0);
@@ -112,7 +115,7 @@ mod tests {
         let (mut one, mut other) = (memory.begin(0), memory.begin(0));
         assert!(memory.grow(&mut one, 3 << 18).is_ok());
         assert!(matches!(memory.grow(&mut other, 1 << 19), Err(ReadError::TooManyRequests)));
-        assert_eq!((memory.held(), memory.refused()), (3 << 18, 1));
+        assert_eq!(memory.held(), 3 << 18);
         drop(one);
         let mut other = memory.begin(0);
         assert!(memory.grow(&mut other, 1 << 19).is_ok());

@@ -194,6 +194,10 @@ impl Delivery {
         self.add(watch_id, create, &published);
     }
 
+    pub(crate) fn watcher_count(&self) -> usize {
+        self.watchers.len()
+    }
+
     fn add(&mut self, watch_id: i64, create: CreateWatch, published: &Published) {
         let key = GroupKey::new(&create.range, create.filter, create.prev_kv);
         let ((group, is_member), matched) = {

@@ -48,7 +48,9 @@ const OPEN: &[(&str, Access)] = &[
     ("/v3electionpb.Election/Resign", Access::Own),
     ("/v3lockpb.Lock/Lock", Access::Own),
     ("/v3lockpb.Lock/Unlock", Access::Own),
-    // Needs the ticket of a node.
+    ("/tailwater.tenants.v1.Tenants/Usage", Access::Own),
+    // These two need the proof or ticket of a node.
+    ("/tailwater.tenants.v1.Tenants/Report", Access::Own),
     ("/tailwater.cells.v1.Cells/Consult", Access::Own),
     ("/grpc.health.v1.Health/Check", Access::Anybody),
     ("/grpc.health.v1.Health/Watch", Access::Anybody),
@@ -73,7 +75,7 @@ mod tests {
         let names: Vec<_> = root.iter().map(|path| path.rsplit('/').next().expect("it has a name")).collect();
         let expected = "Compact MemberRemove MemberPromote Defragment Hash HashKV Snapshot MoveLeader Downgrade AuthEnable \
                         AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
-                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Steer";
+                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Steer Top Quotas";
         assert_eq!(names.join(" "), expected);
     }
 }

@@ -28,12 +28,22 @@ pub(crate) const BAD_SIGNATURE: &str = "tailwater: the forwarded user name has n
 pub(crate) struct NameKey {
     pub(crate) secret: ForwardingSecret,
     key: hmac::Key,
+    /// As the value of [`PROXIED`], this shows that a node has written the client's address. It grants no rights.
+    pub(crate) proof: HeaderValue,
 }
 
 impl NameKey {
     pub(crate) fn new(secret: &ForwardingSecret) -> Option<Self> {
-        (!secret.0.is_empty())
-            .then(|| Self { secret: secret.clone(), key: hmac::Key::new(hmac::HMAC_SHA256, &secret.0) })
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
+        // No signed name has a space, because names are in base64.
+        let proof = HeaderValue::try_from(BASE64.encode(&hmac::sign(&key, b"a node").as_ref()[..12])).ok()?;
+        (!secret.0.is_empty()).then(|| Self { secret: secret.clone(), key, proof })
+    }
+
+    pub(crate) fn is_from_node(&self, headers: &HeaderMap) -> bool {
+        // One comparison of numbers takes the same time wherever they differ.
+        let number = |value: &HeaderValue| value.as_bytes().try_into().ok().map(u128::from_ne_bytes);
+        headers::find(headers, &PROXIED).and_then(number).is_some_and(|shown| Some(shown) == number(&self.proof))
     }
 
     /// Signs the name in headers that have been through [`name_client`].

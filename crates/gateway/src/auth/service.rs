@@ -30,6 +30,7 @@ impl Gateway {
     /// `Auth.Authenticate`. Needs no raft entry: see [`super::simple`].
     pub(crate) async fn authenticate(
         &self,
+        by: &Credentials,
         request: pb::AuthenticateRequest,
     ) -> Result<pb::AuthenticateResponse, Fault> {
         self.settle(false).await?;
@@ -45,7 +46,10 @@ impl Gateway {
             if view.rules.has_marks() {
                 return self.authenticate_elsewhere(request).await;
             }
-            let fits = self.passwords().fits(request.password.clone(), user.password.clone()).await?;
+            let fits = self
+                .passwords()
+                .fits(by.origin.login_flow(&request.name), request.password.clone(), user.password.clone())
+                .await?;
             if !self.auth().is_same(&view) {
                 continue;
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tailwater_consensus::plane::Plane;
 use tailwater_consensus::{Auth, Shown, Vouched};
+use tailwater_model::fair::Flow;
 use tailwater_model::{AuthFacts, Position};
 use tokio::time::Instant;
 
@@ -61,7 +62,11 @@ impl Voucher {
                 Shown::Token(token) => simple::signer(&rules, token).map(|user| (user, token.clone())),
                 Shown::Password { name, password } => {
                     let Some(user) = rules.user(name) else { return Ok(None) };
-                    if !self.passwords.fits(password.clone(), user.password.clone()).await? {
+                    if !self
+                        .passwords
+                        .fits(Flow::new(name.as_bytes(), 0), password.clone(), user.password.clone())
+                        .await?
+                    {
                         return Ok(None);
                     }
                     if rules.token_secret().is_empty() {

@@ -25,7 +25,7 @@ static TYPES: LazyLock<Types> = LazyLock::new(|| {
         let method = method.expect("every method is in the descriptors");
         (path, Codec { request: method.input(), answer: answers.add(&method.output()) })
     };
-    let codecs = methods::of_etcd().map(codec).collect();
+    let codecs = super::routes::methods().chain(methods::of_etcd()).map(codec).collect();
     Types { codecs, answers }
 });
 

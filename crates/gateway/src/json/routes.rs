@@ -58,12 +58,19 @@ const ROUTES: &[(&str, &str)] = &[
     ("election/resign", "/v3electionpb.Election/Resign"),
     ("lock/lock", "/v3lockpb.Lock/Lock"),
     ("lock/unlock", "/v3lockpb.Lock/Unlock"),
+    ("tailwater/top", "/tailwater.tenants.v1.Tenants/Top"),
+    ("tailwater/usage", "/tailwater.tenants.v1.Tenants/Usage"),
 ];
 
 static BY_PATH: LazyLock<HashMap<&str, (&'static str, Kind)>> = LazyLock::new(|| {
     let kind = |path| methods::find(path).expect("routes lead to methods").kind;
     ROUTES.iter().map(|&(path, method)| (path, (method, kind(method)))).collect()
 });
+
+/// Returns the methods that have a path.
+pub(super) fn methods() -> impl Iterator<Item = &'static str> {
+    ROUTES.iter().map(|(_, method)| *method)
+}
 
 /// Returns the method for a path. `/v3beta/` is the old name of `/v3/`.
 pub(super) fn find(path: &str) -> Option<(&'static str, Kind)> {

@@ -26,10 +26,13 @@ use crate::auth::forwarded::{NameKey, believe_name, needs_signature};
 use crate::caller::Answering;
 use crate::rpc::{HEALTH_CHECK, UNREADY};
 use crate::status::{Code, Fault};
+use crate::tenants::origin::Origin;
 use crate::{Gateway, headers};
 
 /// Number of connections per replica. Calls are spread across them.
 const CONNECTIONS: usize = 4;
+/// Larger requests have as many connections of their own, so that small ones don't wait behind them.
+const SMALL_BYTES_MAX: u64 = 64 << 10;
 /// One core serves a stream of batched calls at each end. More streams than cores only make the batches smaller.
 static BATCH_STREAMS: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, |cores| cores.get().min(CONNECTIONS)));
@@ -156,7 +159,7 @@ impl Replica {
             ranges: info.ranges.clone(),
             scope: Scope::new(&info.ranges),
             link: Link::Remote(
-                (0..CONNECTIONS).map(|_| Channel::new(origin.clone(), probe.clone(), memory.clone())).collect(),
+                (0..2 * CONNECTIONS).map(|_| Channel::new(origin.clone(), probe.clone(), memory.clone())).collect(),
             ),
             probe: Some(probe),
             groups: Some(Arc::default()),
@@ -223,8 +226,11 @@ impl Replica {
         }
     }
 
-    fn sign_name(&self, headers: &mut HeaderMap) {
-        match &*self.name_key.load() {
+    fn mark_forwarded(&self, headers: &mut HeaderMap) {
+        let key = self.name_key.load();
+        // The replica sees this process's certificate, which must not be used to identify the user.
+        headers.insert(PROXIED, key.as_ref().map_or(HeaderValue::from_static("tailwater"), |key| key.proof.clone()));
+        match &*key {
             Some(key) => key.sign(headers),
             None if needs_signature(headers) => self.too_old.call_once(|| {
                 tracing::warn!(url = self.url, "a replica is too old to take a certificate's user; upgrade it");
@@ -322,13 +328,19 @@ impl Replica {
     pub(super) async fn call(&self, mut request: Request<Body>) -> Result<Call, Unanswered> {
         let guard = ActiveCall::begin(&self.active);
         let channels = match &self.link {
-            Link::Here(gateway) => return Ok(Call { response: Box::pin(gateway.call(named(request))).await, guard }),
+            Link::Here(gateway) => {
+                return Ok(Call {
+                    response: Box::pin(gateway.call(Origin::named(request.headers()), named(request))).await,
+                    guard,
+                });
+            }
             Link::Served(serve) => return Ok(Call { response: serve(request).await, guard }),
             Link::Remote(channels) => channels,
         };
         self.mark_forwarded(request.headers_mut());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let answered = Box::pin(channels[turn % CONNECTIONS].call(request)).await;
+        let first = if http_body::Body::size_hint(request.body()).lower() > SMALL_BYTES_MAX { CONNECTIONS } else { 0 };
+        let answered = Box::pin(channels[first + turn % CONNECTIONS].call(request)).await;
         // Let the other responses of this batch arrive, so that the client's connection sends them in one write.
         tokio::task::yield_now().await;
         self.judge(answered, guard)
@@ -347,12 +359,6 @@ impl Replica {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let answered = channels[turn % *BATCH_STREAMS].call_batched(kind, &headers, message).await.transpose()?;
         Some(self.judge(answered, guard))
-    }
-
-    fn mark_forwarded(&self, headers: &mut HeaderMap) {
-        // The replica sees this process's certificate, which must not be used to identify the user.
-        headers.entry(PROXIED).or_insert(HeaderValue::from_static("tailwater"));
-        self.sign_name(headers);
     }
 
     /// Learns from a call whether the replica is still of use.

@@ -67,7 +67,9 @@ impl Forwarder {
         let is_batched = wanted.is_small && message.len() <= batch::MESSAGE_BYTES_MAX;
         let index = (0..).zip(batch::METHODS).find(|(_, known)| is_batched && *known == path);
         let kind = index.map(|(index, _)| if is_read { index | batch::READ } else { index });
-        let mut leader = if wanted.is_small && !is_read { self.leader() } else { None };
+        // The leader answers about tenants anyway, and an older fanout would refuse.
+        let is_for_leader = if wanted.is_small { !is_read } else { path[1..].starts_with(crate::tenants::SERVICE) };
+        let mut leader = if is_for_leader { self.leader() } else { None };
         let headers = || {
             let mut headers = self.headers(headers);
             headers.extend(ticket.clone().map(|ticket| (TICKET, ticket)));

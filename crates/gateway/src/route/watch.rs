@@ -55,6 +55,7 @@ use link::Link;
 use merge::Merge;
 use progress::Progress;
 use ready::Ready;
+pub(crate) use sharing::FIRST_SWAPPED;
 use sharing::Sharing;
 
 /// Maximum number of requests read per poll, so that a flood of requests can't delay events.

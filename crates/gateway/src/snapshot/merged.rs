@@ -63,7 +63,11 @@ async fn download(mut answers: Answers) -> Result<SnapshotReader<File>, Fault> {
 fn plan(table: Arc<CellTable>, files: Vec<SnapshotReader<File>>) -> Result<Planned<Merged>, Ended> {
     let mut facts = files[Slot::HOME.0].facts()?;
     let (mut revision, mut compacted) = (i64::MAX, None);
-    for file in &files {
+    let mut quotas = Vec::new();
+    for (slot, file) in files.iter().enumerate() {
+        quotas.extend(
+            file.quotas()?.into_iter().filter(|it| table.owners_of_quota(&it.prefix).sole() == Some(Slot(slot))),
+        );
         let own = file.facts()?;
         (revision, compacted) = (revision.min(Shape::of(file, &own)?.revision), compacted.max(own.compacted()));
     }
@@ -74,7 +78,7 @@ fn plan(table: Arc<CellTable>, files: Vec<SnapshotReader<File>>) -> Result<Plann
     (facts.scheduled_compaction, facts.finished_compaction) = (compacted, compacted);
     let merged = Merged { table, files, revision };
     let leases = merged.leases()?;
-    Planned::new(merged, revision, facts, leases)
+    Planned::new(merged, revision, facts, leases, quotas)
 }
 
 impl Merged {

@@ -8,7 +8,8 @@ use std::path::Path;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 use tailwater_api::mvccpb;
-use tailwater_consensus::{RestoredState, StoredLease};
+use tailwater_api::tenants::Quota;
+use tailwater_consensus::{RestoredState, StoredLease, quota_rows};
 use tailwater_eventlog::{Founder, LogState, RestoredPut};
 use tailwater_model::{Alarm, AlarmKind, AuthFacts, LeaseId, MemberId, Revision, StorageError};
 use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Shape, SnapshotError, SnapshotReader};
@@ -76,6 +77,7 @@ pub fn restore<R: ReadAt>(reader: &SnapshotReader<R>, restoring: &Restoring<'_>)
 pub struct Restoration {
     founder: Founder,
     state: RestoredState,
+    quotas: Vec<Quota>,
     revision: Revision,
     compacted: Revision,
     rows: u64,
@@ -115,9 +117,12 @@ impl Restoration {
         let mut digest = Sha256::new();
         digest.update(restoring.bump_revision.to_be_bytes());
         let rows = copy_history(reader, part.unwrap_or(&|_| true), &mut founder, &mut digest)?;
+        let mut quotas = reader.quotas()?;
+        quotas.retain(|quota| quota.prefix.is_empty() || part.is_none_or(|part| part(&quota.prefix)));
+        quotas.iter().for_each(|quota| digest.update(quota.encode_to_vec()));
         let state = state(reader, &facts, digest)?;
         let is_cut = !is_raised && shape.compacted > facts.compacted().unwrap_or(0);
-        Ok(Self { founder, state, revision: Revision(revision), compacted: Revision(compacted), rows, is_cut })
+        Ok(Self { founder, state, quotas, revision: Revision(revision), compacted: Revision(compacted), rows, is_cut })
     }
 
     /// The newest revision so far.
@@ -155,7 +160,8 @@ impl Restoration {
     /// # Errors
     /// See [`restore`].
     pub fn finish(self) -> Result<Restored, RestoreError> {
-        let numbers = self.founder.finish(self.revision, self.compacted, &self.state.to_rows()?)?;
+        let rows = [self.state.to_rows()?, quota_rows(&self.quotas)].concat();
+        let numbers = self.founder.finish(self.revision, self.compacted, &rows)?;
         let cut = self.is_cut.then_some(numbers.compacted);
         Ok(Restored { numbers, rows: self.rows, leases: self.state.leases.len() as u64, cut })
     }

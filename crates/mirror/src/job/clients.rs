@@ -25,6 +25,9 @@ pub(super) fn warn_of_problems(shared: &Shared) {
 pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Failed> {
     warn_of_problems(shared);
     plan::catch_up(shared, session).await?;
+    for prefix in shared.consensus.full_prefixes().await.iter().take(NAMED_MAX) {
+        shared.jobs.say(format!("Warning: the quota of {} is full. After the move it refuses writes.", quoted(prefix)));
+    }
     let (keys, leases) = (written_keys(session).await?, renewed_leases(session).await?);
     let (say, window) = (|line| shared.jobs.say(line), session.traffic.lock().window().as_secs());
     if !keys.is_empty() {

@@ -149,7 +149,7 @@ struct Answering {
 
 impl Answering {
     fn answer(&self, mut request: Request<Body>) -> Call<Body> {
-        // Only watches and plain HTTP use the address. It would cost each read and write three allocations.
+        // Only watches and plain HTTP need the address as an extension. That would cost each read and write three allocations.
         if !request.uri().path().starts_with("/etcdserverpb.KV/") {
             request.extensions_mut().insert(self.peer);
         }
@@ -162,9 +162,9 @@ impl Answering {
         let (front, surface) = (self.front.clone(), self.surface);
         // Boxed because a watch lives for hours and would otherwise retain all the memory needed to open it.
         match surface {
-            Surface::Client => front.serve(request),
-            Surface::Grpc => front.serve_one(request, true),
-            Surface::Http => front.serve_one(request, false),
+            Surface::Client => front.serve(self.peer, request),
+            Surface::Grpc => front.serve_one(self.peer, request, true),
+            Surface::Http => front.serve_one(self.peer, request, false),
             Surface::Metrics => Box::pin(async move { front.serve_metrics(request).await }),
             Surface::Full => Box::pin(async move { front.serve_full(request).await }),
         }

@@ -12,10 +12,12 @@ use parking_lot::{Mutex, RwLock};
 use tailwater_fanout::SocketShare;
 use tailwater_gateway::{AccessControl, BATCH_PATH, Cells, Code, Forwarder, Gateway, serve_batch, tell_whether_ready};
 use tailwater_http2::Call;
+use tailwater_model::activity::REPORT_INTERVAL;
 use tailwater_transport::{ClusterReport, LinkConfig};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use crate::clients::addresses::Addresses;
 use crate::clients::rebalance;
 use crate::clients::watching::Watching;
 use crate::config::Config;
@@ -23,6 +25,7 @@ use crate::data_dir::Identity;
 use crate::metrics::{exposition, histogram, process};
 use crate::status::{self, Status, Tier};
 use crate::survey::{Asking, Door, Doors, Lately, ask_all};
+use crate::telemetry::audit::AuditLog;
 use crate::telemetry::traces::Tracer;
 use crate::ui::{self, Surveying, Ui};
 
@@ -58,6 +61,8 @@ pub(crate) struct Front {
     tracer: Option<Tracer>,
     pub(super) watching: Option<Watching>,
     tier: Arc<str>,
+    pub(super) addresses: Addresses,
+    audit: Option<Arc<AuditLog>>,
 }
 
 /// Returns the current status of this process.
@@ -90,7 +95,9 @@ impl Front {
         let ui = Ui::new(config.name.clone(), surveyor(config, &description, true), is_open, control.clone());
         let limits = config.fanout(Identity { cluster_id: 0, member_id: 0 });
         let version = config.reported_version.clone();
-        Self {
+        let front = Self {
+            addresses: Addresses::default(),
+            audit: config.audit.clone(),
             gateway,
             forwarder: Arc::default(),
             memory: Arc::new(SocketShare::standalone(limits.watch_memory_bytes_max)),
@@ -105,6 +112,31 @@ impl Front {
             watching: config.watching.clone(),
             tier: config.rebalance_tier.as_str().into(),
             tracer: config.traces.as_ref().map(|traces| Tracer::start(traces, control)),
+        };
+        control.spawn(front.report_activity());
+        front
+    }
+
+    /// Reports this node's clients to the leader, until the front is dropped.
+    fn report_activity(&self) -> impl Future<Output = Option<()>> + use<> {
+        let (gateway, forwarder) = (Arc::downgrade(&self.gateway), Arc::downgrade(&self.forwarder));
+        let (addresses, node_id) = (self.addresses.clone(), rand::random());
+        async move {
+            loop {
+                let (rows, next) = (addresses.busiest(), Instant::now() + REPORT_INTERVAL);
+                let (gateway, forwarder) = (gateway.upgrade()?.read().clone(), forwarder.upgrade()?);
+                let reporting = async move {
+                    match (gateway, forwarder.get()) {
+                        (Some(gateway), _) => gateway.report_activity(rows).await,
+                        (None, Some((forwarder, _))) if !rows.is_empty() => {
+                            forwarder.report_activity(node_id, rows).await
+                        }
+                        (None, _) => {}
+                    }
+                };
+                tokio::time::timeout_at(next, reporting).await.ok();
+                tokio::time::sleep_until(next).await;
+            }
         }
     }
 
@@ -149,6 +181,7 @@ impl Front {
 
     /// Starts routing requests to `gateway`.
     pub(crate) fn open(&self, gateway: Gateway) {
+        self.audit.iter().for_each(|audit| gateway.audit_with(audit.clone()));
         *self.gateway.write() = Some(gateway);
     }
 
@@ -182,17 +215,17 @@ impl Front {
 
     /// Answers a client's request. This isn't an async function, because each such layer would copy the request and
     /// enlarge the state that every call allocates.
-    pub(crate) fn serve(self: &Arc<Self>, mut request: Request<Body>) -> Call<Body> {
+    pub(crate) fn serve(self: &Arc<Self>, peer: SocketAddr, mut request: Request<Body>) -> Call<Body> {
         match self.tracer.as_ref().filter(|_| is_call(&request)).and_then(|tracer| tracer.sample(&mut request)) {
             Some(span) => {
-                let answer = self.answer(request);
+                let answer = self.answer(peer, request);
                 Box::pin(async move { span.end_with(answer.await) })
             }
-            None => self.answer(request),
+            None => self.answer(peer, request),
         }
     }
 
-    fn answer(self: &Arc<Self>, request: Request<Body>) -> Call<Body> {
+    fn answer(self: &Arc<Self>, peer: SocketAddr, request: Request<Body>) -> Call<Body> {
         let gateway = self.gateway.read().clone();
         if request.method() == Method::GET
             && let Some(seen) =
@@ -205,12 +238,12 @@ impl Front {
                 if request.uri().path() == BATCH_PATH && request.version() == Version::HTTP_2 && is_call(&request) =>
             {
                 let front = self.clone();
-                Box::pin(std::future::ready(serve_batch(request.into_body(), move |call| front.serve(call))))
+                Box::pin(std::future::ready(serve_batch(request.into_body(), move |call| front.serve(peer, call))))
             }
-            (Some(gateway), _) => boxed(|| async move { gateway.serve(request).await }),
+            (Some(gateway), _) => boxed(|| async move { gateway.serve_from(peer, request).await }),
             (None, Some((forwarder, _))) if is_call(&request) => {
                 let forwarder = forwarder.clone();
-                boxed(|| async move { forwarder.call(request).await })
+                boxed(|| async move { forwarder.call_from(peer, request).await })
             }
             (None, None) if is_call(&request) => Box::pin(std::future::ready(self.refuse_call())),
             (None, _) => Box::pin(self.clone().answer_http(request)),
@@ -239,9 +272,9 @@ impl Front {
     }
 
     /// Answers a request on a restricted listener: gRPC only if `grpc` is true, and everything except gRPC otherwise.
-    pub(crate) fn serve_one(self: &Arc<Self>, request: Request<Body>, grpc: bool) -> Call<Body> {
+    pub(crate) fn serve_one(self: &Arc<Self>, peer: SocketAddr, request: Request<Body>, grpc: bool) -> Call<Body> {
         if is_call(&request) == grpc {
-            return self.serve(request);
+            return self.serve(peer, request);
         }
         Box::pin(std::future::ready(response(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".into())))
     }
@@ -317,6 +350,7 @@ impl Front {
         let is_open = self.gateway.read().as_ref().is_some_and(Gateway::is_open);
         let mut status = describe();
         let watching = self.watching.as_ref().filter(|_| !self.tier.is_empty());
+        status.node.has_audit_log = self.audit.is_some();
         status.node.tier = watching.map(|it| Tier { name: self.tier.to_string(), connections: it.count() });
         let status = if admitted && is_open { status } else { status.without_keys() };
         response(StatusCode::OK, "application/json", status::json(&status) + "\n")

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use futures_util::FutureExt as _;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use tailwater_tls::{Arrival, Door};
 use tailwater_transport::{Acceptor, Caller, Listener, Listening};
@@ -154,8 +155,10 @@ impl Connections {
                 accepted = acceptor.accept() => accepted,
                 _ = self.draining.wait_for(|draining| matches!(draining, Draining::Within(_))) => return,
             };
-            if let Some(permit) = acceptor.admit(&stream) {
-                self.tracker.spawn(permit.hold_during(self.serve(self.surface, (door.clone(), stream, peer))));
+            let (counted, held, addresses) = self.front.addresses.open(peer.ip());
+            if let Some(permit) = acceptor.admit_fairly(&stream, peer, held, addresses) {
+                let serving = permit.hold_during(self.serve(self.surface, (door.clone(), stream, peer)));
+                self.tracker.spawn(serving.map(|()| drop(counted)));
             } else if self.surface.is_for_both()
                 && let Some(permit) = Caller::Probe.admit(&stream)
             {

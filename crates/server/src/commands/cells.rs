@@ -73,6 +73,7 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     let alone = found.own.filter(|_| found.table.is_none()).map(|own| own.cluster_id);
     if checks::is_new(&table, &new, alone)? {
         checks::ranges_are_empty(&mut cluster, &spans).await?;
+        checks::quotas_stay(&mut cluster, &spans).await?;
     }
     if alone.is_some() {
         checks::leased_keys_stay(&mut cluster, &mut cell, cells.first().map_or(0, |home| home.compacted)).await?;

@@ -25,6 +25,7 @@ pub(super) struct Endpoints {
     connection: Option<Arc<dyn Connection>>,
     /// When the cluster last answered.
     heard: Option<Instant>,
+    silence_max: Duration,
 }
 
 impl Endpoints {
@@ -32,7 +33,19 @@ impl Endpoints {
     /// Fails if the login is incomplete.
     pub(super) fn new(endpoints: &str, connect: &ConnectFlags, remedy: &'static str) -> anyhow::Result<Self> {
         let dialer = GrpcDialer::new(connect.tls()).with_login(connect.login()?);
-        Ok(Self { dialer, urls: connect.urls(endpoints), remedy, connection: None, heard: None })
+        Ok(Self {
+            dialer,
+            urls: connect.urls(endpoints),
+            remedy,
+            connection: None,
+            heard: None,
+            silence_max: SILENCE_MAX,
+        })
+    }
+
+    /// Waits only for an election, for a command that leaves nothing half done.
+    pub(super) fn impatient(self) -> Self {
+        Self { silence_max: SILENCE_MAX / 12, ..self }
     }
 
     /// Makes a call, and repeats it while the cluster is unavailable.
@@ -57,12 +70,15 @@ impl Endpoints {
                 CallError::Status { code, .. } if code == tonic::Code::Unimplemented as i32 => {
                     bail!("{url} is an etcd or an older Tailwater, or a peer URL; {}", self.remedy)
                 }
+                _ if error.to_string().ends_with(tailwater_api::errors::USER_EMPTY) => {
+                    bail!("{url}: {error}; auth is enabled, so add --user or --cert")
+                }
                 CallError::Status { code, .. } if code != tonic::Code::Unavailable as i32 => bail!("{url}: {error}"),
                 // The cluster is there, but has no leader.
                 CallError::Status { .. } => drop(self.heard.get_or_insert_with(Instant::now)),
                 CallError::Unsent(_) | CallError::Unanswered(_) => {}
             }
-            if self.heard.map_or(tries >= self.urls.len(), |heard| heard.elapsed() > SILENCE_MAX) {
+            if self.heard.map_or(tries >= self.urls.len(), |heard| heard.elapsed() > self.silence_max) {
                 bail!("{url}: {error}");
             }
             self.connection = None;

@@ -17,6 +17,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Users", "auth-token"),
     ("Archive", "archive"),
     ("In front of an etcd", "follow-etcd"),
+    ("Audit log", "audit-log"),
     ("Distributed tracing", "enable-distributed-tracing"),
     ("First start without --initial-cluster", "discovery-srv"),
     ("TLS for clients", "cert-file"),

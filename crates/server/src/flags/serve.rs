@@ -5,7 +5,7 @@ use tailwater_model::defaults;
 use tailwater_text::size;
 
 use super::units::{milliseconds, seconds};
-use super::{ArchivingFlags, DiscoveryFlags, FollowFlags, TlsFlags, TraceFlags};
+use super::{ArchivingFlags, AuditFlags, DiscoveryFlags, FollowFlags, TlsFlags, TraceFlags};
 
 /// The etcd version that is reported to clients by default.
 pub(crate) const REPORTED_VERSION: &str = "3.7.3";
@@ -232,6 +232,9 @@ pub(crate) struct Flags {
 
     #[command(flatten)]
     pub(crate) follow: FollowFlags,
+
+    #[command(flatten)]
+    pub(crate) audit: AuditFlags,
 
     #[command(flatten)]
     pub(crate) traces: TraceFlags,

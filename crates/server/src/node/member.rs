@@ -184,6 +184,8 @@ impl MemberNode {
         peer.serve_tail(source.clone());
         let write_plane: Arc<dyn Plane> = Arc::new(peer.router(&own_plane, config));
         let plain = Arc::new(MemberFront::new(config, &consensus, &source, peer.age(&consensus)));
+        let reporting = consensus.clone();
+        host.control.spawn(async move { reporting.report_tenants().await });
         let front = Front::new(plain, metrics, config, host.control.handle());
         front.describe_with(peer.description(&consensus, &mirror));
         let read = config.roles.serves_clients().then(|| {
@@ -272,7 +274,8 @@ impl MemberNode {
                     }
                 };
                 let mode = self.config.auto_compaction;
-                let compaction = auto_compact(mode, self.write_plane.clone(), own, newest);
+                let has_cells = || self.consensus.table().borrow().is_some();
+                let compaction = auto_compact(mode, self.write_plane.clone(), own, newest, has_cells);
                 tokio::join!(
                     compaction,
                     self.keep_members(),

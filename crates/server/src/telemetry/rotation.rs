@@ -4,13 +4,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
@@ -46,6 +46,16 @@ impl Settings {
         serde_json::from_value(Value::Object(named)).map_err(|error| format!("invalid log rotation config: {error}"))
     }
 
+    /// Like [`Settings::parse`], but refuses the unknown keys that etcd ignores.
+    pub(super) fn parse_strictly(text: &str) -> Result<Self, String> {
+        let known = ["maxsize", "maxage", "maxbackups", "compress", "localtime"];
+        let named: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
+        match named.keys().find(|name| !known.contains(&&*name.to_lowercase())) {
+            Some(name) => Err(format!("{name:?} is none of {}", known.join(", "))),
+            None => Self::parse(text),
+        }
+    }
+
     fn bytes_max(&self) -> u64 {
         (if self.maxsize == 0 { MEGABYTES } else { self.maxsize }).saturating_mul(1 << 20)
     }
@@ -77,8 +87,34 @@ impl Rotated {
 
     /// Writes a line. Rotates first if the line would exceed the size limit.
     pub(super) fn write(self: &Arc<Self>, line: &[u8]) -> io::Result<()> {
+        let mut current = self.with_room_for(line.len());
+        current.bytes += line.len() as u64;
+        current.file.write_all(line)
+    }
+
+    /// Like [`Rotated::write`], but returns how much was written, so that the caller can go on after an error.
+    pub(super) fn write_some(self: &Arc<Self>, lines: &[u8]) -> io::Result<usize> {
+        let mut current = self.with_room_for(lines.len());
+        current.file.write(lines).inspect(|written| current.bytes += *written as u64)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.current.lock().file.sync_data()
+    }
+
+    /// Opens the path again if another program has moved or deleted the file.
+    pub(super) fn follow_path(&self) -> io::Result<()> {
         let mut current = self.current.lock();
-        if current.bytes > 0 && current.bytes + line.len() as u64 > self.settings.bytes_max() {
+        if fs::metadata(&self.path).ok().map(|named| named.ino()) != Some(current.file.metadata()?.ino()) {
+            current.file = open_log(&self.path)?;
+        }
+        current.bytes = current.file.metadata()?.len();
+        Ok(())
+    }
+
+    fn with_room_for(self: &Arc<Self>, bytes: usize) -> MutexGuard<'_, Current> {
+        let mut current = self.current.lock();
+        if current.bytes > 0 && current.bytes + bytes as u64 > self.settings.bytes_max() {
             // If rotation fails, keep appending. An oversized file is better than lost lines.
             match self.renew(OffsetDateTime::now_utc()) {
                 Ok(file) => {
@@ -88,8 +124,7 @@ impl Rotated {
                 Err(_) => current.bytes = 0,
             }
         }
-        current.bytes += line.len() as u64;
-        current.file.write_all(line)
+        current
     }
 
     /// Renames the current file and creates a new one with the same permissions.

@@ -2,7 +2,7 @@
 //!
 //! A client's `traceparent` header decides whether its call is sampled, so this server's spans become part of
 //! kube-apiserver's traces. Calls without the header are sampled at the configured rate. Spans wait in a bounded queue
-//! and are dropped when it is full, so a slow collector never delays a call. Spans contain no keys or values.
+//! and are dropped when it is full, so a slow collector never delays a call. Spans have no values, and keys only on request.
 
 mod context;
 mod otlp;
@@ -15,6 +15,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Frame, SizeHint};
+use tailwater_gateway::Traced;
+use tailwater_tls::{ClientTls, Target, TlsConfig, with_scheme};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -33,6 +35,9 @@ const NAME_CHARS_MAX: usize = 128;
 #[derive(Clone, Debug)]
 pub(crate) struct TraceConfig {
     collector: Endpoint,
+    target: Target,
+    tls: ClientTls,
+    has_keys: bool,
     service_name: String,
     instance_id: String,
     samples_per_million: u32,
@@ -52,13 +57,22 @@ impl TraceConfig {
             .ok()
             .filter(|rate| *rate <= MILLION)
             .ok_or_else(|| format!("--distributed-tracing-sampling-rate ({rate}) must be between 0 and {MILLION}"))?;
-        let host_and_port = ["http://", "dns:///"].iter().find_map(|scheme| address.strip_prefix(scheme));
-        let collector = Endpoint::from_shared(format!("http://{}", host_and_port.unwrap_or(address)))
-            .ok()
+        let url = with_scheme(address.strip_prefix("dns:///").unwrap_or(address), false);
+        // Our connector does the TLS, so tonic must not see its scheme.
+        let collector = Endpoint::from_shared(url.replacen("https://", "http://", 1)).ok();
+        let (collector, target) = collector
             .filter(|endpoint| endpoint.uri().port().is_some())
+            .zip(Target::of(&url))
             .ok_or_else(|| format!("--distributed-tracing-address: {address:?} must have the form host:port"))?;
+        let trusted_ca_file = flags.distributed_tracing_ca_file.clone();
+        if trusted_ca_file.is_some() && !target.is_secure() {
+            return Err("--distributed-tracing-ca-file needs an address that begins with https://".into());
+        }
         Ok(Some(Self {
             collector,
+            target,
+            tls: ClientTls::new(TlsConfig { trusted_ca_file, ..TlsConfig::default() }),
+            has_keys: flags.distributed_tracing_keys,
             service_name: flags.distributed_tracing_service_name.clone(),
             instance_id: flags.distributed_tracing_instance_id.clone(),
             samples_per_million,
@@ -70,6 +84,7 @@ impl TraceConfig {
 #[derive(Clone)]
 pub(crate) struct Tracer {
     queue: mpsc::Sender<otlp::Span>,
+    has_keys: bool,
     samples_per_million: u32,
 }
 
@@ -78,7 +93,7 @@ impl Tracer {
     pub(crate) fn start(config: &TraceConfig, runtime: &Handle) -> Self {
         let (queue, spans) = mpsc::channel(QUEUE_SPANS_MAX);
         runtime.spawn(otlp::export(config.clone(), spans));
-        Self { queue, samples_per_million: config.samples_per_million }
+        Self { queue, has_keys: config.has_keys, samples_per_million: config.samples_per_million }
     }
 
     /// Starts a span if the call is sampled. Also writes the span's context to the request headers, so that the span
@@ -95,6 +110,8 @@ impl Tracer {
         };
         context.write(request.headers_mut());
         Some(Box::new(CallSpan {
+            traced: request.extensions_mut().get_or_insert_default::<Traced>().clone(),
+            has_keys: self.has_keys,
             context,
             parent,
             name: request.uri().path().chars().skip(1).take(NAME_CHARS_MAX).collect(),
@@ -108,6 +125,9 @@ impl Tracer {
 
 /// The span of a running call. Dropping it ends the span.
 pub(crate) struct CallSpan {
+    /// Stays empty on a node that only forwards the call.
+    traced: Traced,
+    has_keys: bool,
     context: TraceContext,
     parent: Option<TraceContext>,
     /// The span name, in the form `package.Service/Method`.
@@ -176,7 +196,7 @@ mod tests {
     #[test]
     fn a_full_queue_drops_spans() {
         let (queue, spans) = mpsc::channel(2);
-        let tracer = Tracer { queue, samples_per_million: MILLION };
+        let tracer = Tracer { queue, has_keys: false, samples_per_million: MILLION };
         for _ in 0..5 {
             assert!(tracer.sample(&mut Request::default()).is_some());
         }
@@ -189,16 +209,17 @@ mod tests {
             let flags = TraceFlags {
                 enable_distributed_tracing: true,
                 distributed_tracing_address: address.into(),
-                distributed_tracing_service_name: String::new(),
-                distributed_tracing_instance_id: String::new(),
                 distributed_tracing_sampling_rate: rate,
+                ..TraceFlags::default()
             };
             TraceConfig::from_flags(&flags).err().unwrap_or_default()
         };
-        for address in ["collector:4317", "[::1]:4317", "http://collector:4317", "dns:///collector:4317"] {
+        for address in
+            ["collector:4317", "[::1]:4317", "https://collector:4317", "http://collector:4317", "dns:///collector:4317"]
+        {
             assert_eq!(error(address, 1_000_000), "");
         }
-        for address in ["", "collector", "https://collector:4317", "a b:1"] {
+        for address in ["", "collector", "ftp://collector:4317", "a b:1"] {
             assert!(error(address, 0).starts_with("--distributed-tracing-address"), "{address}");
         }
         for rate in [-1, 1_000_001] {

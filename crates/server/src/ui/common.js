@@ -1,5 +1,5 @@
 'use strict';
-// Helpers for both pages. Names and keys come from other machines, so they are only ever inserted as text.
+// Helpers for all pages. Names and keys come from other machines, so they are only ever inserted as text.
 
 const $ = (id) => document.getElementById(id);
 const made = (id) => $(id).content.firstElementChild.cloneNode(true);

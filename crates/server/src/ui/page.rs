@@ -25,7 +25,7 @@ pub(super) static CLUSTER: LazyLock<Page> = LazyLock::new(|| {
 pub(super) static KEYS: LazyLock<Page> = LazyLock::new(|| {
     Page::new(
         include_str!("keys/page.html"),
-        &[include_str!("common.css"), include_str!("keys/page.css")],
+        &[include_str!("common.css"), include_str!("keys/forms.css"), include_str!("keys/page.css")],
         &[
             include_str!("common.js"),
             include_str!("keys/bytes.js"),
@@ -34,7 +34,24 @@ pub(super) static KEYS: LazyLock<Page> = LazyLock::new(|| {
             include_str!("keys/list.js"),
             include_str!("keys/entry.js"),
             include_str!("keys/live.js"),
+            include_str!("keys/login.js"),
             include_str!("keys/main.js"),
+        ],
+    )
+});
+
+/// The busiest clients and the largest prefixes. It uses the JSON API too.
+pub(super) static USAGE: LazyLock<Page> = LazyLock::new(|| {
+    Page::new(
+        include_str!("usage/page.html"),
+        &[include_str!("common.css"), include_str!("keys/forms.css"), include_str!("usage/page.css")],
+        &[
+            include_str!("common.js"),
+            include_str!("keys/bytes.js"),
+            include_str!("keys/api.js"),
+            include_str!("keys/login.js"),
+            include_str!("usage/treemap.js"),
+            include_str!("usage/main.js"),
         ],
     )
 });

@@ -80,6 +80,19 @@ impl Archived {
 }
 
 #[test]
+fn a_revision_comes_back_with_its_quotas() {
+    let archived = Archived::start();
+    ask(&archived.server, "quota set --prefix=/a/ --keys=1");
+    archived.write(2, "put /a/1 v");
+    archived.write(3, "put /b v");
+    ask(&archived.server, "quota remove --prefix=/a/");
+    archived.write(4, "put /a/2 v");
+    let earlier = archived.restore("earlier", "--revision=2");
+    assert!(earlier.command("put /a/2 v").unwrap_err().contains("database space exceeded"));
+    assert_eq!(ask(&archived.restore("latest", "--latest"), "quota list"), "There are no quotas.\n");
+}
+
+#[test]
 fn a_revision_comes_back_with_its_leases_and_users() {
     let archived = Archived::start();
     let lease = ask(&archived.server, "lease grant 5000").split(' ').nth(1).unwrap().to_owned();

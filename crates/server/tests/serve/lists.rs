@@ -102,14 +102,14 @@ async fn list_memory_limit_rejects_only_large_lists() {
     let server = Server::start(&[&format!("--list-memory-bytes={}", 2 * KEYS * (VALUE_BYTES + 100))]);
     fill(&server, b'a').await;
     let path = "/etcdserverpb.KV/Range";
-    let mut lists = Vec::new();
+    let (holder, mut lists) = (connect(&server).await, Vec::new());
     for _ in 0..2 {
-        lists.push(begin::<pb::RangeResponse>(connect(&server).await, path).await.unwrap());
+        lists.push(begin::<pb::RangeResponse>(holder.clone(), path).await.unwrap());
     }
-    let refused = begin::<pb::RangeResponse>(connect(&server).await, path).await.expect_err("there is no room");
+    let refused = begin::<pb::RangeResponse>(holder.clone(), path).await.expect_err("there is no room");
     assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
     until(&server, "tailwater_fanout_lists_refused_total ", 1.0).await;
-    let mut kv = server.kv().await.max_decoding_message_size(1 << 30);
+    let mut kv = pb::kv_client::KvClient::new(holder).max_decoding_message_size(1 << 30);
     for request in [
         pb::RangeRequest { limit: 1, ..everything() },
         pb::RangeRequest { keys_only: true, ..everything() },
@@ -151,9 +151,21 @@ async fn list_memory_limit_rejects_only_large_lists() {
     }
     assert_eq!(kv.txn(txn).await.unwrap().into_inner().responses.len(), 1);
     drop(lists);
+    until(&server, "tailwater_fanout_list_bytes ", 0.0).await;
     assert_eq!(kv.txn(writes).await.unwrap().into_inner().responses.len(), 2);
     assert_eq!(kv.delete_range(delete).await.unwrap().into_inner().prev_kvs.len(), KEYS);
     until(&server, "tailwater_fanout_list_bytes ", 0.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_that_is_not_read_gives_way_to_that_of_another_connection() {
+    let server = Server::start(&[&format!("--list-memory-bytes={}", KEYS * (VALUE_BYTES + 100))]);
+    fill(&server, b'a').await;
+    let mut stalled = begin::<pb::RangeResponse>(connect(&server).await, "/etcdserverpb.KV/Range").await.unwrap();
+    let mut kv = server.kv().await.max_decoding_message_size(1 << 30);
+    assert_eq!(kv.range(everything()).await.unwrap().into_inner().kvs.len(), KEYS);
+    assert!(next(&mut stalled).await.is_err(), "a part of a list must not look whole");
+    assert!(server.log().contains("ended a list whose client has stopped reading"), "{}", server.log());
 }
 
 /// etcd rejects a streamed list with a sort order, but accepts one with only a sort target.

@@ -1,11 +1,12 @@
 //! Tests a server that gets more connections than its limit on open files allows.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use socket2::{Domain, Socket, Type};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_testkit::{free_port, wait_until};
 
@@ -82,6 +83,24 @@ async fn idle_clients_leave_file_descriptors_for_storage_and_probes() {
     }
     drop(idle);
     wait_until("clients get in again", || get(server.port, "/version").status == 200);
+}
+
+#[test]
+fn a_client_that_leaks_connections_leaves_room_for_other_addresses() {
+    let home = tempfile::tempdir().unwrap();
+    let server = member(home.path(), FEW_FILES);
+    let leaked: Vec<TcpStream> = (0..100).map(|_| connect(server.port)).collect();
+    assert_eq!(get(server.port, "/version").status, 503);
+    wait_until("another address gets in", || {
+        let mut other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        other.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
+        other.connect(&SocketAddr::from(([127, 0, 0, 1], server.port)).into()).unwrap();
+        let mut answer = [0; 12];
+        let asked = other.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        asked.and_then(|()| other.read_exact(&mut answer)).is_ok() && answer == *b"HTTP/1.1 200"
+    });
+    assert_eq!(get(server.port, "/version").status, 503);
+    drop(leaked);
 }
 
 #[test]

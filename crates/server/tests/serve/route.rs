@@ -1,9 +1,11 @@
 //! Tests a gateway that has no store and forwards calls to replicas. Each replica holds all keys or only some.
 
+mod audit;
 mod batches;
 mod new_fanouts;
 mod rebalancing;
 mod shared;
+mod tenants;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

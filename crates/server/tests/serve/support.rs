@@ -129,6 +129,11 @@ impl Server {
         pb::kv_client::KvClient::new(self.channel().await)
     }
 
+    /// Runs a command against this server. Returns its output, or its errors if it fails.
+    pub(crate) fn command(&self, line: &str) -> Result<String, String> {
+        command(&format!("{line} --endpoints=127.0.0.1:{}", self.port))
+    }
+
     /// Sends a signal, named as for kill(1).
     pub(crate) fn signal(&self, name: &str) {
         self.child.signal(name).unwrap();
@@ -209,4 +214,11 @@ pub(crate) fn request(port: u16, method: &str, path: &str, headers: &str) -> Ans
     let (first, rest) = head.split_once("\r\n").unwrap();
     let status = first.split(' ').nth(1).unwrap().parse().unwrap();
     Answer { status, head: rest.replace("\r\n", "\n"), body: body.to_owned() }
+}
+
+/// Runs a command line that is split at spaces. Returns its output, or its errors if it fails.
+pub(crate) fn command(line: &str) -> Result<String, String> {
+    let output = tailwater(&line.split(' ').collect::<Vec<_>>()).stdout(Stdio::piped()).output().unwrap();
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }

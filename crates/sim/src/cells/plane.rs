@@ -65,10 +65,16 @@ impl SimPlane {
 
 impl Plane for SimPlane {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
-        let Proposal { command, caller, floor } = proposal;
+        let Proposal { command, caller, floor, flow, .. } = proposal;
         let command = command.into_owned();
         self.ask(move |leader| {
-            leader.propose(Proposal { command: Cow::Owned(command.clone()), caller: caller.clone(), floor })
+            leader.propose(Proposal {
+                command: Cow::Owned(command.clone()),
+                caller: caller.clone(),
+                floor,
+                flow,
+                stages: None,
+            })
         })
     }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
+use tailwater_api::tenants::Quota;
 use tailwater_consensus::RestoredState;
 use tailwater_consensus::first_start::{Beginning, Told};
 use tailwater_consensus::raft_log::{
@@ -118,7 +119,13 @@ impl Member {
     }
 
     /// Restores a stopped member as if from a backup taken at `revision`.
-    pub(crate) fn restore(&mut self, truth: &Truth, revision: Revision, cell: &[Listed]) -> Result<(), StorageError> {
+    pub(crate) fn restore(
+        &mut self,
+        truth: &Truth,
+        revision: Revision,
+        cell: &[Listed],
+        quotas: &[Quota],
+    ) -> Result<(), StorageError> {
         self.empty();
         let unpublished = |member: &Listed| Listed { client_urls: Vec::new(), ..member.clone() };
         self.begun = Some(self.founding(cell.iter().map(unpublished).collect()).beginning());
@@ -141,7 +148,7 @@ impl Member {
         }
         let state = RestoredState { digest: b"backup".to_vec(), ..RestoredState::default() };
         let rows = state.to_rows().map_err(|error| StorageError::Engine(error.to_string()))?;
-        founder.finish(revision, Revision(0), &rows).map(drop)
+        founder.finish(revision, Revision(0), &[rows, tailwater_consensus::quota_rows(quotas)].concat()).map(drop)
     }
 
     /// Planted bug: erases the commit index from a stopped member's log.

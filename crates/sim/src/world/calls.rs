@@ -11,16 +11,17 @@ use protobuf::Message as _;
 use tailwater_consensus::Consensus;
 use tailwater_model::MemberId;
 
-use super::{Event, World};
+use super::{Event, World, quotas};
 use crate::member::{At, Served, Thread};
 use crate::network::has_entries;
 use crate::operation::{Ask, Reply};
 use crate::plan::Bug;
 use crate::violation::Checked;
 
-async fn serve(consensus: Consensus, ask: Ask) -> Reply {
+async fn serve(consensus: Consensus, operation: u64, ask: Ask) -> Reply {
     match ask {
-        Ask::Propose(command) => Reply::Proposed(consensus.propose(command).await),
+        Ask::Propose(command) => Reply::Proposed(quotas::propose(&consensus, operation, command).await),
+        Ask::Quota(change) => Reply::Quota(quotas::change(&consensus, *change).await),
         Ask::Barrier => Reply::Barrier(consensus.barrier().await),
         Ask::KeepAlive(lease) => Reply::KeepAlive(consensus.lease_keep_alive(lease).await),
         Ask::Claim(asked) => {
@@ -69,7 +70,7 @@ impl World {
         self.advance();
         let member = &mut self.members[to];
         let Some(running) = &mut member.running else { return };
-        let reply = Box::pin(serve(running.consensus.clone(), ask));
+        let reply = Box::pin(serve(running.consensus.clone(), operation, ask));
         running.served.push(Served { operation, gateway, reply });
         let at = At { member: to, run: member.run };
         // The first poll submits the request to the replica.

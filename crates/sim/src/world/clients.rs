@@ -114,6 +114,7 @@ impl World {
         let gateway = At { member, run: self.members[member].run };
         let kind = self.choose(index);
         self.operations += 1;
+        self.change_quotas(gateway)?;
         let operation = self.oracle.asks(self.operations, kind);
         self.trace.say(self.now, || format!("client {index} at member {}: {operation:?}", gateway.member));
         self.begin(index, operation, gateway)
@@ -299,9 +300,11 @@ impl World {
                 self.kept_alive(index, &operation, ttl, ticks)?;
                 self.finish(index, true);
             }
-            Reply::Barrier(Err(_)) | Reply::KeepAlive(Err(_)) | Reply::MoveLeader | Reply::Claim(..) => {
-                self.finish(index, false)
-            }
+            Reply::Barrier(Err(_))
+            | Reply::KeepAlive(Err(_))
+            | Reply::MoveLeader
+            | Reply::Quota(Ok(()) | Err(_))
+            | Reply::Claim(..) => self.finish(index, false),
         }
         Ok(())
     }
@@ -344,6 +347,9 @@ impl World {
             // reached.
             (Kind::Compact { .. }, ApplyError::Compacted) => true,
             (Kind::Compact { at, .. }, ApplyError::FutureRevision) => *at > operation.floor,
+            (kind, ApplyError::NoSpace) => {
+                self.has_quotas() && (operation.writes() || matches!(kind, Kind::Grant { .. }))
+            }
             _ => false,
         };
         check(fits, Guarantee::Linearizable, || format!("{operation:?} was refused: {refused}"))?;

@@ -199,6 +199,7 @@ impl World {
         *reached = Position(applied).max(*reached);
         self.poll_install(at)?;
         self.look_for_source(at)?;
+        self.check_quotas(at)?;
         self.observe(at)?;
         self.wake_soon(at, Thread::Replica);
         self.wake_soon(at, Thread::Apply);

@@ -100,12 +100,15 @@ impl World {
         } else {
             self.crash_all(&all);
         }
+        let quotas = Vec::from_iter(self.has_quotas().then(|| self.some_quota()));
         let (old, cell) = (self.oracle.truth.clone(), self.admin.cell().to_vec());
         for (member, disk) in disks.into_iter().enumerate().filter(|(member, _)| back.contains(member)) {
             match undone {
-                Undone::Restored => self.members[member].restore(&old, moment.revision(), &cell).map_err(|error| {
-                    Violation { guarantee: Guarantee::Sound, what: format!("a backup can't be restored: {error}") }
-                })?,
+                Undone::Restored => {
+                    self.members[member].restore(&old, moment.revision(), &cell, &quotas).map_err(|error| {
+                        Violation { guarantee: Guarantee::Sound, what: format!("a backup can't be restored: {error}") }
+                    })?
+                }
                 _ => self.members[member].put_back(disk).map_err(unsound)?,
             }
         }

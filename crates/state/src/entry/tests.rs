@@ -23,7 +23,7 @@ fn the_deepest_txn_passes_every_decoder_on_its_way() {
     assert!(is_readable(command.command.as_ref().unwrap()));
     let batch = CommandBatch { commands: vec![command.clone()] };
     assert_eq!(CommandBatch::decode(batch.encode_to_vec().as_slice()).unwrap(), batch);
-    let request = WriteRequest { request_id: 1, request: Some(write_request::Request::Propose(command)) };
+    let request = WriteRequest { request_id: 1, request: Some(write_request::Request::Propose(command)), flow: 0 };
     let requests = WriteRequests { hello: None, requests: vec![request] };
     assert_eq!(WriteRequests::decode(requests.encode_to_vec().as_slice()).unwrap(), requests);
 
@@ -36,7 +36,7 @@ fn the_deepest_txn_passes_every_decoder_on_its_way() {
     };
     let innermost = txn(pb::response_op::Response::ResponsePut(put));
     let answer = (1..TXN_LEVELS_MAX).fold(innermost, |inner, _| txn(pb::response_op::Response::ResponseTxn(inner)));
-    let applied = Applied { position: 1, answer: Some(applied::Answer::Txn(answer)) };
+    let applied = Applied { position: 1, answer: Some(applied::Answer::Txn(answer)), ..Default::default() };
     let response = WriteResponse { request_id: 1, response: Some(write_response::Response::Applied(applied)) };
     let responses = WriteResponses { responses: vec![response] };
     assert_eq!(WriteResponses::decode(responses.encode_to_vec().as_slice()).unwrap(), responses);

@@ -83,6 +83,9 @@ impl Machine {
             Command::Put(put) => Slots::of(table.owner(&put.key)),
             Command::DeleteRange(delete) => table.owners(&delete.key, &delete.range_end),
             Command::Txn(txn) => table.owners_of_txn(txn),
+            Command::Quotas(request) => {
+                request.changed().map(|it| table.owners_of_quota(&it.prefix)).unwrap_or_default()
+            }
             command if super::changes_data(command) || super::changes_auth(command) => Slots::of(Slot::HOME),
             _ => return Ok(()),
         };
@@ -132,6 +135,7 @@ impl Machine {
         if let Some(key) = others.into_iter().find_map(|(_, range)| self.first_key(&range)) {
             return Err(refused(format!("the new cell has the key \"{key}\", which is outside of its ranges")));
         }
+        self.check_quotas_stay(&planned, Slot(1))?;
         match &self.cells.membership {
             Some(Membership { table, slot: Some(_), .. }) if table.cells()[0].cluster_id == home.cluster_id => {
                 return Ok(());
@@ -164,6 +168,7 @@ impl Machine {
             let remedy = "only empty ranges can be given to a cell; restore a snapshot to split existing keys";
             return Err(refused(format!("the home has the key \"{key}\": {remedy}")));
         }
+        self.check_quotas_stay(&table, Slot::HOME)?;
         self.set_table(table);
         self.state.revision = self.state.revision.max(since);
         Ok(())

@@ -4,7 +4,7 @@
 //!
 //! | key | value after the format byte |
 //! |---|---|
-//! | `lease/` + id (8 bytes) | granted TTL (8 bytes), remaining TTL (8 bytes), seconds; in the home of several cells, then the position of the grant (8 bytes) |
+//! | `lease/` + id (8 bytes) | granted TTL (8 bytes), remaining TTL (8 bytes), seconds; in the home of several cells, then the position of the grant (8 bytes); with an owner, that position or 0 and then the name (UTF-8), from format level 7 on |
 //! | `member/` + id (8 bytes) | encoded `tailwater.tail.v1.Member` |
 //! | `removed/` + id (8 bytes) | nothing; the member was removed |
 //! | `successor/` + id (8 bytes) | nothing; the leader promotes this learner by itself; from format level 5 on |
@@ -23,6 +23,8 @@
 //! | `piece/` + number (8 bytes) | encoded `tailwater.mirror.v1.Piece`, while a mirror copies its source; never loaded |
 //! | `cells` | encoded `tailwater.cells.v1.State`; from format level 4 on |
 //! | `note/` + number (8 bytes) | encoded `tailwater.archive.v1.Note`; from format level 5 on |
+//! | `quota/p` + prefix, `quota/u` + user | encoded `tailwater.tenants.v1.Quota`; from format level 7 on |
+//! | `counting/` + prefix | encoded `tailwater.tenants.v1.Counting`; a restored quota has none |
 //! | `conf_state` | auto leave (1 byte), then voters, learners, outgoing voters, next learners: each a count (4 bytes) and that many ids (8 bytes) |
 //!
 //! Releases that predate format levels must not open a state that has a level. They read every row whose key starts
@@ -32,7 +34,7 @@
 use bytes::{Buf, Bytes};
 use prost::Message;
 use raft::eraftpb::ConfState;
-use tailwater_api::{archive, authpb, cells, mirror, tail};
+use tailwater_api::{archive, authpb, cells, mirror, tail, tenants};
 use tailwater_model::{Alarm, AlarmKind, LeaseId, Member, MemberId, Position, Term};
 
 use super::cells::Membership;
@@ -53,6 +55,8 @@ pub(super) const MIRROR: &[u8] = b"mirror";
 pub(super) const CELLS: &[u8] = b"cells";
 /// The prefix of the metadata journal's rows.
 pub const NOTE: &[u8] = b"note/";
+pub(crate) const QUOTA: &[u8] = b"quota/";
+pub(super) const COUNTING: &[u8] = b"counting/";
 const PIECE: &[u8] = b"piece/";
 const TERM: &[u8] = b"term/";
 const LEASE: &[u8] = b"lease/";
@@ -66,7 +70,7 @@ const AUTH_USER: &[u8] = b"auth/user/";
 const AUTH_ROLE: &[u8] = b"auth/role/";
 
 /// The prefixes that cover all rows that the machine loads.
-pub(crate) const PREFIXES: [&[u8]; 16] = [
+pub(crate) const PREFIXES: [&[u8]; 18] = [
     LEASE,
     MEMBER,
     REMOVED,
@@ -83,15 +87,17 @@ pub(crate) const PREFIXES: [&[u8]; 16] = [
     MIRROR,
     CELLS,
     NOTE,
+    QUOTA,
+    COUNTING,
 ];
 
 /// The prefixes of the rows that an archive keeps, in key order.
-pub const ARCHIVED: [&[u8]; 2] = [AUTH, LEASE];
+pub const ARCHIVED: [&[u8]; 3] = [AUTH, LEASE, QUOTA];
 /// The length of the auth row without the token secret.
 pub(super) const AUTH_BYTES_BEFORE_SECRET: usize = 10;
 
 /// The prefixes of the rows that a copy of a mirror's source replaces.
-pub(super) const DATA_PREFIXES: [&[u8]; 3] = [LEASE, AUTH, COMPACTED_AT_ZERO];
+pub(super) const DATA_PREFIXES: [&[u8]; 4] = [LEASE, AUTH, COMPACTED_AT_ZERO, COUNTING];
 
 /// The key of the journal's entry with this number.
 pub fn note_key(number: u64) -> Vec<u8> {
@@ -136,8 +142,15 @@ pub(super) fn alarm_key(alarm: Alarm) -> Vec<u8> {
 }
 
 pub(super) fn lease(lease: &LeaseRecord) -> Vec<u8> {
-    let granted = if lease.granted == Position(0) { &[][..] } else { &lease.granted.0.to_be_bytes() };
-    [&[FORMAT][..], &lease.ttl.to_be_bytes(), &lease.remaining.to_be_bytes(), granted].concat()
+    let granted =
+        if lease.granted == Position(0) && lease.owner.is_empty() { &[][..] } else { &lease.granted.0.to_be_bytes() };
+    [&[FORMAT][..], &lease.ttl.to_be_bytes(), &lease.remaining.to_be_bytes(), granted, lease.owner.as_bytes()].concat()
+}
+
+/// Returns the key and the value.
+pub(super) fn quota(quota: &tenants::Quota) -> (Vec<u8>, Vec<u8>) {
+    let kind = if quota.prefix.is_empty() { b"u" } else { b"p" };
+    ([QUOTA, kind, &quota.prefix, quota.user.as_bytes()].concat(), sealed(quota.encode_to_vec()))
 }
 
 pub(super) fn member(member: &Member) -> Vec<u8> {
@@ -189,7 +202,12 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
         let ttl = value.try_get_i64().ok()?;
         let remaining = value.try_get_i64().ok()?;
         let granted = Position(value.try_get_u64().unwrap_or(0));
-        machine.leases.insert(id, LeaseRecord { ttl, remaining, granted, ..Default::default() });
+        let owner = std::str::from_utf8(value).ok()?.into();
+        machine.leases.insert(id, LeaseRecord { ttl, remaining, granted, owner, ..Default::default() });
+    } else if key.starts_with(QUOTA) {
+        machine.tenants.load(tenants::Quota::decode(value).ok()?);
+    } else if let Some(prefix) = key.strip_prefix(COUNTING) {
+        machine.tenants.load_counting(prefix, tenants::Counting::decode(value).ok()?);
     } else if key.starts_with(MEMBER) {
         let member = decode_member(tail::Member::decode(value).ok()?);
         machine.members.insert(member.id, member);

@@ -46,6 +46,9 @@ impl Machine {
         // The two checks run in the same order as in etcd.
         self.check_lease(request.lease)?;
         self.check_exists(&request)?;
+        if self.has_prefix_quotas() {
+            self.check_growth(&[&pb::request_op::Request::RequestPut(request.clone())])?;
+        }
         let mut step = self.begin();
         let mut response = self.put_step(values, &mut step, request, waiting)?;
         response.header = header(self.end(&step));
@@ -106,6 +109,9 @@ impl Machine {
             prev: previous.as_ref().and_then(|meta| self.before(step, meta)),
         };
         let old_lease = previous.map_or(LeaseId(0), |meta| meta.lease);
+        if self.has_prefix_quotas() {
+            self.count_change(&request.key, Some(value.len()), revision);
+        }
         self.index.insert_envelope(&request.key, &envelope, value.len());
         self.record(Event::put(envelope, &request.key, &value));
         step.sub += 1;
@@ -154,6 +160,7 @@ impl Machine {
     pub(super) fn delete_key(&mut self, step: &mut Step, meta: &KeyMeta) {
         let prev = self.before(step, meta);
         let event = Event::delete(step.next, step.sub, &meta.key, prev);
+        self.count_change(&meta.key, None, step.next);
         self.index.insert(&event);
         self.record(event);
         step.sub += 1;

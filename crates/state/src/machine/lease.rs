@@ -23,6 +23,8 @@ pub(crate) struct LeaseRecord {
     pub(crate) remaining: i64,
     /// The position of the grant, if the cell was the home of several then; otherwise 0.
     pub(crate) granted: Position,
+    /// The user whose quota it counts against; empty if none.
+    pub(crate) owner: Box<str>,
     /// Attached keys.
     pub(crate) keys: BTreeSet<Bytes>,
 }
@@ -39,7 +41,11 @@ pub enum LeaseChange {
 }
 
 impl Machine {
-    pub(super) fn lease_grant(&mut self, request: &pb::LeaseGrantRequest) -> Result<Answer, MachineError> {
+    pub(super) fn lease_grant(
+        &mut self,
+        request: &pb::LeaseGrantRequest,
+        caller: Option<&write::Caller>,
+    ) -> Result<Answer, MachineError> {
         let id = LeaseId(request.id);
         // The proposer chooses the ID, and 0 means no lease.
         if id == LeaseId(0) {
@@ -52,7 +58,7 @@ impl Machine {
             return Err(ApplyError::LeaseExists.into());
         }
         let granted = if self.cells.membership.is_some() { self.state.applied } else { Position(0) };
-        let lease = LeaseRecord { ttl: request.ttl, granted, ..Default::default() };
+        let lease = LeaseRecord { ttl: request.ttl, granted, owner: self.charge_lease(caller)?, ..Default::default() };
         self.store(encode::lease_key(id), Some(encode::lease(&lease)));
         self.leases.insert(id, lease);
         self.output.leases.push(LeaseChange::Granted(id, request.ttl));
@@ -90,6 +96,7 @@ impl Machine {
     /// exist.
     pub(super) fn revoke(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
+        self.tenants.count_lease(&lease.owner, -1);
         let mut step = self.begin();
         for key in lease.keys {
             let meta = self.index.latest(&key).expect("an attached key is live");

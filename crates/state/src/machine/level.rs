@@ -9,6 +9,7 @@
 //! | 4 | the table of cells, floors, and revisions that jump |
 //! | 5 | the command that replaces a member, the successors that wait for their promotion, the leader's clock, and notes |
 //! | 6 | auth in a mirror: the step that replaces users and roles, and copies, token secrets and returns with auth enabled |
+//! | 7 | quotas, and the owners of leases |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
 //! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
@@ -26,7 +27,9 @@ use super::{Machine, MachineError, encode};
 use crate::Answer;
 
 /// The highest format level that this program supports.
-pub const FORMAT_LEVEL: u32 = 6;
+pub const FORMAT_LEVEL: u32 = 7;
+/// The level that introduced quotas.
+pub const QUOTAS_LEVEL: u32 = 7;
 /// The level that introduced mirrors with auth.
 pub const MIRROR_AUTH_LEVEL: u32 = 6;
 /// The level that introduced members that replace themselves.

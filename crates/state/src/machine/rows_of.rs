@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 use tailwater_api::authpb;
+use tailwater_api::tenants::Quota;
 use tailwater_eventlog::EventLog;
 use tailwater_model::{Alarm, AuthFacts, LeaseId, StorageError};
 
@@ -46,4 +47,19 @@ pub(crate) fn restored(digest: &[u8]) -> Row {
 pub(crate) fn restored_digest(events: &EventLog) -> Result<Bytes, StorageError> {
     let value = events.state_get(encode::RESTORED)?;
     Ok(value.map(|value| value.slice(1.min(value.len())..)).unwrap_or_default())
+}
+
+/// Returns the quotas among a machine's rows, for a backup.
+///
+/// # Errors
+/// Fails if one of them can't be decoded.
+pub fn quotas_in<'a>(rows: impl IntoIterator<Item = (&'a Bytes, &'a Bytes)>) -> Result<Vec<Quota>, DecodeError> {
+    let rows = rows.into_iter().filter(|(key, _)| key.starts_with(encode::QUOTA));
+    rows.map(|(_, value)| Quota::decode(value.get(1..).unwrap_or_default())).collect()
+}
+
+/// Returns the rows that give these quotas to a restored store. With any quota, it begins at their format level.
+pub fn quota_rows(quotas: &[Quota]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let level = quotas.first().map(|_| (encode::LEVEL.to_vec(), encode::level(super::QUOTAS_LEVEL)));
+    quotas.iter().map(encode::quota).chain(level).collect()
 }

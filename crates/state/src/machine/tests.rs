@@ -15,6 +15,7 @@ mod auth;
 mod cells;
 mod level;
 mod mirror;
+mod tenants;
 
 const TTL_ABOVE_MAX: i64 = 9_000_000_001;
 

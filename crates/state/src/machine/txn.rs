@@ -20,6 +20,20 @@ impl Path {
     fn branch<'a>(&self, txn: &'a pb::TxnRequest) -> &'a [pb::RequestOp] {
         if self.succeeded { &txn.success } else { &txn.failure }
     }
+
+    /// Returns the operations that will run, with those of nested txns in their place.
+    fn operations<'a>(&self, txn: &'a pb::TxnRequest) -> Vec<&'a Request> {
+        let (mut nested, mut all) = (self.nested.iter(), Vec::new());
+        for request in self.branch(txn).iter().filter_map(|op| op.request.as_ref()) {
+            match request {
+                Request::RequestTxn(inner) => {
+                    all.extend(nested.next().expect("one path per nested txn").operations(inner))
+                }
+                request => all.push(request),
+            }
+        }
+        all
+    }
 }
 
 impl Machine {
@@ -31,6 +45,9 @@ impl Machine {
     ) -> Result<Answer, MachineError> {
         let path = self.path(values, &request)?;
         self.check_ops(&path, &request)?;
+        if self.has_prefix_quotas() {
+            self.check_growth(&path.operations(&request))?;
+        }
         let mut step = self.begin();
         let mut response = self.execute(values, &mut step, &path, request, waiting)?;
         response.header = header(self.end(&step));

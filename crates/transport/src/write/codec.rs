@@ -1,9 +1,11 @@
 //! Lossless conversion of results and errors to and from their wire format.
 
+use std::time::{Duration, Instant};
+
 use tailwater_api::tail;
 use tailwater_api::write::{self as pb, FailureCode, applied, write_response};
 use tailwater_consensus::{Answer, Applied, ApplyError, AuthError, LeaseInfo, ProposeError};
-use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, StorageError};
+use tailwater_model::{LeaseId, Member, MemberId, Position, Revision, Stage, Stages, StorageError};
 
 /// A failure returned by the leader, or by a member that was mistaken for the leader.
 #[derive(Debug)]
@@ -200,7 +202,7 @@ pub(super) fn encode_applied(applied: Applied) -> pb::Applied {
         Answer::AuthChanged(revision) => applied::Answer::AuthChanged(pb::AuthChanged { revision: revision.0 }),
         Answer::Done => applied::Answer::Done(pb::Done {}),
     };
-    pb::Applied { position: applied.position.0, answer: Some(answer) }
+    pb::Applied { position: applied.position.0, answer: Some(answer), ..Default::default() }
 }
 
 /// Decodes a command's result. Returns `None` for a kind that only a newer version knows.
@@ -242,4 +244,21 @@ pub(super) fn encode_lease(lease: LeaseInfo) -> pb::LeaseInfo {
 pub(super) fn decode_lease(lease: pb::LeaseInfo) -> LeaseInfo {
     let pb::LeaseInfo { id, granted_ttl_seconds, remaining_ttl_seconds, keys } = lease;
     LeaseInfo { id: LeaseId(id), granted_ttl: granted_ttl_seconds, remaining_ttl: remaining_ttl_seconds, keys }
+}
+
+/// Adds how long ago the command passed the leader's stages. The clocks of two machines can't be compared.
+pub(super) fn with_stages(applied: pb::Applied, stages: &Stages) -> pb::Applied {
+    let now = Instant::now();
+    let ago = |stage| stages.get(stage).and_then(|at| (now - at).as_micros().try_into().ok()).unwrap_or(0);
+    pb::Applied { proposed_micros_ago: ago(Stage::Queued), committed_micros_ago: ago(Stage::Committed), ..applied }
+}
+
+pub(super) fn decode_stages(applied: &pb::Applied, stages: &Stages) {
+    let now = Instant::now();
+    for (stage, ago) in [(Stage::Queued, applied.proposed_micros_ago), (Stage::Committed, applied.committed_micros_ago)]
+    {
+        if let Some(at) = now.checked_sub(Duration::from_micros(ago.into())).filter(|_| ago > 0) {
+            stages.mark(stage, at);
+        }
+    }
 }

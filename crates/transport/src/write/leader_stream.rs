@@ -3,7 +3,7 @@
 //! A request counts as *sent* once the stream has dequeued it. Until then it can be withdrawn without any effect.
 //! Nothing is dequeued before the leader has accepted the stream.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -11,11 +11,11 @@ use std::task::{Context, Poll, Waker};
 use futures_util::Stream;
 use metrics::counter;
 use parking_lot::Mutex;
-use prost::Message as _;
 use tailwater_api::peer::Hello;
 use tailwater_api::write::write_plane_client::WritePlaneClient;
 use tailwater_api::write::{WriteRequest, WriteRequests, WriteResponse, write_request, write_response};
 use tailwater_model::MemberId;
+use tailwater_model::fair::{FairQueue, Flow};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
@@ -28,6 +28,11 @@ use crate::endpoint::{ConnectError, connect_for_session};
 use crate::hello::RefusalReason;
 use crate::metrics::{ROUTED_BATCHES, ROUTED_BREAKS, ROUTED_REQUESTS};
 use crate::{Greeter, LinkConfig};
+
+/// A larger request waits while `LARGE_SENT_BYTES_MAX` of such requests are unanswered. Otherwise they would fill the
+/// connection's buffers, where no small request can overtake them.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+const LARGE_SENT_BYTES_MAX: usize = 8 << 20;
 
 /// The outcome of a request.
 #[derive(Debug)]
@@ -65,8 +70,11 @@ struct Shared {
 #[derive(Default)]
 struct State {
     last_id: u64,
-    waiting: VecDeque<Waiting>,
+    waiting: BTreeMap<u64, Waiting>,
+    /// The IDs of the waiting requests, and of some withdrawn ones.
+    turns: FairQueue<u64>,
     sent: BTreeMap<u64, Sent>,
+    large_sent_bytes: usize,
     /// The current session number. Older sessions get no more requests.
     session: u64,
     is_open: bool,
@@ -76,14 +84,15 @@ struct State {
 }
 
 struct Waiting {
-    id: u64,
-    request: write_request::Request,
+    request: Box<WriteRequest>,
     sent: Sent,
 }
 
 /// The reply channel and permit of a sent request.
 struct Sent {
     reply: oneshot::Sender<Outcome>,
+    /// 0 for a small request.
+    large_bytes: usize,
     _permit: Permit,
 }
 
@@ -108,13 +117,21 @@ impl LeaderStream {
     }
 
     /// Queues a request. Returns its ID and a receiver for its outcome.
-    pub(super) fn ask(&self, request: write_request::Request, permit: Permit) -> (u64, oneshot::Receiver<Outcome>) {
+    pub(super) fn ask(
+        &self,
+        (flow, bytes): (Flow, usize),
+        request: write_request::Request,
+        permit: Permit,
+    ) -> (u64, oneshot::Receiver<Outcome>) {
         let (reply, outcome) = oneshot::channel();
         let (id, waker) = {
             let mut state = self.shared.state.lock();
             state.last_id += 1;
             let id = state.last_id;
-            state.waiting.push_back(Waiting { id, request, sent: Sent { reply, _permit: permit } });
+            let request = Box::new(WriteRequest { request_id: id, request: Some(request), flow: flow.0 });
+            state.turns.push(flow, bytes, id);
+            let large_bytes = if bytes > SMALL_BYTES_MAX { bytes } else { 0 };
+            state.waiting.insert(id, Waiting { request, sent: Sent { reply, large_bytes, _permit: permit } });
             (id, state.waker.take())
         };
         match waker {
@@ -126,11 +143,12 @@ impl LeaderStream {
 
     /// Withdraws a request. Returns `false` if it was already sent.
     pub(super) fn withdraw(&self, id: u64) -> bool {
-        let mut state = self.shared.state.lock();
-        match state.waiting.binary_search_by_key(&id, |waiting| waiting.id) {
-            Ok(at) => state.waiting.remove(at).is_some(),
-            Err(_) => false,
+        let State { waiting, turns, .. } = &mut *self.shared.state.lock();
+        let was_waiting = waiting.remove(&id).is_some();
+        if turns.len() > 2 * waiting.len() {
+            turns.retain(|id| waiting.contains_key(id));
         }
+        was_waiting
     }
 
     /// Whether no request is queued or in flight.
@@ -181,12 +199,13 @@ impl Shared {
             let mut state = self.state.lock();
             state.session += 1;
             state.is_open = false;
+            (state.turns, state.large_sent_bytes) = Default::default();
             (std::mem::take(&mut state.waiting), std::mem::take(&mut state.sent), state.waker.take())
         };
         waker.into_iter().for_each(Waker::wake);
         let any_sent = !sent.is_empty();
         // Callers may have given up already.
-        for waiting in waiting {
+        for waiting in waiting.into_values() {
             drop(waiting.sent.reply.send(Outcome::Unsent));
         }
         for (_, sent) in sent {
@@ -202,6 +221,10 @@ impl Shared {
             // If this version doesn't know the kind of response, the outcome is unknown.
             let outcome = response.map_or(Outcome::Broken, Outcome::Answered);
             drop(sent.reply.send(outcome));
+            state.large_sent_bytes -= sent.large_bytes;
+        }
+        if !state.turns.is_empty() {
+            state.waker.take().into_iter().for_each(Waker::wake);
         }
     }
 }
@@ -237,20 +260,24 @@ impl Stream for Outgoing {
 }
 
 impl State {
-    /// Dequeues up to `bytes_max` of requests, and at least one if available. Skips requests whose caller has given up.
+    /// Dequeues up to `bytes_max` of requests, and at least one if it may be sent. Skips requests whose caller has given up.
     fn take(&mut self, bytes_max: usize) -> Vec<WriteRequest> {
         let mut requests = Vec::new();
-        let mut bytes = 0;
-        while bytes < bytes_max
-            && let Some(Waiting { id, request, sent }) = self.waiting.pop_front()
-        {
-            if sent.reply.is_closed() {
-                continue;
+        let is_full = self.large_sent_bytes >= LARGE_SENT_BYTES_MAX;
+        let bytes_max = if is_full { bytes_max.min(SMALL_BYTES_MAX) } else { bytes_max };
+        while requests.is_empty() && !self.turns.is_empty() {
+            if is_full && self.turns.next_bytes(bytes_max) > SMALL_BYTES_MAX {
+                break;
             }
-            let request = WriteRequest { request_id: id, request: Some(request) };
-            bytes += request.encoded_len();
-            requests.push(request);
-            self.sent.insert(id, sent);
+            for id in self.turns.take(bytes_max) {
+                if let Some(Waiting { request, sent }) =
+                    self.waiting.remove(&id).filter(|it| !it.sent.reply.is_closed())
+                {
+                    requests.push(*request);
+                    self.large_sent_bytes += sent.large_bytes;
+                    self.sent.insert(id, sent);
+                }
+            }
         }
         requests
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use metrics::{Gauge, gauge};
+use tailwater_model::fair::{Flow, Reserve, Reserved};
 
 use crate::metrics::ROUTED_PENDING;
 
@@ -21,6 +22,7 @@ struct Shared {
     bytes: AtomicUsize,
     count_max: usize,
     bytes_max: usize,
+    reserve: Reserve,
     pending: Gauge,
 }
 
@@ -33,25 +35,28 @@ pub(super) struct Permit {
 struct Held {
     shared: Arc<Shared>,
     cost: usize,
+    reserved: Option<Box<Reserved>>,
 }
 
 impl Permits {
     pub(super) fn new(count_max: usize, bytes_max: usize) -> Self {
         let (count, bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let pending = gauge!(ROUTED_PENDING);
-        Self { shared: Arc::new(Shared { count, bytes, count_max, bytes_max, pending }) }
+        Self { shared: Arc::new(Shared { count, bytes, count_max, bytes_max, reserve: Reserve::default(), pending }) }
     }
 
-    /// Reserves capacity for a request of `bytes`. Returns `None` if that would exceed a limit.
-    pub(super) fn take(&self, bytes: usize) -> Option<Permit> {
+    /// Reserves capacity for a request of `bytes`. Returns `None` if that would exceed a limit, and the flow has had
+    /// its share of the reserve.
+    pub(super) fn take(&self, flow: Flow, bytes: usize) -> Option<Permit> {
         let shared = &self.shared;
         let cost = bytes + REQUEST_OVERHEAD_BYTES;
         let count = shared.count.fetch_add(1, Ordering::Relaxed) + 1;
         let total = shared.bytes.fetch_add(cost, Ordering::Relaxed) + cost;
         // If the request is rejected, dropping this undoes the additions.
-        let held = Held { shared: shared.clone(), cost };
+        let mut held = Held { shared: shared.clone(), cost, reserved: None };
         if count > shared.count_max || total > shared.bytes_max {
-            return None;
+            let bytes = bytes.max(shared.bytes_max / shared.count_max.max(1));
+            held.reserved = Some(shared.reserve.take(shared.bytes_max, flow, bytes)?);
         }
         shared.pending.set(count as f64);
         Some(Permit { _held: Arc::new(held) })
@@ -73,15 +78,15 @@ mod tests {
     #[test]
     fn capacity_is_released_with_the_last_clone() {
         let permits = Permits::new(2, 10_000);
-        let first = permits.take(1000).expect("room");
+        let first = permits.take(Flow(1), 1000).expect("room");
         let copy = first.clone();
-        let second = permits.take(1000).expect("room");
-        assert!(permits.take(0).is_none(), "two are the most");
+        let second = permits.take(Flow(1), 1000).expect("room");
+        assert!(permits.take(Flow(1), 0).is_none(), "two are the most");
         drop(first);
-        assert!(permits.take(0).is_none(), "its copy lives");
+        assert!(permits.take(Flow(1), 0).is_none(), "its copy lives");
         drop(copy);
-        assert!(permits.take(9000).is_none(), "too many bytes");
+        assert!(permits.take(Flow(1), 9000).is_none(), "too many bytes");
         drop(second);
-        assert!(permits.take(9000).is_some());
+        assert!(permits.take(Flow(1), 9000).is_some());
     }
 }

@@ -26,6 +26,7 @@ pub(super) fn encode_request(request: Request) -> WireRequest {
         Request::Leases => WireRequest::Leases(pb::ListLeases {}),
         Request::MoveLeader(to) => WireRequest::MoveLeader(pb::MoveLeader { to: to.0 }),
         Request::Move(request) => WireRequest::Move(request),
+        Request::Tenants(request) => WireRequest::Tenants(request),
         Request::Cells(request) => WireRequest::Cells(request),
         Request::Journal(request) => WireRequest::Notes(request),
     }
@@ -45,6 +46,7 @@ pub(super) fn decode_request(request: WireRequest) -> Option<Request> {
         WireRequest::Leases(_) => Request::Leases,
         WireRequest::MoveLeader(pb::MoveLeader { to }) => Request::MoveLeader(MemberId(to)),
         WireRequest::Move(request) => Request::Move(request),
+        WireRequest::Tenants(request) => Request::Tenants(request),
         WireRequest::Cells(request) => Request::Cells(request),
         WireRequest::Notes(request) => Request::Journal(request),
     })
@@ -61,6 +63,7 @@ pub(super) fn encode_response(response: Response) -> WireResponse {
         Response::Leases(ids) => WireResponse::Leases(pb::LeaseIds { ids: ids.into_iter().map(|id| id.0).collect() }),
         Response::MoveLeader => WireResponse::Moved(pb::LeaderMoved {}),
         Response::Move(response) => WireResponse::Move(response),
+        Response::Tenants(response) => WireResponse::Tenants(response),
         Response::Cells(response) => WireResponse::Cells(response),
         Response::Journal(response) => WireResponse::Notes(response),
     }
@@ -77,6 +80,7 @@ pub(super) fn decode_response(response: WireResponse) -> Option<Response> {
         WireResponse::Leases(leases) => Response::Leases(leases.ids.into_iter().map(LeaseId).collect()),
         WireResponse::Moved(_) => Response::MoveLeader,
         WireResponse::Move(response) => Response::Move(response),
+        WireResponse::Tenants(response) => Response::Tenants(response),
         WireResponse::Cells(response) => Response::Cells(response),
         WireResponse::Notes(response) => Response::Journal(response),
     })

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tailwater_api::write::{self as pb, command::Command, write_request, write_response};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
-use tailwater_model::{LeaseId, MemberId, Position, StorageError};
+use tailwater_model::fair::Flow;
+use tailwater_model::{LeaseId, MemberId, Position, Stages, StorageError};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -103,6 +104,8 @@ enum Next<T> {
 struct Question<'a, T> {
     remote: &'a (dyn Fn() -> write_request::Request + Send + Sync),
     repeat: Repeat,
+    flow: Flow,
+    stages: Option<&'a Stages>,
     local: &'a (dyn Fn(&'a dyn Plane) -> Reply<'a, T> + Send + Sync),
     /// Returns `None` for a response of the wrong kind or from a newer version.
     decode: fn(write_response::Response) -> Option<T>,
@@ -195,15 +198,26 @@ impl Inner {
     }
 
     /// Sends a command to the leader.
-    async fn hand_over(&self, Proposal { command, caller, floor }: &Proposal<'_>) -> Result<Applied, ProposeError> {
+    async fn hand_over(
+        &self,
+        Proposal { command, caller, floor, flow, stages }: &Proposal<'_>,
+    ) -> Result<Applied, ProposeError> {
         let question = Question {
             remote: &|| {
                 let (caller, command) = (caller.clone(), Some(Command::clone(command)));
                 write_request::Request::Propose(pb::Command { caller, floor: floor.0, command, ..Default::default() })
             },
             repeat: Repeat::Never,
+            flow: *flow,
+            stages: *stages,
             local: &|replica| {
-                replica.propose(Proposal { command: Cow::Borrowed(command), caller: caller.clone(), floor: *floor })
+                replica.propose(Proposal {
+                    command: Cow::Borrowed(command),
+                    caller: caller.clone(),
+                    floor: *floor,
+                    flow: *flow,
+                    stages: *stages,
+                })
             },
             decode: |response| match response {
                 write_response::Response::Applied(applied) => codec::decode_applied(applied),
@@ -218,6 +232,8 @@ impl Inner {
             remote: &|| requests::encode_request(request.clone()),
             repeat: if matches!(request, Request::MoveLeader(_)) { Repeat::Never } else { Repeat::Harmless },
             local: &|replica| replica.ask_leader(request.clone()),
+            flow: Flow::URGENT,
+            stages: None,
             decode: requests::decode_response,
         };
         self.ask(question).await
@@ -338,11 +354,12 @@ impl Inner {
         deadline: Instant,
     ) -> Next<T> {
         let request = (question.remote)();
+        let bytes = request.encoded_len();
         // All attempts share one permit.
-        *permit = permit.take().or_else(|| self.permits.take(request.encoded_len()));
+        *permit = permit.take().or_else(|| self.permits.take(question.flow, bytes));
         let Some(permit) = permit.clone() else { return Next::Done(Err(ProposeError::TooManyRequests)) };
         let stream = self.stream(leader);
-        let (id, mut outcome) = stream.ask(request, permit);
+        let (id, mut outcome) = stream.ask((question.flow, bytes), request, permit);
         let mut is_sent = false;
         let mut end = deadline;
         loop {
@@ -382,6 +399,9 @@ impl Inner {
             Outcome::Answered(write_response::Response::Failure(failure)) => codec::decode_failure(failure),
             Outcome::Answered(response) => {
                 self.leader.hint(leader);
+                if let (write_response::Response::Applied(applied), Some(stages)) = (&response, question.stages) {
+                    codec::decode_stages(applied, stages);
+                }
                 let answer = (question.decode)(response);
                 return Next::Done(answer.ok_or(ProposeError::LeaderChanged));
             }

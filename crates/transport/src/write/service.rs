@@ -14,8 +14,9 @@ use tailwater_api::write::{
     self as pb, WriteRequest, WriteRequests, WriteResponse, WriteResponses, write_request, write_response,
 };
 use tailwater_consensus::ProposeError;
-use tailwater_consensus::plane::{Plane, Proposal};
-use tailwater_model::Revision;
+use tailwater_consensus::plane::{Plane, Proposal, flow_of};
+use tailwater_model::fair::Flow;
+use tailwater_model::{Revision, Stages};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -147,7 +148,9 @@ impl Exchange {
 
     fn has_room(&self) -> bool {
         let config = &self.shared.config;
-        self.answers.len() < config.requests_max && self.bytes < config.request_bytes_max
+        // The sender has the same limits, and an eighth more as a reserve for its quiet clients.
+        let with_reserve = |limit: usize| limit.saturating_add(limit / 8);
+        self.answers.len() < with_reserve(config.requests_max) && self.bytes < with_reserve(config.request_bytes_max)
     }
 
     /// Reads the available requests, up to the limits on pending requests.
@@ -200,21 +203,26 @@ impl Stream for Exchange {
 async fn answer(shared: &Shared, request: WriteRequest) -> WriteResponse {
     let leader = shared.replica.status().leader;
     let response = if shared.forwards || leader == shared.greeter.member_id() {
-        ask(&*shared.replica, request.request).await
+        ask(&*shared.replica, Flow(request.flow), request.request).await
     } else {
         codec::not_leader(leader)
     };
     WriteResponse { request_id: request.request_id, response: Some(response) }
 }
 
-async fn ask(replica: &dyn Plane, request: Option<write_request::Request>) -> write_response::Response {
+async fn ask(replica: &dyn Plane, flow: Flow, request: Option<write_request::Request>) -> write_response::Response {
     use write_request::Request;
     use write_response::Response;
     let answered: Result<Response, ProposeError> = match request {
         Some(Request::Propose(pb::Command { command: Some(command), caller, floor, .. })) => {
-            let applied =
-                replica.propose(Proposal { command: Cow::Owned(command), caller, floor: Revision(floor) }).await;
-            applied.map(|applied| Response::Applied(codec::encode_applied(applied)))
+            let flow = match &caller {
+                // An older node names no flow.
+                Some(caller) if flow == Flow::URGENT => flow_of(&command, Flow::new(caller.user.as_bytes(), 1)),
+                _ => flow,
+            };
+            let (command, floor, stages) = (Cow::Owned(command), Revision(floor), Stages::default());
+            let applied = replica.propose(Proposal { command, caller, floor, flow, stages: Some(&stages) }).await;
+            applied.map(|applied| Response::Applied(codec::with_stages(codec::encode_applied(applied), &stages)))
         }
         request => match request.and_then(requests::decode_request) {
             Some(request) => replica.ask_leader(request).await.map(requests::encode_response),

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 )
 
@@ -65,19 +66,26 @@ func (c *collector) expect(t *testing.T, method string, code codes.Code) *tracep
 	}
 }
 
-// startTraced starts a collector, and a server that samples this many calls per million.
-func startTraced(t *testing.T, rate string) (*collector, *clientv3.Client) {
+// startTraced starts a collector, and a server that samples this many calls per million. A private one sends keys, over TLS.
+func startTraced(t *testing.T, rate string, isPrivate bool) (*collector, *clientv3.Client) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
-	spans, service := &collector{spans: make(chan *tracepb.Span, 100)}, grpc.NewServer()
+	dir, address := t.TempDir(), listener.Addr().String()
+	ours := newAuthority(t, dir, "ours")
+	signed := ours.sign(t, "node", node())
+	flags := []string{"--enable-distributed-tracing", "--distributed-tracing-instance-id=one", "--distributed-tracing-sampling-rate", rate}
+	var options []grpc.ServerOption
+	if isPrivate {
+		secured, err := credentials.NewServerTLSFromFile(signed.cert, signed.key)
+		check(t, err)
+		options, address = append(options, grpc.Creds(secured)), "https://"+address
+		flags = append(flags, "--distributed-tracing-keys", "--distributed-tracing-ca-file", ours.file)
+	}
+	spans, service := &collector{spans: make(chan *tracepb.Span, 100)}, grpc.NewServer(options...)
 	collectorpb.RegisterTraceServiceServer(service, spans)
 	go service.Serve(listener)
 	t.Cleanup(service.Stop)
-	dir := t.TempDir()
-	ours := newAuthority(t, dir, "ours")
-	served := start(t, dir, ours.sign(t, "node", node()), "--enable-distributed-tracing",
-		"--distributed-tracing-address", listener.Addr().String(), "--distributed-tracing-instance-id=one",
-		"--distributed-tracing-sampling-rate", rate)
+	served := start(t, dir, signed, append(flags, "--distributed-tracing-address", address)...)
 	return spans, connect(t, served.endpoint, config(t, ours.file, nil))
 }
 
@@ -88,7 +96,7 @@ func traced(t *testing.T, flags string) context.Context {
 }
 
 func TestTraceOfAClientContinues(t *testing.T) {
-	spans, client := startTraced(t, "0")
+	spans, client := startTraced(t, "0", false)
 	_, err := client.Delete(within(t, patience), "not sampled")
 	check(t, err)
 	_, err = client.Put(traced(t, "01"), "k", "v")
@@ -103,8 +111,29 @@ func TestTraceOfAClientContinues(t *testing.T) {
 	spans.expect(t, "Range", codes.OutOfRange)
 }
 
+func TestSpansHaveStagesButKeysOnlyOnRequest(t *testing.T) {
+	for _, isPrivate := range []bool{false, true} {
+		spans, client := startTraced(t, "0", isPrivate)
+		_, err := client.Put(traced(t, "01"), "the-key", "the-value")
+		check(t, err)
+		_, err = client.Get(traced(t, "01"), "the-key", clientv3.WithLimit(7))
+		check(t, err)
+		for _, want := range [][]string{{"Put", "queued", "committed", "applied", "client.address"}, {"Range", "barrier", "walk", "limit"}} {
+			span := spans.expect(t, want[0], codes.OK).String()
+			for _, word := range want {
+				if !strings.Contains(span, word) {
+					t.Errorf("%s is missing in %s", word, span)
+				}
+			}
+			if strings.Contains(span, "the-key") != isPrivate || strings.Contains(span, "the-value") {
+				t.Errorf("with keys %v: %s", isPrivate, span)
+			}
+		}
+	}
+}
+
 func TestSamplingRateAppliesToCallsWithoutATrace(t *testing.T) {
-	spans, client := startTraced(t, "1000000")
+	spans, client := startTraced(t, "1000000", false)
 	_, err := client.Delete(traced(t, "00"), "not sampled")
 	check(t, err)
 	_, err = client.Put(within(t, patience), "k", "v")

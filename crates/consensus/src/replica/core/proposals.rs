@@ -1,8 +1,10 @@
-//! Batches commands into raft entries. Commands that arrive while one batch is being synced form the next entry.
+//! Batches commands into raft entries. Commands that arrive while one batch is being synced form the next entry. If they
+//! don't all fit, their flows take turns. That is safe, because waiting calls are concurrent.
 
 use bytes::Bytes;
 use prost::Message as _;
 use tailwater_api::{wire, write};
+use tailwater_model::fair::Flow;
 use tailwater_state::entry::ENTRY_FORMAT;
 
 use super::{Change, ReplicaCore};
@@ -10,6 +12,8 @@ use crate::ProposeError;
 
 /// A batch with fewer commands than this is never delayed to wait for more.
 const GATHERED_MIN: usize = 64;
+/// Batches pause while this many bytes wait for a quorum, because no call can overtake those.
+const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
 
 /// A cell that keeps notes records the leader's clock in steps of this many milliseconds.
 pub const CLOCK_STEP_MS: u64 = 100;
@@ -37,9 +41,14 @@ pub(crate) struct Pending {
 impl ReplicaCore {
     /// Queues a command, which is proposed once this member is the leader and ready to serve.
     pub(crate) fn propose(&mut self, pending: Pending) {
+        self.propose_in(Flow::URGENT, pending);
+    }
+
+    /// Like [`ReplicaCore::propose`], for a client's command.
+    pub(crate) fn propose_in(&mut self, flow: Flow, pending: Pending) {
         match pending.change {
             Some(_) => self.changes.push_back(pending),
-            None => self.queue.push_back(pending),
+            None => self.queue.push(flow, pending.command.len(), pending),
         }
     }
 
@@ -96,19 +105,17 @@ impl ReplicaCore {
         if self.gathering && self.queue.len() >= GATHERED_MIN {
             return;
         }
-        // A huge command exceeds the batch size, so it is always the first of its batch.
-        if self.announce_grace(self.queue.front().map_or(0, |next| next.command.len())) {
+        let committed = self.committed();
+        self.uncommitted.retain(|(index, _)| *index > committed);
+        if self.uncommitted.iter().map(|(_, bytes)| bytes).sum::<usize>() >= UNCOMMITTED_BYTES_MAX {
             return;
         }
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        while let Some(next) = self.queue.front() {
-            if !batch.is_empty() && bytes + next.command.len() > self.config.batch_bytes_max {
-                break;
-            }
-            bytes += next.command.len();
-            batch.extend(self.queue.pop_front());
+        // A huge command exceeds the batch size, so it is always the first of its batch.
+        let first_bytes = self.queue.next_bytes(self.config.batch_bytes_max);
+        if self.announce_grace(first_bytes) {
+            return;
         }
+        let mut batch = self.queue.take(self.config.batch_bytes_max);
         if batch.is_empty() {
             return;
         }
@@ -119,7 +126,10 @@ impl ReplicaCore {
             let command = write::Command { command, ..Default::default() }.encode_to_vec().into();
             batch.insert(0, Pending { proposal_id: 0, command, change: None });
         }
-        if let Err(error) = self.node.propose(Vec::new(), entry_data(&batch)) {
+        let data = entry_data(&batch);
+        self.uncommitted.push_back((self.node.raft.raft_log.last_index() + 1, data.len()));
+        if let Err(error) = self.node.propose(Vec::new(), data) {
+            self.uncommitted.pop_back();
             tracing::debug!(%error, "proposals were not taken");
             self.stamps.last = (0, 0);
             self.refused.extend(batch.iter().map(|pending| (pending.proposal_id, ProposeError::TooManyRequests)));

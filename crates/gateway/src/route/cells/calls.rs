@@ -4,6 +4,7 @@
 //! |---|---|
 //! | ranges, txns, puts, deletes, watches | the cells that hold their keys; a write may touch only one |
 //! | leases, compactions, users and roles | the home; then the other cells in reach hear what has changed |
+//! | sizes and quotas | the cells that hold their prefix; the quotas of users go to the home |
 //! | alarms, snapshots | all cells |
 //! | members, status and the rest | this node's own cell |
 
@@ -17,7 +18,9 @@ use futures_util::stream;
 use http::{Response, request::Parts};
 use prost::Message;
 use tailwater_api::cells::{ConsultRequest, SteerRequest, SteerResponse, steer_request::Change};
+use tailwater_api::tenants::{QuotasRequest, QuotasResponse, UsageRequest};
 use tailwater_api::{errors, etcdserverpb as pb, grpc};
+use tailwater_model::usage::Usage;
 use tailwater_model::{Slot, Slots};
 
 use super::client::RETRY_PAUSE;
@@ -31,6 +34,7 @@ use crate::methods::{self, Kind, Method};
 use crate::route::{WATCH, call_headers, framed, headers, wanted, watch};
 use crate::rpc::{Decoded, Input, decode, not_post, refusal};
 use crate::status::{Code, Fault};
+use crate::tenants::origin::Origin;
 use crate::{Gateway, checks, snapshot};
 
 pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -99,7 +103,7 @@ impl Routes {
             return Ok(watch::open(&self.cells.shared.own.1, Some(client), headers, body));
         }
         if let Some(gateway) = self.here(Slot::HOME) {
-            return Ok(gateway.call_here(head, Input::Unread(body)).await);
+            return Ok(gateway.call_here(Origin::named(&head.headers), head, Input::Unread(body)).await);
         }
         let answer = client.forwarder(Slot::HOME).await.forward(method, &client.headers(), body).await;
         answer.map(|response| client.noted(response)).map_err(|fault| client.naming(Slot::HOME, fault))
@@ -148,6 +152,8 @@ impl Call<'_> {
             ("etcdserverpb.Auth", _) => self.change_home(true).await,
             (_, "Alarm") => self.alarm(self.request()?).await,
             (_, "Snapshot") => self.snapshot().await,
+            (_, "Usage") => self.usage(self.request()?).await,
+            (_, "Quotas") => self.quotas(self.request()?).await,
             (_, "Steer") => self.steer(self.request()?).await,
             _ if self.method.path == CONSULT => Err(crate::cell::only_for_nodes()),
             _ => self.send_to_own().await,
@@ -313,6 +319,28 @@ impl Call<'_> {
         Ok(reply(&all.expect("a table has a cell")?))
     }
 
+    async fn usage(&self, request: UsageRequest) -> Result<Response<Body>, Fault> {
+        let (client, table, mut usage) = (self.client()?, &self.routes.table, Usage::new(request.prefix.clone()));
+        let owners = if request.prefix.is_empty() { table.all() } else { table.owners_of_quota(&request.prefix) };
+        let parts = try_join_all(owners.iter().map(|slot| client.unary(slot, self.method.path, &request, &[]))).await?;
+        parts.into_iter().for_each(|part| usage.merge(part));
+        Ok(reply(&usage.finish()))
+    }
+
+    async fn quotas(&self, request: QuotasRequest) -> Result<Response<Body>, Fault> {
+        if let Some(quota) = request.changed() {
+            let text = "tailwater: this prefix has keys in several cells; set a quota for each part";
+            let owner = self.routes.table.owners_of_quota(&quota.prefix).sole();
+            return self.send(owner.ok_or_else(|| Fault::Other(Code::FailedPrecondition, text.into()))?).await;
+        }
+        let client = self.client()?;
+        let ask = |slot| client.unary::<QuotasResponse>(slot, self.method.path, &request, &[]);
+        let parts = try_join_all(self.routes.table.all().iter().map(ask)).await?;
+        let mut quotas: Vec<_> = parts.into_iter().flat_map(|part| part.quotas).collect();
+        quotas.sort_by_cached_key(|status| status.quota.clone().map(|quota| (quota.user, quota.prefix)));
+        Ok(reply(&QuotasResponse { quotas }))
+    }
+
     async fn snapshot(&self) -> Result<Response<Body>, Fault> {
         let (client, all) = (self.client()?, self.routes.table.all());
         let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
@@ -355,7 +383,9 @@ impl Call<'_> {
     /// Like [`Call::send`], without decoding the request again.
     async fn send_decoded(&self, slot: Slot, request: Decoded) -> Result<Response<Body>, Fault> {
         if let Some(gateway) = self.routes.here(slot) {
-            return Ok(gateway.call_here(self.head, Input::Read(self.message.clone(), request)).await);
+            return Ok(gateway
+                .call_here(Origin::named(&self.head.headers), self.head, Input::Read(self.message.clone(), request))
+                .await);
         }
         let wanted = wanted::ranges(self.method, self.message, request)?;
         self.client()?.send(slot, self.method.path, self.message, &wanted).await
@@ -375,7 +405,7 @@ impl Call<'_> {
     async fn send_to_own(&self) -> Result<Response<Body>, Fault> {
         let (shared, body) = (&self.routes.cells.shared, Body::from(framed(self.message)));
         if let Some(gateway) = &shared.here {
-            return Ok(gateway.call_here(self.head, Input::Unread(body)).await);
+            return Ok(gateway.call_here(Origin::named(&self.head.headers), self.head, Input::Unread(body)).await);
         }
         let client = self.client()?;
         Ok(client.noted(shared.own.1.forward(self.method, &client.headers(), body).await?))

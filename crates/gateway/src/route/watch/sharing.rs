@@ -28,7 +28,7 @@ use crate::status::Code;
 /// Stands for the replica's stream among the watch IDs, which are positive.
 const STREAM: i64 = 0;
 /// The IDs of swapped watches begin here, above those of the rest of the gateway.
-const FIRST_SWAPPED: i64 = 1 << 48;
+pub(crate) const FIRST_SWAPPED: i64 = 1 << 48;
 
 /// The stream to the replica.
 pub(super) trait Wire {

@@ -1,16 +1,19 @@
 //! What `tailwater cells add` checks first, because joining can't be undone: that the home will accept the cell, and
-//! that the cell loses nothing when it takes over the home's leases and users. The checks only read, with calls that
-//! every release has.
+//! that the cell loses nothing when it takes over the home's leases and users. The checks only read, and work with
+//! every release.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use tailwater_api::cells::{Cell, Span, Table};
+use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_model::{CellTable, KeyRange};
 
 use crate::commands::endpoints::Endpoints;
+use crate::commands::tenants::QUOTAS;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -41,6 +44,18 @@ pub(super) async fn ranges_are_empty(home: &mut Endpoints, spans: &[Span]) -> an
                 held.key.escape_ascii()
             );
         }
+    }
+    Ok(())
+}
+
+/// Fails if a quota of the home covers keys of the new cell.
+pub(super) async fn quotas_stay(home: &mut Endpoints, spans: &[Span]) -> anyhow::Result<()> {
+    // An older release has no quotas. After any other failure, the home still refuses the cell.
+    let asking = tokio::time::timeout(Duration::from_secs(5), home.ask(QUOTAS, &QuotasRequest { change: None }));
+    let Ok(Ok(QuotasResponse { quotas })) = asking.await else { return Ok(()) };
+    for prefix in quotas.into_iter().filter_map(|it| it.quota).map(|it| it.prefix).filter(|it| !it.is_empty()) {
+        let meets = |span: &Span| span.start.starts_with(&prefix) || KeyRange::from(span).contains(&prefix);
+        ensure!(!spans.iter().any(meets), tailwater_consensus::quota_in_the_way(&prefix));
     }
     Ok(())
 }

@@ -78,9 +78,12 @@ fn open(path: &Path, skips_hash_check: bool) -> anyhow::Result<(SnapshotReader<F
     }
     let reader = SnapshotReader::open(file, Limits::default()).with_context(named)?;
     if is_snapshot && !skips_hash_check {
-        reader.verify_trailer().with_context(|| {
-            format!("{}; use --skip-hash-check for a database that was copied from a data directory", path.display())
-        })?;
+        let hint = if reader.has_trailer() {
+            ""
+        } else {
+            "; use --skip-hash-check for a database that was copied from a data directory"
+        };
+        reader.verify_trailer().with_context(|| format!("{}{hint}", path.display()))?;
     }
     reader.bolt().check().with_context(named)?;
     Ok((reader, named()))

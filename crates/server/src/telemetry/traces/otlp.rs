@@ -6,7 +6,11 @@
 use std::time::{Duration, SystemTime};
 
 use http::uri::PathAndQuery;
+use hyper_util::rt::TokioIo;
 use prost::Message;
+use tailwater_gateway::CallRecord;
+use tailwater_model::readable;
+use tailwater_tls::Protocol;
 use tokio::sync::mpsc;
 use tonic::Code;
 use tonic::client::Grpc;
@@ -28,7 +32,11 @@ const SERVER_ERRORS: [Code; 6] =
 
 /// Exports batches until the queue closes. A batch that fails is dropped; each outage is logged once.
 pub(super) async fn export(config: TraceConfig, mut queue: mpsc::Receiver<Span>) {
-    let mut client = Grpc::new(config.collector.connect_timeout(EXPORT_TIMEOUT).timeout(EXPORT_TIMEOUT).connect_lazy());
+    let connector = tower::service_fn(move |_| {
+        let (target, tls) = (config.target.clone(), config.tls.clone());
+        async move { target.dial_within(Some(&tls), Protocol::Http2, EXPORT_TIMEOUT).await.map(TokioIo::new) }
+    });
+    let mut client = Grpc::new(config.collector.timeout(EXPORT_TIMEOUT).connect_with_connector_lazy(connector));
     let mut resource = Resource { attributes: vec![Attribute::text("service.name", &config.service_name)] };
     if !config.instance_id.is_empty() {
         resource.attributes.push(Attribute::text("service.instance.id", &config.instance_id));
@@ -101,8 +109,18 @@ pub(super) struct Span {
     end_time_unix_nano: u64,
     #[prost(message, repeated, tag = "9")]
     attributes: Vec<Attribute>,
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Event>,
     #[prost(message, optional, tag = "15")]
     status: Option<Status>,
+}
+
+#[derive(Message)]
+struct Event {
+    #[prost(fixed64, tag = "1")]
+    time_unix_nano: u64,
+    #[prost(string, tag = "2")]
+    name: String,
 }
 
 #[derive(Message)]
@@ -132,6 +150,11 @@ impl Span {
     /// Builds the span for a call that has just ended, using the same names as etcd's spans.
     pub(super) fn ending_now(call: &CallSpan) -> Self {
         let (service, method) = call.name.split_once('/').unwrap_or_default();
+        let record = call.traced.0.get();
+        let event = |&(name, at): &(&str, Duration)| Event {
+            time_unix_nano: unix_nanos(call.start_time + at),
+            name: name.into(),
+        };
         Self {
             trace_id: call.context.trace_id.get().to_be_bytes().into(),
             span_id: call.context.span_id.get().to_be_bytes().into(),
@@ -140,12 +163,16 @@ impl Span {
             kind: SPAN_KIND_SERVER,
             start_time_unix_nano: unix_nanos(call.start_time),
             end_time_unix_nano: unix_nanos(call.start_time + call.start.elapsed()),
-            attributes: vec![
+            attributes: [
                 Attribute::text("rpc.system", "grpc"),
                 Attribute::text("rpc.service", service),
                 Attribute::text("rpc.method", method),
                 Attribute::integer("rpc.grpc.status_code", call.code as i64),
-            ],
+            ]
+            .into_iter()
+            .chain(record.into_iter().flat_map(|record| details(record, call.has_keys)))
+            .collect(),
+            events: record.iter().flat_map(|record| &record.stages).map(event).collect(),
             status: SERVER_ERRORS.contains(&call.code).then_some(Status { code: STATUS_ERROR }),
         }
     }
@@ -159,6 +186,29 @@ impl Attribute {
     fn integer(key: &str, integer: i64) -> Self {
         Self { key: key.into(), value: Value { text: None, integer: Some(integer) } }
     }
+}
+
+/// The keys, `limit` and `rev` have etcd's names.
+fn details(call: &CallRecord, has_keys: bool) -> Vec<Attribute> {
+    let (key, end) = call.keys.first().filter(|_| has_keys).map(|range| range.to_etcd()).unwrap_or_default();
+    let texts = [
+        ("client.address", call.remote.ip().to_string()),
+        ("enduser.id", readable(call.client().as_bytes())),
+        (if call.method.contains("Range") { "range_begin" } else { "key" }, readable(&key)),
+        ("range_end", readable(&end)),
+    ];
+    let field = |name: &str| call.fields.iter().find(|it| it.0 == name).and_then(|it| it.1.parse().ok()).unwrap_or(0);
+    let numbers = [
+        ("limit", field("limit")),
+        ("rev", field("revision")),
+        ("response_revision", call.revision),
+        ("request_size", call.request_bytes.cast_signed()),
+        ("response_size", call.response_bytes.cast_signed()),
+    ];
+    let texts = texts.iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| Attribute::text(key, text));
+    texts
+        .chain(numbers.into_iter().filter(|it| it.1 != 0).map(|(key, number)| Attribute::integer(key, number)))
+        .collect()
 }
 
 fn unix_nanos(time: SystemTime) -> u64 {

@@ -65,28 +65,6 @@ async function showFault(fault) {
   $('notice').hidden = false;
 }
 
-function showLogin(why) {
-  user = null;
-  $('who').hidden = true;
-  $('login').hidden = false;
-  const isPlain = location.protocol === 'http:' && !['localhost', '127.0.0.1', '[::1]'].includes(location.hostname);
-  text($('login-note'), `${why} ${isPlain ? 'This connection is not encrypted: others on the way can read the password.' : ''}`.trim());
-}
-
-$('login').onsubmit = async (event) => {
-  event.preventDefault();
-  const { user: { value: name }, password } = $('login').elements;
-  try {
-    const { token } = await call('auth/authenticate', { name, password: password.value });
-    user = { name, token };
-  } catch (fault) {
-    text($('login-note'), fault.message);
-    return;
-  }
-  $('login').reset();
-  refresh();
-};
-
 // Explains a permission error, with links to the keys that the user's roles allow.
 async function explainRights() {
   const denied = `${user?.name ?? 'This user'} may not read this.`;
@@ -127,9 +105,5 @@ $('entries-more').onclick = showMore;
 $('value-more').onclick = showMoreOfValue;
 $('history-more').onclick = showRevisions;
 $('again').onclick = refresh;
-$('logout').onclick = () => {
-  user = null;
-  refresh();
-};
 window.addEventListener('hashchange', route);
 route();

@@ -55,6 +55,15 @@ groups:
     expr: increase(tailwater_archive_losses_total{job="tailwater-members"}[1h]) > 0 or increase(tailwater_archive_losses_total{job="tailwater-fanouts"}[1h]) > 0
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.instance }}: something has deleted objects of the archive; `tailwater archive check` names them."}
+  - alert: TailwaterQuotaFull
+    expr: max by (namespace, prefix, user, resource) (tailwater_quota_used{job="tailwater-members"} / (tailwater_quota_limit{job="tailwater-members"} > 0)) > 0.9
+    for: 5m
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.prefix }}{{ $labels.user }}: more than 90 % of its quota of {{ $labels.resource }} is used."}
+  - alert: TailwaterAuditFails
+    expr: tailwater_audit_failing{job="tailwater-members"} > 0 or tailwater_audit_failing{job="tailwater-fanouts"} > 0 or increase(tailwater_audit_lost_lines_total{job="tailwater-members"}[1h]) > 0 or increase(tailwater_audit_lost_lines_total{job="tailwater-fanouts"}[1h]) > 0
+    labels: {severity: critical}
+    annotations: {summary: "{{ $labels.instance }}: the audit log can't be written, or has lost lines."}
   - alert: TailwaterMirrorProblem
     expr: max by (job, namespace, etcd) (tailwater_mirror_problem{job="tailwater-members"}) > 0
     for: 1m

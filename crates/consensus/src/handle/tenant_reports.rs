@@ -1,0 +1,91 @@
+//! What a member says about tenants by itself: the metrics of quotas, and the largest prefixes of a full store.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use metrics::{Gauge, counter, gauge};
+use tailwater_api::tenants::QuotaStatus;
+use tailwater_model::activity::REPORT_INTERVAL;
+use tailwater_model::{AlarmKind, readable, usage};
+use tailwater_state::machine::Machine;
+
+use super::Consensus;
+use crate::metrics::{QUOTA_LIMIT, QUOTA_REFUSALS, QUOTA_USED};
+
+/// How many path segments deep the log looks for the place where a full store's bytes spread out.
+const DEPTH_MAX: usize = 4;
+
+/// What was last published, by prefix and user.
+#[derive(Default)]
+struct Published {
+    refusals: BTreeMap<(String, String), u64>,
+    gauges: BTreeMap<(String, String, &'static str, &'static str), Gauge>,
+}
+
+impl Consensus {
+    /// Keeps the metrics of quotas current, and logs which quota or prefix is full. Ends when the member stops.
+    pub async fn report_tenants(&self) {
+        let read =
+            |machine: &Machine| (machine.quotas(), machine.alarms().any(|alarm| alarm.kind == AlarmKind::NoSpace));
+        let (mut published, mut was_full) = (Published::default(), false);
+        while let Ok((quotas, is_full)) = self.read_machine(read).await {
+            published = published.followed_by(quotas);
+            if !std::mem::replace(&mut was_full, is_full) && is_full {
+                self.log_largest().await;
+            }
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    async fn log_largest(&self) {
+        let mut prefix = Bytes::new();
+        for depth in 1..=DEPTH_MAX {
+            let Ok(found) = self.usage(prefix).await else { return };
+            let nearly_all = usage::bytes(&found.total.unwrap_or_default()) / 100 * 99;
+            match found.children.first().filter(|it| !it.is_key && usage::bytes(it) > nearly_all && depth < DEPTH_MAX) {
+                Some(largest) => prefix = largest.name.clone(),
+                None => {
+                    return found.children.iter().take(5).for_each(|size| {
+                        let (prefix, live_bytes, history_bytes) =
+                            (readable(&size.name), size.live_bytes, size.history_bytes);
+                        tracing::warn!(
+                            prefix,
+                            live_bytes,
+                            history_bytes,
+                            "a large prefix of the full store; see `tailwater du`"
+                        );
+                    });
+                }
+            }
+        }
+    }
+}
+
+impl Published {
+    fn followed_by(self, quotas: Vec<QuotaStatus>) -> Self {
+        let mut next = Self::default();
+        for QuotaStatus { quota, used, refusals, .. } in quotas {
+            let quota = quota.unwrap_or_default();
+            let (prefix, user) = (readable(&quota.prefix), readable(quota.user.as_bytes()));
+            for (metric, amounts) in [(QUOTA_LIMIT, quota.limits), (QUOTA_USED, used)] {
+                for (resource, amount) in amounts.unwrap_or_default().named() {
+                    let Some(amount) = amount else { continue };
+                    let gauge =
+                        gauge!(metric, "prefix" => prefix.clone(), "user" => user.clone(), "resource" => resource);
+                    gauge.set(amount as f64);
+                    next.gauges.insert((prefix.clone(), user.clone(), metric, resource), gauge);
+                }
+            }
+            let name = (prefix.clone(), user.clone());
+            let refused = refusals.saturating_sub(*self.refusals.get(&name).unwrap_or(&0));
+            next.refusals.insert(name, refusals);
+            if refused > 0 {
+                tracing::warn!(prefix, user, refused, "a quota is full; see `tailwater quota list`");
+            }
+            counter!(QUOTA_REFUSALS, "prefix" => prefix, "user" => user).increment(refused);
+        }
+        // A series can't be removed.
+        self.gauges.iter().filter(|(name, _)| !next.gauges.contains_key(name)).for_each(|(_, gauge)| gauge.set(0));
+        next
+    }
+}

@@ -1,0 +1,167 @@
+//! What the leader answers about tenants: the busiest clients, sizes by prefix, and quotas.
+//!
+//! Every node with clients reports them here. The leader of another cell passes reports on to the home, which so knows
+//! the whole cluster. Reports aren't replicated; a new leader has all nodes again after one interval.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tailwater_api::tenants::{
+    Activity, LeaderRequest, LeaderResponse, QuotasRequest, QuotasResponse, TopResponse, UsageResponse,
+    leader_request::Request,
+};
+use tailwater_api::write::command::Command;
+use tailwater_model::Background;
+use tailwater_model::activity::{REPORT_INTERVAL, Ranking};
+use tailwater_state::machine::{Machine, QUOTAS_LEVEL};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::Consensus;
+use crate::replica::question::Question;
+use crate::{ProposeError, plane};
+
+/// The time that `top` covers.
+const WINDOW: Duration = Duration::from_secs(10);
+const REPORTS_MAX: usize = 2048;
+const ROWS_MAX: usize = 50;
+
+impl Consensus {
+    /// See [`plane::Request::Tenants`].
+    pub(super) async fn ask_tenants(&self, asked: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
+        let mut response = LeaderResponse::default();
+        match &asked.request {
+            Some(Request::Usage(request)) => response.usage = Some(self.usage(request.prefix.clone()).await?),
+            Some(Request::Quotas(request)) => response.quotas = Some(self.quotas(request).await?),
+            Some(Request::Top(_)) => response.top = Some(self.ask_home(asked).await.top.unwrap_or_else(|| self.top())),
+            Some(Request::Report(report)) => {
+                self.forget_old_reports();
+                self.shared
+                    .activity
+                    .lock()
+                    .push_back((self.shared.ticks.load(Ordering::Relaxed), report.clone().into()));
+                response.limits = match (self.is_home(), self.may_have_quotas()) {
+                    (true, true) => Some(self.read_machine(Machine::watch_limits).await?),
+                    (true, false) => Some(Default::default()),
+                    (false, _) => self.ask_home(asked).await.limits,
+                };
+            }
+            None => {}
+        }
+        Ok(response)
+    }
+
+    /// Returns the prefixes that have reached a limit, as this member counts them.
+    pub async fn full_prefixes(&self) -> Vec<Bytes> {
+        if !self.may_have_quotas() {
+            return Vec::new();
+        }
+        let full = self.read_machine(Machine::quotas).await.unwrap_or_default().into_iter().filter_map(|status| {
+            let quota = status.quota.filter(|quota| !quota.prefix.is_empty())?;
+            let mut both = quota.limits?.named().into_iter().zip(status.used?.named());
+            both.any(|((_, limit), (_, used))| limit.is_some() && used >= limit).then_some(quota.prefix)
+        });
+        full.collect()
+    }
+
+    pub(super) fn may_have_quotas(&self) -> bool {
+        self.shared.level.load(Ordering::Relaxed) >= QUOTAS_LEVEL
+    }
+
+    pub(super) async fn read_machine<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Machine) -> T + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        self.ask_apply(|reply| Question::Read(Box::new(|machine| drop(reply.send(read(machine)))))).await
+    }
+
+    pub(super) async fn usage(&self, prefix: Bytes) -> Result<UsageResponse, ProposeError> {
+        let turn = timeout(self.shared.config.request_timeout, self.shared.measuring.clone().lock_owned()).await;
+        let turn = turn.map_err(|_| ProposeError::TooManyRequests)?;
+        let (events, (reply, answer)) = (self.events.clone(), oneshot::channel());
+        let thread = std::thread::Builder::new().name("usage".into()).spawn(move || {
+            Background::Transfer.lower_this_thread();
+            drop((reply.send(events.usage(prefix)), turn));
+        });
+        thread.map_err(|_| ProposeError::TooManyRequests)?;
+        answer.await.map_err(|_| ProposeError::Stopped)
+    }
+
+    async fn quotas(&self, request: &QuotasRequest) -> Result<QuotasResponse, ProposeError> {
+        self.barrier().await?;
+        if let Some(change) = request.change.clone() {
+            // A refused change must not raise the level, which would end rollbacks.
+            self.read_machine(move |machine| machine.check_quota(&change)).await??;
+            self.reach_level(QUOTAS_LEVEL, "quotas").await?;
+            self.propose(Command::Quotas(request.clone().into())).await?;
+            while self.read_machine(Machine::is_counting).await? {
+                self.propose(Command::Quotas(Box::default())).await?;
+            }
+        }
+        let mut quotas = self.read_machine(Machine::quotas).await?;
+        if let Some(changed) = request.changed() {
+            quotas.retain(|it| {
+                it.quota.as_ref().is_some_and(|it| it.prefix == changed.prefix && it.user == changed.user)
+            });
+        }
+        Ok(QuotasResponse { quotas })
+    }
+
+    /// The response is empty in the home itself, and if the home doesn't answer.
+    async fn ask_home(&self, request: LeaderRequest) -> LeaderResponse {
+        let Some(home) = self.shared.cells.home.lock().clone() else { return LeaderResponse::default() };
+        match timeout(REPORT_INTERVAL / 2, home.ask_leader(plane::Request::Tenants(request.into()))).await {
+            Ok(Ok(plane::Response::Tenants(response))) => *response,
+            _ => LeaderResponse::default(),
+        }
+    }
+
+    fn age(&self, tick: u64) -> Duration {
+        let ticks = self.shared.ticks.load(Ordering::Relaxed).saturating_sub(tick);
+        self.shared.config.heartbeat_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX))
+    }
+
+    fn forget_old_reports(&self) {
+        let mut reports = self.shared.activity.lock();
+        while reports.len() >= REPORTS_MAX || reports.front().is_some_and(|(tick, _)| self.age(*tick) >= WINDOW) {
+            reports.pop_front();
+        }
+    }
+
+    fn top(&self) -> TopResponse {
+        self.forget_old_reports();
+        let reports = self.shared.activity.lock().clone();
+        let (mut rankings, mut nodes) = (<[Ranking; 3]>::default(), BTreeSet::new());
+        for (tick, report) in reports.into_iter().rev() {
+            let is_current = nodes.insert(report.node_id) && self.age(tick) <= 2 * REPORT_INTERVAL;
+            let report = Arc::unwrap_or_clone(report);
+            for (ranking, rows) in rankings.iter_mut().zip([report.clients, report.prefixes, report.keys]) {
+                for row in rows {
+                    ranking.add(if is_current {
+                        row
+                    } else {
+                        Activity { watches: 0, connections: 0, unread_bytes: 0, ..row }
+                    });
+                }
+            }
+        }
+        let [clients, prefixes, keys] = rankings.map(|ranking| ranking.busiest(ROWS_MAX));
+        let (seconds, nodes, is_partial) = (WINDOW.as_secs(), nodes.len() as u64, !self.is_home());
+        TopResponse { seconds, nodes, clients: with_named_connections(&clients), prefixes, keys, is_partial }
+    }
+}
+
+/// Connections are known only by address. If a single user is at that address, they go into its row.
+fn with_named_connections(clients: &[Activity]) -> Vec<Activity> {
+    let rows = clients.iter().map(|row| {
+        let mut users = clients.iter().filter(|other| other.address == row.address && !other.name.is_empty());
+        match (users.next(), users.next()) {
+            (Some(user), None) if row.calls + row.watches == 0 => Activity { name: user.name.clone(), ..row.clone() },
+            _ => row.clone(),
+        }
+    });
+    rows.collect::<Ranking>().busiest(ROWS_MAX)
+}

@@ -1,0 +1,33 @@
+//! Sizes by prefix, from the key index alone.
+
+use bytes::Bytes;
+use tailwater_api::tenants::{Size, UsageResponse};
+use tailwater_model::usage::{Usage, add_version};
+
+use super::EventLog;
+use crate::{KeyRange, Revision};
+
+/// Writes copy parts of the index while a snapshot of it is held, so each snapshot serves only this many keys.
+const KEYS_PER_SNAPSHOT: usize = 8192;
+
+impl EventLog {
+    /// Adds up the keys that have `prefix`. It takes a fraction of a second per million keys, while writes go on, so the
+    /// result is not of one revision.
+    #[must_use]
+    pub fn usage(&self, prefix: Bytes) -> UsageResponse {
+        let (range, mut usage, mut after) = (KeyRange::prefixed(prefix.clone()), Usage::new(prefix), None::<Vec<u8>>);
+        loop {
+            let (tree, resume) = (self.current().tree.lock().clone(), after.take());
+            for (key, history, _) in tree.range_after(&range, resume.as_deref()).take(KEYS_PER_SNAPSHOT) {
+                let (key, mut size) = (after.insert(key.to_vec()), Size::default());
+                for version in history.between((Revision(0), 0), Revision(i64::MAX)) {
+                    add_version(&mut size, key.len(), version.value_bytes());
+                }
+                usage.add(key, &size);
+            }
+            if after.is_none() {
+                return usage.finish();
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Where the time of a call went.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+/// A part of a call's way, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stage {
+    /// A large request has arrived in full.
+    Received,
+    /// The leader has confirmed a read, and this node has caught up.
+    Barrier,
+    /// The keys are read. Includes any wait for list memory.
+    Walk,
+    /// The command has left the leader's queue.
+    Queued,
+    /// A quorum has the command on disk.
+    Committed,
+    /// The leader has applied it.
+    Applied,
+    /// This node has its events.
+    Visible,
+}
+
+const NAMES: [&str; 7] = ["received", "barrier", "walk", "queued", "committed", "applied", "visible"];
+
+/// When each stage of a call ended.
+#[derive(Debug, Default)]
+pub struct Stages(Mutex<[Option<Instant>; NAMES.len()]>);
+
+impl Stages {
+    /// Records the end of a stage.
+    #[inline]
+    pub fn mark(&self, stage: Stage, at: Instant) {
+        self.0.lock()[stage as usize] = Some(at);
+    }
+
+    /// Returns the end of a stage.
+    pub fn get(&self, stage: Stage) -> Option<Instant> {
+        self.0.lock()[stage as usize]
+    }
+
+    /// Returns the name and end of each stage that was passed.
+    pub fn passed(&self) -> impl Iterator<Item = (&'static str, Instant)> + use<> {
+        NAMES.into_iter().zip(*self.0.lock()).filter_map(|(name, at)| Some((name, at?)))
+    }
+}
+
+impl Clone for Stages {
+    fn clone(&self) -> Self {
+        Self(Mutex::new(*self.0.lock()))
+    }
+}

@@ -1,0 +1,44 @@
+//! Counts the open connections of each client address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tailwater_api::tenants::Activity;
+
+const REPORTED_MAX: usize = 16;
+
+/// Clones share their counts.
+#[derive(Clone, Default)]
+pub(super) struct Addresses(Arc<Mutex<BTreeMap<IpAddr, u64>>>);
+
+/// A connection, which counts until this is dropped.
+pub(super) struct Counted(Addresses, IpAddr);
+
+impl Addresses {
+    /// Counts a connection. Also returns how many its address now has, and the number of addresses.
+    pub(super) fn open(&self, ip: IpAddr) -> (Counted, u64, u64) {
+        let (ip, mut counts) = (ip.to_canonical(), self.0.lock());
+        let count = *counts.entry(ip).and_modify(|count| *count += 1).or_insert(1);
+        (Counted(self.clone(), ip), count, counts.len() as u64)
+    }
+
+    /// Returns the addresses with the most connections.
+    pub(super) fn busiest(&self) -> Vec<Activity> {
+        let mut counts: Vec<_> = self.0.lock().iter().map(|(ip, count)| (*count, *ip)).collect();
+        counts.sort_unstable();
+        let row =
+            |(connections, ip): (u64, IpAddr)| Activity { address: ip.to_string(), connections, ..Activity::default() };
+        counts.into_iter().rev().take(REPORTED_MAX).map(row).collect()
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let mut counts = self.0.0.lock();
+        if let Some(count @ 2..) = counts.remove(&self.1) {
+            counts.insert(self.1, count - 1);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The thread that writes the audit log. After an error it keeps its lines, and tries again.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use metrics::{counter, gauge};
+use serde_json::json;
+
+use super::AuditLog;
+use crate::problems::Problems;
+use crate::telemetry::rotation::Rotated;
+
+/// Lines that were dropped because the queue was full.
+pub(super) const LOST: &str = "tailwater_audit_lost_lines_total";
+/// Whether the audit log can't be written, 0 or 1.
+const FAILING: &str = "tailwater_audit_failing";
+/// The time between syncs, and between attempts after an error.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Lines gather for this long after a write.
+const PAUSE: Duration = Duration::from_millis(5);
+/// How long the last lines may delay the end of the process.
+const STOP_MAX: Duration = Duration::from_secs(3);
+const PROBLEM: &str = "the audit log can't be written";
+
+/// Writes the last lines when it is dropped.
+pub(crate) struct Writing(Arc<AuditLog>, mpsc::Receiver<()>);
+
+struct Writer {
+    /// `None` for the standard output.
+    file: Option<Arc<Rotated>>,
+    unwritten: Vec<u8>,
+    /// When the oldest write that isn't synced was made.
+    unsynced: Option<Instant>,
+}
+
+impl AuditLog {
+    /// Opens the file, and starts the thread.
+    ///
+    /// # Errors
+    /// Fails if the file can't be opened.
+    pub(crate) fn start(self: &Arc<Self>, problems: Problems) -> anyhow::Result<Writing> {
+        let mut writer = Writer::open(self).with_context(|| format!("--audit-log={}", self.path))?;
+        self.push(&json!({ "method": "Audit/Start", "level": format!("{:?}", self.level).to_lowercase() }), true);
+        let (log, (ended, end)) = (self.clone(), mpsc::sync_channel(0));
+        std::thread::Builder::new().name("audit".into()).spawn(move || {
+            while writer.step(&log, &problems) {}
+            drop(ended);
+        })?;
+        Ok(Writing(self.clone(), end))
+    }
+}
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        self.0.push(&json!({ "method": "Audit/Stop" }), true);
+        self.0.queue.lock().is_stopping = true;
+        self.0.changed.notify_one();
+        if self.1.recv_timeout(STOP_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tracing::error!("the last lines of the audit log are lost");
+        }
+    }
+}
+
+impl Writer {
+    fn open(log: &AuditLog) -> anyhow::Result<Self> {
+        let mut writer = Self { file: None, unwritten: Vec::new(), unsynced: None };
+        if ["stdout", "/dev/stdout", "-"].contains(&&*log.path) {
+            return Ok(writer);
+        }
+        // Rotation would rename a link or a device.
+        let is_other = fs::symlink_metadata(&log.path).is_ok_and(|found| !found.is_file());
+        ensure!(!is_other, "this is no regular file; name one, or \"stdout\"");
+        writer.file = Some(Rotated::open(log.path.as_ref(), log.rotation.clone())?);
+        // A crash may have left half a line.
+        let (file, mut last) = (File::open(&log.path)?, *b"\n");
+        file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
+        writer.unwritten.extend((last != *b"\n").then_some(b'\n'));
+        Ok(writer)
+    }
+
+    /// Returns whether to go on.
+    fn step(&mut self, log: &AuditLog, problems: &Problems) -> bool {
+        let mut queue = log.queue.lock();
+        if self.unwritten.is_empty() {
+            if queue.lines.is_empty() && !queue.is_stopping {
+                log.changed.wait_until(&mut queue, self.unsynced.unwrap_or_else(Instant::now) + INTERVAL);
+            }
+            self.unwritten = std::mem::take(&mut queue.lines);
+        }
+        let (is_last, lost) = (queue.is_stopping && queue.lines.is_empty(), queue.lost);
+        drop(queue);
+        let error = self.write(is_last).err().map(|error| format!("{}: {error}", log.path));
+        let is_failing = error.is_some();
+        let was_failing = std::mem::replace(&mut log.queue.lock().is_failing, is_failing);
+        match &error {
+            _ if was_failing == is_failing => {}
+            Some(error) => tracing::error!(error, refuses_calls = log.refuses, "{PROBLEM}"),
+            None => tracing::info!(lost, "the audit log is written again"),
+        }
+        problems.set("audit-log", PROBLEM, error);
+        gauge!(FAILING).set(u8::from(is_failing));
+        counter!(LOST).absolute(lost);
+        std::thread::sleep(if is_failing { INTERVAL } else { PAUSE });
+        is_failing || !is_last
+    }
+
+    fn write(&mut self, is_last: bool) -> io::Result<()> {
+        let Some(file) = &self.file else {
+            return io::stdout().write_all(&self.unwritten).map(|()| self.unwritten.clear());
+        };
+        file.follow_path()?;
+        while !self.unwritten.is_empty() {
+            self.unwritten.drain(..file.write_some(&self.unwritten)?);
+            self.unsynced.get_or_insert_with(Instant::now);
+        }
+        if self.unsynced.is_some_and(|since| is_last || since.elapsed() >= INTERVAL) {
+            file.sync()?;
+            self.unsynced = None;
+        }
+        Ok(())
+    }
+}

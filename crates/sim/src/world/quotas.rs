@@ -1,0 +1,124 @@
+//! Sets and removes quotas, and compares each member's counters with a fresh count of what it has stored.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::etcdserverpb as pb;
+use tailwater_api::tenants::quotas_request::Change;
+use tailwater_api::tenants::{Amounts, Counting, LeaderRequest, Quota, QuotasRequest, leader_request};
+use tailwater_api::write::{AuthEnable, Caller, command::Command};
+use tailwater_consensus::plane::{Plane, Proposal, Request, flow_of};
+use tailwater_consensus::{ANY_USER, Applied, Consensus, ProposeError, ROOT};
+use tailwater_eventlog::{EventLog, LocalSource};
+use tailwater_model::fair::Flow;
+use tailwater_model::{Event, EventKind, History as _, HistoryError, HistoryPoint, KeyRange, Revision};
+
+use super::World;
+use super::admin::ADMIN;
+use crate::member::At;
+use crate::operation::Ask;
+use crate::violation::{Checked, Guarantee, check};
+
+/// The empty one stands for the quota of all users. Some overlap, and are then refused.
+const PREFIXES: [&str; 5] = ["k/0", "k/1", "k/", "l/", ""];
+/// The bytes of a lease's row before its owner.
+const LEASE_BYTES: usize = 25;
+
+/// Proposes a command in one of a few flows. Leases belong to one of two users.
+pub(super) async fn propose(leader: &Consensus, operation: u64, command: Command) -> Result<Applied, ProposeError> {
+    let user = format!("u{}", operation % 2);
+    let flow = flow_of(&command, Flow::new(user.as_bytes(), (operation % 3) as u32));
+    let caller = matches!(command, Command::LeaseGrant(_)).then_some(Caller { user, auth_revision: u64::MAX });
+    Plane::propose(leader, Proposal { flow, caller, ..Proposal::internal(command) }).await
+}
+
+pub(super) async fn change(leader: &Consensus, change: Change) -> Result<(), ProposeError> {
+    if matches!(&change, Change::Set(quota) if quota.prefix.is_empty()) {
+        for command in [
+            Command::AuthUserAdd(pb::AuthUserAddRequest { name: ROOT.into(), ..Default::default() }),
+            Command::AuthUserGrantRole(pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() }),
+            Command::AuthEnable(AuthEnable { token_secret: "secret".into() }),
+        ] {
+            // An earlier change may have done this.
+            leader.propose(command).await.ok();
+        }
+    }
+    let request = Some(leader_request::Request::Quotas(QuotasRequest { change: Some(change) }));
+    leader.ask_leader(Request::Tenants(LeaderRequest { request }.into())).await.map(drop)
+}
+
+impl World {
+    /// The first part of a run stays at the usual format level. Planted bugs keep their seeds, because they get no quotas.
+    pub(super) fn has_quotas(&self) -> bool {
+        self.config.bug.is_none() && self.operations > self.config.seed % 4 * self.config.operations / 5
+    }
+
+    pub(super) fn some_quota(&mut self) -> Quota {
+        let prefix = PREFIXES[self.random.index(PREFIXES.len())];
+        let mut limit = |most| Some(if self.random.chance(200) { 0 } else { self.random.between(most / 4, most) });
+        let (user, limits) = match prefix {
+            "" => (ANY_USER, Amounts { leases: limit(6).max(Some(1)), ..Amounts::default() }),
+            _ => (
+                "",
+                Amounts {
+                    bytes: limit(8000).max(Some(2000)),
+                    keys: limit(30).max(Some(6)),
+                    history_bytes: limit(1 << 20),
+                    ..Amounts::default()
+                },
+            ),
+        };
+        Quota { prefix: prefix.into(), user: user.into(), limits: Some(limits) }
+    }
+
+    pub(super) fn change_quotas(&mut self, gateway: At) -> Checked {
+        if !self.has_quotas() || !self.random.chance(50) {
+            return Ok(());
+        }
+        let change = if self.random.chance(200) { Change::Remove } else { Change::Set }(self.some_quota());
+        self.send_request(gateway, ADMIN, Ask::Quota(change.into()))
+    }
+
+    /// A wrong counter stays wrong until a restart, so it is enough to look at every fourth position.
+    pub(super) fn check_quotas(&self, at: At) -> Checked {
+        let Some(running) = &self.members[at.member].running else { return Ok(()) };
+        let log = running.consensus.event_log();
+        let Some(source) = running.source.as_ref().filter(|_| log.state().applied.0.is_multiple_of(4)) else {
+            return Ok(());
+        };
+        running.parts.quotas().into_iter().filter(|status| !status.is_counting).try_for_each(|status| {
+            let fresh = count(&log, source, status.quota.clone().unwrap_or_default());
+            check(fresh.as_ref().ok() == status.used.as_ref(), Guarantee::Counted, || {
+                format!("member {} has {status:?}, and a fresh count gives {fresh:?}", at.member)
+            })
+        })
+    }
+}
+
+/// Reads the rows and values themselves, where the member uses the sizes in its index.
+fn count(log: &EventLog, source: &LocalSource, quota: Quota) -> Result<Amounts, HistoryError> {
+    if quota.prefix.is_empty() {
+        let mut owners = BTreeMap::<Bytes, u64>::new();
+        for (_, row) in log.state_scan(b"lease/")?.into_iter().filter(|(_, row)| row.len() > LEASE_BYTES) {
+            *owners.entry(row.slice(LEASE_BYTES..)).or_default() += 1;
+        }
+        return Ok(Amounts { leases: owners.into_values().max().or(Some(0)), ..Amounts::default() });
+    }
+    let row = log.state_get(&[b"counting/", &quota.prefix[..]].concat())?;
+    let since = row.and_then(|row| Counting::decode(&row[1..]).ok()).unwrap_or_default().history_since;
+    let (range, state) = (KeyRange::prefixed(quota.prefix), log.state());
+    let size = |event: &Event| {
+        if event.kind() == EventKind::Put { (event.key().len() + event.value().len()) as u64 } else { 0 }
+    };
+    let live = log.live(&range, None, usize::MAX, None)?.events;
+    let mut history_bytes = quota.limits.and_then(|limits| limits.history_bytes).and(Some(0));
+    let mut next = Some(HistoryPoint { revision: Revision(since.max(1)).max(state.compacted).next(), sub: 0 });
+    while let (Some(from), Some(sum)) = (next.filter(|from| from.revision <= state.revision), &mut history_bytes) {
+        let chunk = source.read(std::slice::from_ref(&range), from, state.revision, false, 1 << 20)?;
+        *sum += chunk.events.iter().map(|found| size(&found.event)).sum::<u64>();
+        next = chunk.next;
+    }
+    let (bytes, keys) = (Some(live.iter().map(|event| size(event)).sum()), Some(live.len() as u64));
+    Ok(Amounts { bytes, keys, history_bytes, ..Amounts::default() })
+}

@@ -1,0 +1,272 @@
+//! Quotas by prefix and by user: setting them, and counting what they limit.
+//!
+//! Counters aren't stored. They follow from the keys, the leases and a quota's `Counting` row, so loading counts again.
+//! A new quota counts a few keys at each raft entry, and is enforced once it has them all.
+//!
+//! Invariant: no quota's prefix begins with another's.
+
+mod enforce;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tailwater_api::tenants::{
+    Amounts, Counting, Quota, QuotaStatus, QuotasRequest, WatchLimits, quotas_request::Change,
+};
+use tailwater_eventlog::KeyIndex;
+use tailwater_model::{CellTable, KeyRange, Revision, Slot, readable};
+
+use super::{Machine, encode};
+use crate::{Answer, ApplyError};
+
+/// Members must agree on these three, so a change needs a format level.
+const KEYS_PER_ENTRY: usize = 4096;
+const QUOTAS_MAX: usize = 10_000;
+const NAME_BYTES_MAX: usize = 1024;
+/// The name that stands for every user without an own limit, except root.
+pub const ANY_USER: &str = "*";
+
+#[derive(Debug, Default)]
+pub(super) struct Tenants {
+    prefixes: BTreeMap<Bytes, Prefix>,
+    /// The prefixes that have keys left to count.
+    unfinished: BTreeSet<Bytes>,
+    /// Each user's limits and refusals.
+    users: BTreeMap<String, (Amounts, u64)>,
+    /// The number of leases by owner.
+    leases: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Default)]
+struct Prefix {
+    limits: Amounts,
+    counting: Counting,
+    bytes: u64,
+    keys: u64,
+    /// Only counted while it has a limit.
+    history_bytes: u64,
+    /// Not part of the replicated state.
+    refusals: u64,
+}
+
+impl Tenants {
+    pub(super) fn load(&mut self, quota: Quota) {
+        let limits = quota.limits.unwrap_or_default();
+        match quota.prefix.is_empty() {
+            true => self.users.entry(quota.user).or_default().0 = limits,
+            false => self.prefixes.entry(Bytes::copy_from_slice(&quota.prefix)).or_default().limits = limits,
+        }
+    }
+
+    pub(super) fn load_counting(&mut self, prefix: &[u8], counting: Counting) {
+        self.prefixes.entry(Bytes::copy_from_slice(prefix)).or_default().counting = counting;
+    }
+
+    /// Counts a lease that begins (1) or ends (-1).
+    pub(super) fn count_lease(&mut self, owner: &str, change: i64) {
+        let count = self.leases.remove(owner).unwrap_or(0).saturating_add_signed(change);
+        if count > 0 && !owner.is_empty() {
+            self.leases.insert(owner.to_owned(), count);
+        }
+    }
+
+    /// Returns the prefix of the quota that covers `key`.
+    fn prefix_of(&self, key: &[u8]) -> Option<&Bytes> {
+        let (prefix, _) = self.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        key.starts_with(prefix).then_some(prefix)
+    }
+
+    fn limits_of(&self, quota: &Quota) -> Option<Amounts> {
+        let of_prefix = self.prefixes.get(&quota.prefix).map(|prefix| prefix.limits);
+        of_prefix.or_else(|| Some(self.users.get(&quota.user)?.0))
+    }
+
+    /// Returns the limits after a change.
+    fn merged(&self, change: &Quota) -> Amounts {
+        let (old, new) = (self.limits_of(change).unwrap_or_default(), change.limits.unwrap_or_default());
+        let [bytes, keys, history_bytes, leases, watches] =
+            std::array::from_fn(|at| new.named()[at].1.or(old.named()[at].1).filter(|limit| *limit > 0));
+        Amounts { bytes, keys, history_bytes, leases, watches }
+    }
+}
+
+impl Prefix {
+    fn has_counted(&self, key: &[u8]) -> bool {
+        self.counting.counted_through.as_ref().is_none_or(|last| key <= last)
+    }
+
+    fn add_key(&mut self, bytes: usize) {
+        self.keys += 1;
+        self.bytes += bytes as u64;
+    }
+
+    fn count_from_start(&mut self, index: &KeyIndex, range: &KeyRange, compacted: Revision) {
+        index.each_live(range, None, |key, bytes| {
+            self.has_counted(&key).then(|| self.add_key(key.len() + bytes)).is_some()
+        });
+        if self.limits.history_bytes.is_some() {
+            self.history_bytes = index.bytes_put(range, compacted.max(Revision(self.counting.history_since)));
+        }
+    }
+}
+
+impl Machine {
+    /// Returns the quotas and their use. Those of users count only in the home.
+    pub fn quotas(&self) -> Vec<QuotaStatus> {
+        let Tenants { prefixes, users, leases, .. } = &self.tenants;
+        let of_prefixes = prefixes.iter().map(|(prefix, it)| QuotaStatus {
+            quota: Some(Quota { prefix: prefix.clone(), user: String::new(), limits: Some(it.limits) }),
+            used: Some(Amounts {
+                bytes: Some(it.bytes),
+                keys: Some(it.keys),
+                history_bytes: it.limits.history_bytes.and(Some(it.history_bytes)),
+                ..Amounts::default()
+            }),
+            is_counting: it.counting.counted_through.is_some(),
+            refusals: it.refusals,
+        });
+        let of_users = users.iter().filter(|_| self.is_home()).map(|(user, &(limits, refusals))| {
+            let others = leases.iter().filter(|(owner, _)| self.lease_quota_of(owner) == Some(ANY_USER));
+            let used = if user == ANY_USER { others.map(|(_, count)| count).max() } else { leases.get(user) };
+            QuotaStatus {
+                quota: Some(Quota { prefix: Bytes::new(), user: user.clone(), limits: Some(limits) }),
+                used: Some(Amounts { leases: Some(*used.unwrap_or(&0)), ..Amounts::default() }),
+                is_counting: false,
+                refusals,
+            }
+        });
+        of_prefixes.chain(of_users).collect()
+    }
+
+    /// Whether a new quota needs more raft entries to count its keys.
+    pub fn is_counting(&self) -> bool {
+        !self.tenants.unfinished.is_empty()
+    }
+
+    /// Returns the limits that the serving nodes enforce.
+    pub fn watch_limits(&self) -> WatchLimits {
+        let users = self.tenants.users.iter();
+        WatchLimits { watches: users.filter_map(|(user, (limits, _))| Some((user.clone(), limits.watches?))).collect() }
+    }
+
+    /// Checks a change without making it.
+    pub fn check_quota(&self, change: &Change) -> Result<(), ApplyError> {
+        let (Change::Set(quota) | Change::Remove(quota)) = change;
+        let Quota { prefix, user, .. } = quota;
+        let (tenants, refused) = (&self.tenants, |reason: String| Err(ApplyError::TableRefused(reason)));
+        if prefix.is_empty() == user.is_empty() || prefix.len() + user.len() > NAME_BYTES_MAX {
+            return refused(format!("a quota has either a prefix or a user, of 1 to {NAME_BYTES_MAX} bytes"));
+        }
+        let (name, is_new) = (readable(&[prefix, user.as_bytes()].concat()), tenants.limits_of(quota).is_none());
+        let given = tenants.merged(quota).named().map(|(_, limit)| limit.is_some());
+        let longer = tenants.prefixes.range(prefix.clone()..).next().filter(|(it, _)| it.starts_with(prefix));
+        let overlap = tenants.prefix_of(prefix).or(longer.map(|(it, _)| it)).filter(|_| is_new && user.is_empty());
+        match (change, overlap) {
+            (Change::Remove(_), _) if is_new => refused(format!("\"{name}\" has no quota; see `tailwater quota list`")),
+            (Change::Remove(_), _) => Ok(()),
+            _ if !given.contains(&true) => refused("a quota needs a limit; `tailwater quota remove` removes it".into()),
+            _ if given[if user.is_empty() { 3..5 } else { 0..3 }].contains(&true) => {
+                refused("bytes, keys and history are limited by prefix, and leases and watches by user".into())
+            }
+            (_, Some(other)) => {
+                refused(format!("\"{name}\" overlaps the quota of \"{}\"; remove that one first", readable(other)))
+            }
+            _ if is_new && tenants.prefixes.len() + tenants.users.len() >= QUOTAS_MAX => {
+                refused(format!("a cell has at most {QUOTAS_MAX} quotas"))
+            }
+            _ if prefix.is_empty() && user != ANY_USER && self.auth.user(user).is_none() => {
+                refused(format!("there is no user \"{name}\"; see `tailwater user list`"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a table that would take keys away from a quota of this cell.
+    pub(super) fn check_quotas_stay(&self, table: &CellTable, own: Slot) -> Result<(), ApplyError> {
+        let lost = self.tenants.prefixes.keys().find(|prefix| table.owners_of_quota(prefix).sole() != Some(own));
+        lost.map_or(Ok(()), |prefix| Err(ApplyError::TableRefused(quota_in_the_way(prefix))))
+    }
+
+    pub(super) fn change_quota(&mut self, request: QuotasRequest) -> Result<Answer, ApplyError> {
+        request.change.iter().try_for_each(|change| self.check_quota(change))?;
+        match request.change {
+            Some(Change::Set(quota)) => self.set_quota(Quota { limits: Some(self.tenants.merged(&quota)), ..quota }),
+            Some(Change::Remove(quota)) => {
+                self.tenants.users.remove(&quota.user);
+                self.tenants.prefixes.remove(&quota.prefix);
+                self.tenants.unfinished.remove(&quota.prefix);
+                self.store(encode::quota(&quota).0, None);
+                self.store_counting(&quota.prefix);
+            }
+            None => {}
+        }
+        Ok(Answer::Done)
+    }
+
+    fn set_quota(&mut self, quota: Quota) {
+        let (before, (key, row)) = (self.tenants.limits_of(&quota), encode::quota(&quota));
+        self.store(key, Some(row));
+        self.tenants.load(quota.clone());
+        let Some(prefix) = self.tenants.prefixes.get_mut(&quota.prefix) else { return };
+        if before.is_none() {
+            prefix.counting.counted_through = Some(Bytes::new());
+            self.tenants.unfinished.insert(quota.prefix.clone());
+        }
+        if before.and_then(|limits| limits.history_bytes).is_none() {
+            (prefix.history_bytes, prefix.counting.history_since) = (0, self.state.revision.0);
+        }
+        self.store_counting(&quota.prefix);
+    }
+
+    /// Counts the next keys of a new quota. Only live keys are visited, because members drop the others at different times.
+    pub(super) fn count_step(&mut self) {
+        let Some(name) = self.tenants.unfinished.first().cloned() else { return };
+        let prefix = self.tenants.prefixes.get_mut(&name).expect("a removed quota isn't unfinished");
+        let (after, mut left) =
+            (prefix.counting.counted_through.take().filter(|last| !last.is_empty()), KEYS_PER_ENTRY);
+        let is_finished = self.index.each_live(&KeyRange::prefixed(name.clone()), after.as_deref(), |key, bytes| {
+            prefix.add_key(key.len() + bytes);
+            left -= 1;
+            prefix.counting.counted_through = (left == 0).then(|| key.into());
+            left > 0
+        });
+        if is_finished {
+            self.tenants.unfinished.remove(&name);
+        }
+        self.store_counting(&name);
+    }
+
+    /// Call this once all rows are loaded.
+    pub(super) fn count_tenants(&mut self) {
+        self.leases.values().for_each(|lease| self.tenants.count_lease(&lease.owner, 1));
+        for (name, prefix) in &mut self.tenants.prefixes {
+            prefix.count_from_start(&self.index, &KeyRange::prefixed(name.clone()), self.state.compacted);
+            self.tenants.unfinished.extend(prefix.counting.counted_through.is_some().then(|| name.clone()));
+        }
+    }
+
+    /// Restarts each count of history whose beginning is now compacted. So the log keeps at most twice the limit.
+    pub(super) fn restart_history(&mut self) {
+        let limited = self.tenants.prefixes.iter_mut().filter(|(_, prefix)| {
+            prefix.limits.history_bytes.is_some() && prefix.counting.history_since <= self.state.compacted.0
+        });
+        let names = limited.map(|(name, prefix)| {
+            (prefix.history_bytes, prefix.counting.history_since) = (0, self.state.revision.0);
+            name.clone()
+        });
+        names.collect::<Vec<_>>().iter().for_each(|name| self.store_counting(name));
+    }
+
+    fn store_counting(&mut self, prefix: &[u8]) {
+        let row = self.tenants.prefixes.get(prefix).map(|it| encode::sealed(it.counting.encode_to_vec()));
+        self.store([encode::COUNTING, prefix].concat(), row);
+    }
+}
+
+/// Says why a cell can't be added while this prefix has a quota.
+pub fn quota_in_the_way(prefix: &[u8]) -> String {
+    let remedy = "remove it with `tailwater quota remove`, and set it again once the cell is added";
+    format!("the quota of \"{}\" would cover keys of another cell; {remedy}", readable(prefix))
+}
