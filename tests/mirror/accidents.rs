@@ -136,7 +136,13 @@ async fn forgotten_clients_are_named_and_keep_their_locks() {
     watch.next().await.unwrap().unwrap();
     let lease = format!("at the etcd: {:016x} with \"lock\\n\".", direct.lease());
     until("the lease is named", async || plan().await.contains(&lease)).await;
+    let mut quota = std::process::Command::new(program(Kind::Tailwater).unwrap());
+    quota.args(["quota", "set", "--prefix=full/", "--keys=1", "--endpoints", node.endpoint()]);
+    printed(&quota.output().unwrap()).unwrap();
+    put(&front, "full/1", "").await;
+    put(&front, "full/2", "").await;
     let moved = steer(&node, &[]).await.unwrap();
+    assert!(moved.contains("Warning: the quota of \"full/\" is full"), "{moved}");
     let before = moved.split("took over").next().unwrap();
     assert!(before.contains("most recently \"lock\\n\"") && before.contains("than this mirror: 1."), "{moved}");
     assert!(!moved.contains("through/"), "{moved}");

@@ -156,12 +156,12 @@ pub(crate) struct CallBody {
     /// The client's deadline. Used for streams.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Ends with the trailers.
-    observation: Observation,
+    observation: Box<Observation>,
 }
 
 impl CallBody {
     /// Creates a body that ends with `DeadlineExceeded` after `limit`.
-    pub(crate) fn new(answer: Answer, limit: Option<Duration>, observation: Observation) -> Self {
+    pub(crate) fn new(answer: Answer, limit: Option<Duration>, observation: Box<Observation>) -> Self {
         let deadline = limit.map(|limit| Box::pin(tokio::time::sleep(limit)));
         Self { answer, deadline, observation }
     }

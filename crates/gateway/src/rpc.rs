@@ -112,7 +112,11 @@ impl Gateway {
             // Never forward a call that has already been forwarded, because that could cause a loop.
             return match self.forwarder().filter(|_| is_first && is_routed(request.uri().path())) {
                 Some(forwarder) => Box::pin(forwarder.call_from(peer, self.vouch(request))).await,
-                None => self.call(origin, request).await,
+                None if headers::has(request.headers(), &ticket::TICKET) => self.call(origin, request).await,
+                None => {
+                    let (head, body) = request.into_parts();
+                    self.call_here(origin, &head, Input::Unread(body)).await
+                }
             };
         }
         Box::pin(crate::http::serve(self, request)).await

@@ -48,8 +48,9 @@ struct Wanted {
 }
 
 impl Observation {
+    /// Boxed, because a call would otherwise copy it several times.
     #[inline]
-    pub(crate) fn start(gateway: Gateway, method: Method, head: &Parts, origin: Origin) -> Self {
+    pub(crate) fn start(gateway: Gateway, method: Method, head: &Parts, origin: Origin) -> Box<Self> {
         gateway.calls().started(&method);
         let traced = head.extensions.get::<Traced>();
         let wanted = (traced.is_some() || gateway.tenants().auditor.get().is_some()).then(|| {
@@ -59,19 +60,22 @@ impl Observation {
                 user: None,
             })
         });
-        Self {
-            gateway,
-            method,
-            credentials: Credentials::with_origin(head, origin),
-            start: Instant::now(),
-            request: Bytes::new(),
-            sent_bytes: 0,
-            counted_bytes: 0,
-            sent: Meter::default(),
-            wanted,
-            record: None,
-            is_ended: false,
-        }
+        Box::write(
+            Box::new_uninit(),
+            Self {
+                gateway,
+                method,
+                credentials: Credentials::with_origin(head, origin),
+                start: Instant::now(),
+                request: Bytes::new(),
+                sent_bytes: 0,
+                counted_bytes: 0,
+                sent: Meter::default(),
+                wanted,
+                record: None,
+                is_ended: false,
+            },
+        )
     }
 
     /// # Errors
