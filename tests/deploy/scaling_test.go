@@ -18,9 +18,10 @@ func TestTheLastChangeSetsTheNumberOfFanouts(t *testing.T) {
 		{"{}", "fanout: {replicas: 3}", "3 pods, 1 hooks"},
 		{"{}", autoscaling, "7 pods, 0 hooks"},
 		{autoscaling, "{}", "7 pods, 1 hooks"},
-		{"{}", "members: {directory: other}", "set recovery.mode=stop first"},
+		{"{}", "members: {directory: other}", "Only a recovery changes it"},
 		{"recovery: {mode: survivor, survivor: 1}", "{}", "set recovery.mode=stop first"},
-		{"recovery: {mode: stop}", "members: {directory: other}", "7 pods, 0 hooks"},
+		{"recovery: {mode: stop}", "members: {directory: other}", "Only a recovery changes it"},
+		{"recovery: {mode: stop}", "{}", "7 pods, 0 hooks"},
 	} {
 		objects, live := installed(t, valuesOf(t, "default", c[0])), map[string]map[string]any{}
 		fanouts := of[*apps.Deployment](objects)[0]

@@ -38,7 +38,7 @@ fn all_guarantees_hold() {
 fn stored_seed(bug: Bug) -> u64 {
     match bug {
         Bug::AnswerBeforeQuorum => 37,
-        Bug::VoteAfterCutLog => 6,
+        Bug::VoteAfterCutLog => 17,
         Bug::StaleRead => 2,
         Bug::ProgressTooEarly => 3,
         Bug::ProgressTooLow => 1,
