@@ -289,6 +289,10 @@ impl World {
                 self.finish(index, true);
             }
             Reply::Proposed(Err(error)) => {
+                // A full quota refuses a write only once it is committed, and may refuse many in a row.
+                if matches!(error, ProposeError::Refused(ApplyError::NoSpace)) {
+                    self.has_written()?;
+                }
                 self.failed(&operation, &error)?;
                 self.finish(index, false);
             }
