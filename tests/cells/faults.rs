@@ -1,11 +1,12 @@
 //! Cells that lose a leader, stay away or restart.
 
-use tailwater_testkit::eventually;
+use tailwater_testkit::{eventually, until};
 use tailwater_tests::Kind;
+use tailwater_tests::cells::steer;
 use tailwater_tests::cluster::{Cluster, Fanout, Setup};
 use tonic::Code;
 
-use crate::cells::support::{add, events, keys, list, put, three_cells, try_put, watch};
+use crate::cells::support::{add, events, keys, list, put, server, three_cells, try_put, watch};
 
 #[tokio::test]
 async fn a_dead_home_stops_only_its_own_keys() {
@@ -49,5 +50,22 @@ async fn a_fanout_serves_all_cells_through_an_election_and_a_restart_of_everythi
     assert!(put(&url, "a").await > last);
     assert_eq!(keys(&events(&mut watch(&url, first).await, 3).await)[..3], ["b1", "a", "b2"]);
     home.finish();
+    cell.finish();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_heals_does_not_detach_its_cell() {
+    let (home, mut cell) = (server().await, Cluster::start(Setup::new(Kind::Tailwater, 3)).await.unwrap());
+    cell.links().admit_strangers();
+    add(home.url(), &cell.urls().join(","), "b").unwrap();
+    put(home.url(), "b1").await;
+    let leader = cell.leader().await.unwrap();
+    cell.kill(leader).unwrap();
+    until("it shows", async || steer(home.url(), &["show"]).is_ok_and(|shown| shown.contains("take no part"))).await;
+    std::fs::remove_dir_all(cell.data(leader)).unwrap();
+    cell.restart(leader).await.unwrap();
+    put(cell.url(leader), "b2").await;
+    put(cell.url(leader), "a").await;
+    assert_eq!(keys(&list(cell.url(leader)).await), ["a", "b1", "b2"]);
     cell.finish();
 }

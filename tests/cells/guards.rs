@@ -3,10 +3,9 @@
 use std::process::Command;
 
 use tailwater_api::etcdserverpb::{self as pb, lease_client::LeaseClient};
-use tailwater_testkit::until;
 use tailwater_tests::cells::steer;
-use tailwater_tests::cluster::{Cluster, Fanout, Setup, connect};
-use tailwater_tests::{Kind, Node, Server, program};
+use tailwater_tests::cluster::connect;
+use tailwater_tests::{Kind, Server, program};
 
 use crate::cells::snapshots::restored;
 use crate::cells::support::{add, keys, list, put, server, try_put};
@@ -66,44 +65,4 @@ async fn a_restored_part_is_added_after_a_lease_has_ended_in_the_home() {
     ask(cell.url(), &["del", "b3"]);
     add(home.url(), cell.url(), "b").unwrap();
     assert_eq!(keys(&list(home.url()).await), ["b2"]);
-}
-
-#[tokio::test]
-async fn a_cluster_becomes_a_cell_only_after_its_archive_is_switched_off() {
-    let (mut node, home) = (Node::new().unwrap(), server().await);
-    let (folder, url) = (node.root().join("archive"), node.endpoint().to_owned());
-    let archive = vec![("TAILWATER_ARCHIVE".to_owned(), format!("file://{}", folder.display()))];
-    node.start(archive.clone()).await.unwrap();
-    until("the archive begins", async || folder.join("life-1").exists()).await;
-    assert_refused(add(home.url(), &url, "b"), "without --archive");
-    // A new leader hasn't heard from the writer yet.
-    node.kill().unwrap();
-    node.start(archive).await.unwrap();
-    assert_refused(steer(&url, &["init"]), "without --archive");
-    node.kill().unwrap();
-    node.start(Vec::new()).await.unwrap();
-    steer(&url, &["init"]).unwrap();
-}
-
-// The links between members are tasks, and must run while a command blocks this thread.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gateways_and_cells_do_not_follow_a_home_that_was_restored_alone() {
-    let (mut home, cell) = (Cluster::start(Setup::new(Kind::Tailwater, 1)).await.unwrap(), server().await);
-    home.links().admit_strangers();
-    add(home.url(0), cell.url(), "b").unwrap();
-    let gateway = home.start_fanout(Fanout::following([0]).with(&["--roles=gateway"])).await.unwrap();
-    let file = home.data(0).with_extension("snapshot");
-    ask(home.url(0), &["snapshot", "save", file.to_str().unwrap()]);
-    put_leased(home.url(0), "b", 7).await;
-    home.kill(0).unwrap();
-    std::fs::remove_dir_all(home.data(0)).unwrap();
-    home.restore(0, &file).unwrap();
-    home.restart(0).await.unwrap();
-    until("status shows it", async || ask(home.url(gateway), &["status"]).contains("has lost the table")).await;
-    assert_refused(add(home.url(0), cell.url(), "b"), "a table that the home has lost");
-    until("the cell refuses the word", async || cell.log().contains("has another table")).await;
-    for url in [home.url(gateway), cell.url()] {
-        assert_eq!(ask(url, &["get", "b"]), "b\nv\n");
-    }
-    home.finish();
 }

@@ -67,3 +67,16 @@ func TestTheLayoutsOfCellsServe(t *testing.T) {
 		})
 	}
 }
+
+func TestEachCellHasItsFolderInTheArchive(t *testing.T) {
+	for name, wanted := range map[string]string{"main": `"--archive=s3://b/p"`, "events": `"--archive=s3://b/p/cells/events"`} {
+		values, err := common.ReadValuesFile(root + "/deploy/helm/cells/two/" + name + ".yaml")
+		check(t, err)
+		values["archive"] = map[string]any{"url": "s3://b/p", "credentialsSecret": "s3"}
+		manifests, _, err := renderAs(name, values)
+		check(t, err)
+		if count := strings.Count(manifests, wanted); count == 0 || count != strings.Count(manifests, "--archive=") {
+			t.Errorf("some nodes of %s lack %s", name, wanted)
+		}
+	}
+}

@@ -78,10 +78,12 @@ func TestCells(t *testing.T) {
 	}
 }
 
-// startCells starts one member for each cell, and returns a gateway in front of them.
+// startCells starts one member for each cell that has none, and returns a gateway in front of them.
 func startCells(t *testing.T, cells []*cell) *node {
 	for i, c := range cells {
-		c.store = startStore(t, 1, 0)
+		if c.store == nil {
+			c.store = startStore(t, 1, 0)
+		}
 		words := []string{"cells", "init"}
 		if i > 0 {
 			words = append([]string{"cells", "add", c.name, "--cell", c.store.members[0].url}, c.keys...)

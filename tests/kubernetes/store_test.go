@@ -26,7 +26,7 @@ type store struct {
 }
 
 // startStore starts a cell and its fanouts, and waits until all nodes are ready.
-func startStore(t testing.TB, members, fanouts int) *store {
+func startStore(t testing.TB, members, fanouts int, flags ...string) *store {
 	t.Helper()
 	program, place := storeProgram(t), directory(t)
 	s := &store{}
@@ -50,6 +50,7 @@ func startStore(t testing.TB, members, fanouts int) *store {
 		return n
 	}
 	common := []string{"--initial-cluster=" + strings.Join(initial, ","), "--quota-backend-bytes=8589934592"}
+	common = append(common, flags...)
 	if etcd := os.Getenv("MIRROR"); etcd != "" && !onEtcd() {
 		common = append(common, "--follow-etcd="+startSource(t, etcd, place))
 	}

@@ -32,3 +32,5 @@ pub const INVALID_AUTH_TOKEN: &str = "etcdserver: invalid auth token";
 pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, resume elsewhere";
 /// A cell was asked for keys that another cell holds, or the table of cells has changed. The call had no effect.
 pub const OTHER_CELL: &str = "tailwater: the table of cells has changed, ask again";
+/// How each refusal of a detached cell begins. Only an operator can end that state.
+pub const DETACHED: &str = "tailwater: a cell is detached";

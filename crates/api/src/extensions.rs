@@ -55,11 +55,59 @@ impl crate::tenants::QuotasRequest {
     }
 }
 
-// Released traits that prost doesn't derive for a message with repeated messages inside.
-impl Eq for crate::archive::NotesRequest {}
-
-impl std::hash::Hash for crate::archive::NotesRequest {
-    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        prost::Message::encode_to_vec(self).hash(state);
+impl crate::cells::Table {
+    /// Orders the tables of one cluster. It rises whenever a cell is added, replaced or removed.
+    #[must_use]
+    pub fn generation(&self) -> (u64, i64, usize) {
+        (self.epoch, self.version, self.cells.len())
     }
 }
+
+impl crate::cells::Detached {
+    /// The error with which a detached cell refuses calls. It names the remedy.
+    #[must_use]
+    pub fn refusal(self) -> Option<&'static str> {
+        macro_rules! because {
+            ($reason:literal) => {
+                Some(concat!("tailwater: a cell is detached and serves no keys, because it ", $reason))
+            };
+        }
+        match self {
+            Self::Attached => None,
+            Self::Emptied => because!(
+                "was emptied or restored alone; restore it with --cell NAME and run `tailwater cells replace`, or \
+                 make it a separate cluster with `tailwater cells leave`"
+            ),
+            Self::Restored => because!(
+                "was restored from a backup; run `tailwater cells replace`, or `tailwater cells assemble` if all \
+                 cells were restored"
+            ),
+            Self::RolledBack => because!(
+                "was rolled back or forced to be a new cluster, and may lack writes; start it on its newest disks, or \
+                 accept the loss with `tailwater cells replace`"
+            ),
+            Self::Replaced => {
+                because!("was replaced or removed; stop it, or read its keys after `tailwater cells leave`")
+            }
+            Self::Removed => because!(
+                "was stopped by `tailwater cells remove`; repeat that if it was interrupted. `tailwater cells leave` \
+                 makes it a separate cluster"
+            ),
+        }
+    }
+}
+
+/// Implements released traits that prost doesn't derive for a message with repeated messages inside.
+macro_rules! eq_and_hash {
+    ($($name:ty),*) => {$(
+        impl Eq for $name {}
+
+        impl std::hash::Hash for $name {
+            fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+                format!("{self:?}").hash(state);
+            }
+        }
+    )*};
+}
+
+eq_and_hash!(crate::archive::NotesRequest, crate::cells::LeaderRequest, crate::cells::leader_request::Request);

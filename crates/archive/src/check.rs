@@ -21,7 +21,7 @@ pub struct Verdict {
 }
 
 /// The sink of a trial restore.
-struct Discard;
+pub(crate) struct Discard;
 
 impl Sink for Discard {
     fn overlay(&mut self, _: Event) -> Result<(), StorageError> {

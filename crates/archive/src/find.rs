@@ -29,7 +29,7 @@ impl Archive {
     /// # Errors
     /// Fails if the store does.
     pub async fn other_names(&self) -> Result<Vec<String>, StoreError> {
-        let is_usual = |name: &str| name.starts_with('.') || ["", PROBE, "lost+found"].contains(&name);
+        let is_usual = |name: &str| name.starts_with('.') || ["", PROBE, "lost+found", "cells"].contains(&name);
         Ok(self.persist(|| self.objects.list_top()).await?.into_iter().filter(|name| !is_usual(name)).collect())
     }
 

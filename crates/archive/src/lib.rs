@@ -14,6 +14,7 @@
 //! life-K/successors/H       the cluster with history H may begin the next life
 //! life-K/fenced/H           the point at which that cluster raised CORRUPT because of this life
 //! revisions/R               a restored cluster has reached revision R, even if it never begins a life
+//! cells/NAME/               the archive of another cell, if this is the home's
 //! ```
 //!
 //! Invariants:
@@ -55,7 +56,7 @@ pub use check::Verdict;
 pub use error::{ArchiveError, Damage, Point, format_time, parse_time};
 pub use inspect::{Change, Difference};
 pub use progress::Progress;
-pub use restore::{Directory, Founded, Replayed, Sink, Target, bump_above};
+pub use restore::{CellArchives, Directory, Founded, Replayed, Sink, Target, bump_above};
 pub use retention::{Expiry, Retention};
 pub use seal::Keys;
 pub use store::{Objects, StoreConfig, StoreError, open_store};

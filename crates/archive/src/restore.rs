@@ -1,5 +1,6 @@
 //! Rebuilds the state at a point of the archive: a base, overwritten by the changes up to that point.
 
+mod cells;
 mod directory;
 mod disaster;
 mod revisions;
@@ -10,10 +11,12 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tailwater_api::archive::{Base, Mark, Note, PartSummary, Row};
-use tailwater_consensus::{CLOCK_STEP_MS, StoredState};
+use tailwater_api::tenants::Quota;
+use tailwater_consensus::{CLOCK_STEP_MS, StoredLease, StoredState, quotas_in, table_in};
 use tailwater_eventlog::LogState;
-use tailwater_model::{Event, EventKind, KeyRange, Revision, StorageError};
+use tailwater_model::{CellTable, Event, EventKind, KeyRange, Revision, StorageError};
 
+pub use self::cells::CellArchives;
 pub use self::directory::Directory;
 pub use self::disaster::Founded;
 pub(crate) use self::disaster::{digest_of as life_digest, peer_hash};
@@ -69,6 +72,16 @@ pub struct Replayed<S> {
     pub warnings: Vec<String>,
     /// The rows of leases, users and roles.
     rows: BTreeMap<Bytes, Bytes>,
+    /// What the other cells add to the home's rows, if the sink has their keys too.
+    merged: Option<Merged>,
+}
+
+#[derive(Default)]
+struct Merged {
+    /// A bit for each cell that was read.
+    slots: u64,
+    leases: Vec<StoredLease>,
+    quotas: Vec<Quota>,
 }
 
 /// Why a replay ended before its target.
@@ -181,7 +194,7 @@ impl Archive {
             let as_of_ms = chain.as_of_ms;
             match chain.next().await {
                 Ok(Link::Changes(events, notes)) => {
-                    if state.advance(events, notes, target, range)? {
+                    if state.advance((events, notes), chain.mark, target, range)? {
                         return Ok((state, None));
                     }
                 }
@@ -211,7 +224,7 @@ impl Archive {
         sink: S,
     ) -> Result<Replayed<S>, ArchiveError> {
         let (life, mark) = (base.life, base.from.unwrap_or_default());
-        let mut state = Replayed { sink, life, mark, warnings: Vec::new(), rows: BTreeMap::new() };
+        let mut state = Replayed { sink, life, mark, warnings: Vec::new(), rows: BTreeMap::new(), merged: None };
         let is_wanted = |PartSummary { first_key, last_key, .. }: &PartSummary| {
             first_key.is_empty() || last_key >= range.start() && !range.ends_before(first_key)
         };
@@ -258,8 +271,8 @@ impl<S: Sink> Replayed<S> {
     /// Applies the changes of a segment that come before `target`. Returns `true` if one comes after it.
     fn advance(
         &mut self,
-        events: Vec<Event>,
-        notes: Vec<Note>,
+        (events, notes): (Vec<Event>, Vec<Note>),
+        end: Mark,
         target: Target,
         range: &KeyRange,
     ) -> Result<bool, StorageError> {
@@ -277,16 +290,14 @@ impl<S: Sink> Replayed<S> {
             }
             note.row.into_iter().for_each(|row| self.set_row(row));
         }
-        for event in events {
-            if event.revision().0 > revision_max {
-                return Ok(true);
-            }
-            self.mark.revision = event.revision().0;
+        // One of several cells has revisions without events.
+        self.mark.revision = self.mark.revision.max(end.revision.min(revision_max));
+        for event in events.into_iter().take_while(|event| event.revision().0 <= revision_max) {
             if range.contains(event.key()) {
                 self.sink.overlay(event)?;
             }
         }
-        Ok(is_past)
+        Ok(is_past || end.revision > revision_max)
     }
 }
 
@@ -297,7 +308,28 @@ impl<S> Replayed<S> {
     /// Fails if a row can't be decoded.
     pub fn state(&self) -> Result<StoredState, StorageError> {
         let rows: Vec<_> = self.rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-        StoredState::from_rows(LogState::default(), &rows)
+        let mut state = StoredState::from_rows(LogState::default(), &rows)?;
+        // A lease may have ended in the home before another cell has deleted its keys. Then it ends again at once.
+        let copies = self.merged.iter().flat_map(|merged| &merged.leases);
+        state.leases.extend(copies.map(|copy| StoredLease { ttl: 1, remaining: 0, ..*copy }));
+        state.leases.sort_by_key(|lease| lease.id);
+        state.leases.dedup_by_key(|lease| lease.id);
+        Ok(state)
+    }
+
+    /// Returns the table if the sink has the keys of one cell among several. The table's `part` names that cell.
+    ///
+    /// # Errors
+    /// Fails if its row can't be decoded.
+    pub fn part(&self) -> Result<Option<CellTable>, StorageError> {
+        let table = table_in(&self.rows).map_err(unreadable)?.filter(|_| self.merged.is_none());
+        Ok(table.map(CellTable::new).transpose().map_err(unreadable)?.filter(CellTable::has_several))
+    }
+
+    fn quotas(&self) -> Result<Vec<Quota>, StorageError> {
+        let mut quotas = quotas_in(&self.rows).map_err(unreadable)?;
+        quotas.extend(self.merged.iter().flat_map(|merged| merged.quotas.clone()));
+        Ok(quotas)
     }
 
     fn set_row(&mut self, Row { key, value }: Row) {
@@ -307,4 +339,8 @@ impl<S> Replayed<S> {
             false => self.rows.insert(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)),
         };
     }
+}
+
+fn unreadable(error: impl ToString) -> StorageError {
+    StorageError::Inconsistent(error.to_string())
 }

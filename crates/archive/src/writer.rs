@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tailwater_api::archive::{Base, Life, Mark, NotesRequest, NotesResponse, Segment, WriterReport};
+use tailwater_api::cells::Table;
 use tailwater_model::Source;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, sleep};
@@ -108,6 +109,8 @@ pub struct Writer {
     has_named_revision: Cell<bool>,
     /// The life because of which this node has raised CORRUPT, and the cell's point after that.
     fenced: Cell<Option<(u64, Mark)>>,
+    /// The table of cells in the leader's last answer.
+    table: RefCell<Option<Table>>,
     health: Health,
 }
 
@@ -139,6 +142,7 @@ impl Writer {
             has_checked_store: Cell::new(false),
             has_named_revision: Cell::new(false),
             fenced: Cell::new(None),
+            table: RefCell::default(),
             health: Health::new(),
         }
     }
@@ -241,7 +245,11 @@ impl Writer {
         let report = head.map(|head| WriterReport { head: Some(head), is_restorable: self.is_restorable() });
         self.has_asked.set(true);
         let answer = self.feed.notes(NotesRequest { report, ..request }).await.map_err(refused)?;
-        if answer.end.is_some() { Ok(answer) } else { Err(refused(answer.refusal)) }
+        if answer.end.is_none() {
+            return Err(refused(answer.refusal));
+        }
+        self.table.replace(answer.table.clone());
+        Ok(answer)
     }
 
     /// Makes a call to the source.

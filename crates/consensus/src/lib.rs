@@ -55,7 +55,7 @@ pub use status::{ConsensusStatus, LeaseInfo, MirrorView, UpstreamLag};
 // Released names of items that have moved or were renamed.
 #[doc(hidden)]
 pub use tailwater_raft_log as raft_log;
-pub use tailwater_state::machine::{ANY_USER, quota_in_the_way, quota_rows, quotas_in};
+pub use tailwater_state::machine::{ANY_USER, part_rows, quota_in_the_way, quota_rows, quotas_in, table_in};
 pub use tailwater_state::machine::{CELLS_LEVEL, FORMAT_LEVEL, refuse_for_alarms};
 #[doc(hidden)]
 pub use tailwater_state::machine::{fuzzing, measuring};

@@ -265,9 +265,9 @@ impl Follower {
     /// Publishes the store. If keys have gone to another cell, ends all streams, so that their watchers are routed anew.
     fn publish(&mut self) {
         let published = Arc::new(self.store.publish());
-        let cell_count = published.snapshot.cell_count();
+        let ownership = published.snapshot.ownership();
         let before = self.hub.published.swap(published);
-        if before.serves && before.snapshot.cell_count() != cell_count {
+        if before.serves && before.snapshot.ownership() != ownership {
             self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into()));
         }
     }

@@ -59,11 +59,14 @@ impl ReadSnapshot {
         self.cells.as_ref().map_or(own, |table| table.cells()[Slot::HOME.0].cluster_id)
     }
 
-    /// The number of cells in the table. Cells are only added, so keys change their cell only when this changes.
-    pub(crate) fn cell_count(&self) -> usize {
-        self.cells.as_ref().map_or(0, |table| table.cells().len())
+    /// Changes whenever keys go to another cell, or this cell stops serving them.
+    pub(crate) fn ownership(&self) -> Ownership {
+        self.cells.as_ref().map(|table| (table.generation(), table.is_detached()))
     }
 }
+
+/// See [`ReadSnapshot::ownership`].
+pub(crate) type Ownership = Option<((u64, i64, usize), bool)>;
 
 /// Handle to a running fanout; clones share it. The threads exit on [`Fanout::stop`] or when the tail ends.
 #[derive(Clone)]

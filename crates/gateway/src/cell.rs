@@ -2,25 +2,33 @@
 //! revision before it answers at a higher one. [`crate::Cells`] is the other side, which routes calls to the cells.
 
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, WeakShared, try_join};
 use http::request::Parts;
 use parking_lot::Mutex;
-use tailwater_api::cells::{self, ConsultRequest, ConsultResponse, SteerRequest, SteerResponse};
+use tailwater_api::cells::repair_request::Action;
+use tailwater_api::cells::{
+    self, ConsultRequest, ConsultResponse, RepairRequest, RepairResponse, SteerRequest, SteerResponse,
+};
 use tailwater_api::cells::{leader_request, steer_request, step::Change};
 use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
 use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::plane;
 use tailwater_consensus::{Auth, Right};
 use tailwater_fanout::ReadSnapshot;
-use tailwater_model::{CellTable, LeaseId, Position, Revision, Slot, Slots};
+use tailwater_model::{AlarmKind, CellTable, LeaseId, Position, Revision, Slot, Slots};
 
 use crate::auth::Credentials;
+use crate::methods::Method;
 use crate::status::{Code, Fault};
 use crate::{Gateway, checks};
 
 pub(crate) mod ticket;
+
+/// How long a report of health waits for the leader's links.
+const LINKS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The highest revision that a node has told a client or heard of any cell. It is the floor of the node's requests,
 /// and stays 0 in a cell that stands alone.
@@ -52,7 +60,7 @@ impl Gateway {
     pub(crate) fn accept_ticket(&self, head: &mut Parts) -> Result<(), Fault> {
         let snapshot = self.fanout().peek();
         let floor = snapshot.cells.as_ref().and_then(|table| ticket::accept(table, head));
-        self.seen().raise(floor.ok_or_else(Fault::other_cell)?);
+        self.seen().raise(floor.ok_or_else(|| detached(&snapshot).map_or_else(Fault::other_cell, unavailable))?);
         Ok(())
     }
 
@@ -152,9 +160,12 @@ impl Gateway {
 
     /// Has the cell apply the home's current word, and waits until this node shows the result.
     pub(crate) async fn hear_home(&self, leases: Vec<i64>) -> Result<(), Fault> {
-        let request = cells::LeaderRequest { request: Some(leader_request::Request::Hear(cells::Hear { leases })) };
-        let heard: Box<cells::LeaderResponse> = self.ask_leader(plane::Request::Cells(request.into())).await?;
+        let heard = self.ask_of_cells(leader_request::Request::Hear(cells::Hear { leases })).await?;
         self.reach(Position(heard.position)).await
+    }
+
+    async fn ask_of_cells(&self, request: leader_request::Request) -> Result<Box<cells::LeaderResponse>, Fault> {
+        Ok(self.ask_leader(plane::Request::Cells(cells::LeaderRequest { request: Some(request) }.into())).await?)
     }
 
     /// `Cells.Consult`.
@@ -179,7 +190,10 @@ impl Gateway {
         if let Some(id) = request.revoke {
             self.check_lease(&credentials, Right::Write, Some(LeaseId(id))).await?;
         }
+        let health = if request.with_health { self.health_of_cell().await } else { ConsultResponse::default() };
         let snapshot = self.fanout().snapshot();
+        // The cell may have detached meanwhile.
+        self.check_cell(|_| Slots::default())?;
         self.remember(&snapshot);
         Ok(ConsultResponse {
             revision: snapshot.cursor.revision.0,
@@ -188,16 +202,49 @@ impl Gateway {
             has_auth: snapshot.auth.enabled,
             has_leader: snapshot.leader.is_some(),
             disk_bytes: self.write_plane().status().disk_bytes,
+            ..health
         })
+    }
+
+    async fn health_of_cell(&self) -> ConsultResponse {
+        let snapshot = self.fanout().snapshot();
+        let is_raised = |(kind, _): &(_, _)| snapshot.alarms.iter().any(|alarm| alarm.kind == *kind);
+        let alarms = [(AlarmKind::Corrupt, "CORRUPT"), (AlarmKind::NoSpace, "NOSPACE")].into_iter().filter(is_raised);
+        let alarms = alarms.map(|(_, name)| name.to_owned()).collect();
+        let client_urls = snapshot.members.iter().filter_map(|member| member.client_urls.first().cloned()).collect();
+        let patience = if snapshot.leader.is_some() { LINKS_WITHIN } else { Duration::ZERO };
+        let asking = self.ask_of_cells(leader_request::Request::Links(cells::Links::default()));
+        let links = tokio::time::timeout(patience, asking).await.ok().and_then(|answer| answer.ok()?.links);
+        ConsultResponse { alarms, client_urls, links, ..ConsultResponse::default() }
+    }
+
+    /// `Repairs.Repair`.
+    pub(crate) async fn repair(&self, request: RepairRequest) -> Result<RepairResponse, Fault> {
+        if request.action == i32::from(Action::Identify) {
+            self.settle(false).await?;
+            let table = self.fanout().snapshot().cells.clone();
+            let name = table.map(|it| it.as_part(self.config().cluster_id).unwrap_or_else(|| it.without_secret()).part);
+            let own = cells::Cell { name: name.unwrap_or_default(), ..self.own_cell() };
+            return Ok(RepairResponse { own: Some(own), ..RepairResponse::default() });
+        }
+        let request = leader_request::Request::Repair(RepairRequest { secret: new_secret(), ..request });
+        let older = "tailwater: the leader runs an earlier release";
+        match self.ask_of_cells(request).await {
+            Err(fault) if fault == Fault::other_cell() => Err(Fault::Other(Code::Unimplemented, older.into())),
+            answer => Ok(answer?.repair.unwrap_or_default()),
+        }
+    }
+
+    fn own_cell(&self) -> cells::Cell {
+        let peer_urls = self.fanout().peek().members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        cells::Cell { cluster_id: self.config().cluster_id, peer_urls, ..Default::default() }
     }
 
     /// `Cells.Steer`, for this node's cell.
     pub(crate) async fn steer(&self, request: SteerRequest) -> Result<SteerResponse, Fault> {
         if let Some(change) = request.change {
             let change = match change {
-                steer_request::Change::Init(init) => {
-                    Change::Init(cells::Init { secret: rand::random::<[u8; 16]>().to_vec().into(), ..init })
-                }
+                steer_request::Change::Init(init) => Change::Init(cells::Init { secret: new_secret(), ..init }),
                 steer_request::Change::Join(join) => Change::Join(join),
                 steer_request::Change::Add(add) => Change::Add(add),
             };
@@ -205,14 +252,37 @@ impl Gateway {
         }
         self.settle(true).await?;
         let snapshot = self.fanout().snapshot();
-        let peer_urls = snapshot.members.iter().flat_map(|member| member.peer_urls.clone()).collect();
         Ok(SteerResponse {
-            own: Some(cells::Cell { cluster_id: self.config().cluster_id, peer_urls, ..Default::default() }),
+            own: Some(self.own_cell()),
             revision: self.current_header().revision,
             table: snapshot.cells.as_ref().map(|table| table.without_secret()),
             cells: Vec::new(),
         })
     }
+}
+
+/// Returns why this node's cell serves no keys, if it doesn't.
+#[inline]
+pub(crate) fn detached(snapshot: &ReadSnapshot) -> Option<&'static str> {
+    snapshot.cells.as_ref()?.message().detached().refusal()
+}
+
+/// A detached cell serves only what an operator needs to save its data and to repair it.
+#[inline]
+pub(crate) fn check_attached(snapshot: &ReadSnapshot, method: &Method) -> Result<(), Fault> {
+    let Some(reason) = detached(snapshot) else { return Ok(()) };
+    let is_served =
+        matches!(method.service(), "etcdserverpb.Maintenance" | "etcdserverpb.Cluster" | "grpc.health.v1.Health")
+            || matches!(method.name(), "Authenticate" | "AuthStatus" | "Repair");
+    if is_served { Ok(()) } else { Err(unavailable(reason)) }
+}
+
+fn unavailable(reason: &str) -> Fault {
+    Fault::Other(Code::Unavailable, reason.to_owned())
+}
+
+fn new_secret() -> bytes::Bytes {
+    rand::random::<[u8; 16]>().to_vec().into()
 }
 
 /// The answer to a client that calls `Cells.Consult`.

@@ -68,6 +68,6 @@ pub use gateway::{Gateway, HashForwarder, SnapshotForwarder};
 pub use metrics::tell_whether_ready;
 pub use route::headers::{HEADERS_BYTES_MAX, is_forwarded};
 pub use route::{Cells, Forwarder, ReplicaInfo};
-pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, restore};
+pub use snapshot::{Restoration, RestoreError, Restored, Restoring, SnapshotPieces, Snapshots, WITHOUT_CELL, restore};
 pub use status::{Code, Fault};
 pub use tenants::{AuditLevel, Auditor, CallRecord, Traced};

@@ -98,6 +98,7 @@ pub(crate) const METHODS: &[(&str, Kind)] = &[
     ("/grpc.health.v1.Health/Check", Kind::Unary),
     ("/grpc.health.v1.Health/Watch", Kind::ServerStream),
     ("/tailwater.mirror.v1.Mirror/Move", Kind::Unary),
+    ("/tailwater.cells.v1.Repairs/Repair", Kind::Unary),
     ("/tailwater.cells.v1.Cells/Consult", Kind::Unary),
     ("/tailwater.cells.v1.Cells/Steer", Kind::Unary),
     ("/tailwater.tenants.v1.Tenants/Top", Kind::Unary),

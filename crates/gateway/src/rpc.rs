@@ -216,7 +216,11 @@ impl Gateway {
         }
         // Use the membership from the tail. Reading the write plane's status would take a lock that its threads need.
         let own = MemberId(self.config().member_id);
-        let is_learner = self.fanout().peek().members.iter().any(|member| member.id == own && member.is_learner);
+        let is_learner = {
+            let snapshot = self.fanout().peek();
+            crate::cell::check_attached(&snapshot, method)?;
+            snapshot.members.iter().any(|member| member.id == own && member.is_learner)
+        };
         if is_learner && !SERVED_BY_LEARNERS.contains(&method.path) {
             return Err(Fault::NotSupportedForLearner);
         }
@@ -337,6 +341,7 @@ impl Gateway {
             "/tailwater.mirror.v1.Mirror/Move" => {
                 Answer::message(&self.ask_leader::<Box<MoveResponse>>(plane::Request::Move(decode(message)?)).await?)?
             }
+            "/tailwater.cells.v1.Repairs/Repair" => Answer::message(&self.repair(decode(message)?).await?)?,
             "/tailwater.cells.v1.Cells/Steer" => Answer::message(&self.steer(decode(message)?).await?)?,
             "/grpc.health.v1.Health/Check" => Answer::message(&self.health_check(&decode(message)?)?)?,
             "/grpc.health.v1.Health/Watch" => Answer::Stream(Box::new(HealthWatch::open(self, &decode(message)?))),

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tenants::Quota;
 use tailwater_consensus::{StoredState, quotas_in};
@@ -31,6 +32,8 @@ use facts::{check_names, facts};
 pub(crate) use merged::merge;
 pub use restore::{Restoration, RestoreError, Restored, Restoring, restore};
 
+/// Request header of `Maintenance.Snapshot`: the name of a cell to leave out. It may be repeated.
+pub const WITHOUT_CELL: &str = "tailwater-without-cell";
 /// Snapshot bytes per message, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
 /// Maximum number of messages queued between the thread and the client's connection.
@@ -157,6 +160,11 @@ enum Row<'a> {
 trait Rows {
     /// Passes each row to `each`, in order. Every call yields the same rows.
     fn each(&self, each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended>;
+
+    /// Returns the table, if the rows come from several cells.
+    fn table(&self) -> Option<Table> {
+        None
+    }
 }
 
 /// A snapshot after its first pass, which computes the sizes.
@@ -193,6 +201,7 @@ impl<R: Rows> Planned<R> {
             planner.lease(lease)?;
         }
         planner.quotas(&quotas);
+        rows.table().iter().for_each(|table| planner.cells(table));
         let plan = planner.finish()?;
         Ok(Self { rows, revision, facts, leases, quotas, plan })
     }
@@ -209,6 +218,7 @@ impl<R: Rows> Planned<R> {
             writer.lease(lease)?;
         }
         writer.quotas(&self.quotas);
+        self.rows.table().iter().for_each(|table| writer.cells(table));
         Ok(writer.finish()?)
     }
 }

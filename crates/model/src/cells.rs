@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use bytes::Bytes;
-use tailwater_api::cells::{Cell, Span, Table};
+use bytes::{Buf as _, Bytes};
+use sha2::{Digest as _, Sha256};
+use tailwater_api::cells::{Cell, Detached, Span, Table};
 use tailwater_api::etcdserverpb::{TxnRequest, request_op::Request};
 
 use crate::{KeyRange, Revision};
@@ -31,6 +32,7 @@ pub struct CellTable {
     message: Table,
     /// Each row's cell holds the keys from the row's key up to the next row's. The first key is empty.
     rows: Vec<(Bytes, Slot)>,
+    id: u64,
 }
 
 impl Slot {
@@ -115,7 +117,9 @@ impl CellTable {
             rows.push((start.clone(), slot));
             rows.extend((!end.is_empty()).then(|| (end.clone(), Slot::HOME)));
         }
-        Ok(Self { message, rows })
+        let is_hashed = message.id == 0 && !message.secret.is_empty();
+        let id = if is_hashed { (&Sha256::digest(&message.secret)[..]).get_u64() } else { message.id };
+        Ok(Self { message, rows, id })
     }
 
     /// The table as it is stored and sent between nodes.
@@ -127,25 +131,87 @@ impl CellTable {
     /// The table as clients may see it.
     #[must_use]
     pub fn without_secret(&self) -> Table {
-        Table { cells: self.message.cells.clone(), secret: Bytes::new() }
+        Table { secret: Bytes::new(), id: self.id, ..self.message.clone() }
     }
 
-    /// The cells, by slot.
+    /// Like [`CellTable::without_secret`], for the data of the cell with this cluster ID, if the table has it.
+    #[must_use]
+    pub fn as_part(&self, cluster_id: u64) -> Option<Table> {
+        Some(Table { part: self[self.slot_of(cluster_id)?].name.clone(), ..self.without_secret() })
+    }
+
+    /// Identifies the cluster. It is 0 in a table that no home has made.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// See [`Table::generation`].
+    #[must_use]
+    pub fn generation(&self) -> (u64, i64, usize) {
+        self.message.generation()
+    }
+
+    /// Whether the cell that stores this table serves no keys.
+    #[must_use]
+    pub fn is_detached(&self) -> bool {
+        self.message.detached != Detached::Attached as i32
+    }
+
+    /// Whether there is any cell besides the home.
+    #[must_use]
+    pub fn has_several(&self) -> bool {
+        self.all().sole().is_none()
+    }
+
+    /// Whether both tables belong to one cluster and have the same cell in `slot`, and not its replacement.
+    #[must_use]
+    pub fn agrees(&self, other: &Self, slot: Slot) -> bool {
+        let identity = |table: &Self| {
+            table.cells().get(slot.0).map(|cell| (table.id, table.message.epoch, cell.cluster_id, cell.since))
+        };
+        identity(self) == identity(other)
+    }
+
+    /// Whether the cell in `own` may take `next` from its home.
+    #[must_use]
+    pub fn continues_with(&self, next: &Self, own: Slot) -> bool {
+        self.agrees(next, own) && self.agrees(next, Slot::HOME) && next.generation() >= self.generation()
+    }
+
+    /// Returns the slot of the cell with this name.
+    ///
+    /// # Errors
+    /// Fails if there is none. The message lists the cells.
+    pub fn named(&self, name: &str) -> Result<Slot, String> {
+        self.all().iter().find(|slot| self[*slot].name == name).ok_or_else(|| {
+            let names: Vec<_> = self.all().iter().map(|slot| &*self[slot].name).collect();
+            format!("there is no cell {name:?}; the cells are {}", names.join(", "))
+        })
+    }
+
+    /// Returns where the archive of the cell `name` lies within the home's.
+    #[must_use]
+    pub fn archive_folder(name: &str) -> String {
+        format!("cells/{name}")
+    }
+
+    /// The cells, by slot, including the removed ones.
     #[must_use]
     pub fn cells(&self) -> &[Cell] {
         &self.message.cells
     }
 
-    /// Returns the set of all cells.
+    /// Returns the set of all cells that weren't removed.
     #[must_use]
     pub fn all(&self) -> Slots {
-        Slots(u64::MAX >> (CELLS_MAX - self.cells().len()))
+        Slots(self.cells().iter().rfold(0, |all, cell| all << 1 | u64::from(!cell.is_removed)))
     }
 
-    /// Returns the slot of the cell with this cluster ID, or `None` if it has joined but wasn't added yet.
+    /// Returns the slot of the cell with this cluster ID, or `None` if it wasn't added yet or is detached.
     #[must_use]
     pub fn slot_of(&self, cluster_id: u64) -> Option<Slot> {
-        self.cells().iter().position(|cell| cell.cluster_id == cluster_id).map(Slot)
+        self.cells().iter().position(|cell| cell.cluster_id == cluster_id).map(Slot).filter(|_| !self.is_detached())
     }
 
     /// Returns the cell that holds `key`.
@@ -223,6 +289,14 @@ impl CellTable {
             end => self.rows.partition_point(|(from, _)| from.as_ref() < end),
         };
         &self.rows[first..end.max(first + 1)]
+    }
+}
+
+impl std::ops::Index<Slot> for CellTable {
+    type Output = Cell;
+
+    fn index(&self, slot: Slot) -> &Cell {
+        &self.message.cells[slot.0]
     }
 }
 

@@ -27,7 +27,9 @@ pub(crate) use self::archive::{
     ArchiveCommand, ArchiveFlags, ArchivingFlags, DiffFlags, HistoryFlags, PointFlags, PruneFlags, StoreFlags,
 };
 pub(crate) use self::audit::AuditFlags;
-pub(crate) use self::cells::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, SpanFlags};
+pub(crate) use self::cells::{
+    AddFlags, CellsCommand, CellsFlags, ClusterFlags, RepairFlags, SpanFlags, name as cell_name,
+};
 pub(crate) use self::connect::ConnectFlags;
 pub(crate) use self::discovery::DiscoveryFlags;
 use self::environment::Environment;

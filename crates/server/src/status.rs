@@ -30,8 +30,11 @@ pub(crate) struct Status {
 pub(crate) struct CellStatus {
     pub(crate) name: String,
     pub(crate) cluster_id: String,
-    /// "ready", "no leader" or "no answer". Empty if the node doesn't ask the cells.
+    /// "ready", or what is wrong in a word or two. Empty if the node doesn't ask the cells.
     pub(crate) state: String,
+    /// What is wrong, and what to do about it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) problem: String,
     pub(crate) revision: i64,
     pub(crate) disk_bytes: u64,
     /// Empty for the home, or if the caller may not see keys.
@@ -153,11 +156,33 @@ impl Node {
 }
 
 impl CellStatus {
-    /// Adds what the cell has told. `None` means that it didn't answer.
-    pub(crate) fn told(self, told: Option<&ConsultResponse>) -> Self {
-        let state = told.map_or("no answer", |told| if told.has_leader { "ready" } else { "no leader" }).to_owned();
-        let (revision, disk_bytes) = told.map_or((0, 0), |told| (told.revision, told.disk_bytes));
-        Self { state, revision, disk_bytes, ..self }
+    /// Describes the cells that weren't removed. `told` is by slot, and may be shorter.
+    pub(crate) fn of_all(cells: &[Cell], told: &[Option<ConsultResponse>]) -> Vec<Self> {
+        let describe = |(slot, cell): (usize, &Cell)| {
+            let Some(told) = told.get(slot) else { return cell.into() };
+            let ConsultResponse { state, problem, revision, disk_bytes, has_leader, .. } =
+                told.clone().unwrap_or_default();
+            let plain = if has_leader {
+                "ready"
+            } else if revision > 0 {
+                "no leader"
+            } else {
+                "no answer"
+            };
+            Self {
+                state: if state.is_empty() { plain.into() } else { state },
+                problem,
+                revision,
+                disk_bytes,
+                ..cell.into()
+            }
+        };
+        cells.iter().enumerate().filter(|(_, cell)| !cell.is_removed).map(describe).collect()
+    }
+
+    /// Whether the cell works as a part of the cluster, even if it has an alarm.
+    pub(crate) fn serves(&self) -> bool {
+        self.revision > 0 && !matches!(&*self.state, "no leader" | "link down")
     }
 
     /// Describes the cell's keys in a few words.
@@ -186,10 +211,12 @@ impl From<&Cell> for CellStatus {
 }
 
 impl Status {
-    /// Adds what the cells have told, by slot.
-    pub(crate) fn with_cells(mut self, told: &[Option<ConsultResponse>]) -> Self {
-        self.cells.iter_mut().zip(told).for_each(|(cell, told)| *cell = cell.clone().told(told.as_ref()));
-        self
+    /// Describes a node that routes to `cells`, by the table that it uses.
+    pub(crate) fn with_cells(description: ClusterReport, cells: Option<&tailwater_gateway::Cells>) -> Self {
+        match cells.and_then(|cells| Some(CellStatus::of_all(cells.table()?.cells(), &cells.told()))) {
+            Some(cells) => Self { cells, ..ClusterReport { cells: None, ..description }.into() },
+            None => description.into(),
+        }
     }
 
     /// Removes keys and client addresses, for callers that may not read keys.
@@ -219,7 +246,17 @@ impl Range {
 }
 
 impl From<ClusterReport> for Status {
-    fn from(description: ClusterReport) -> Self {
+    fn from(mut description: ClusterReport) -> Self {
+        if let Some(table) = description.cells.take_if(|table| table.is_detached()) {
+            let detail = table.message().detached().refusal().unwrap_or_default().replacen(
+                "tailwater: a cell is detached and",
+                "it",
+                1,
+            );
+            let (kind, summary) = ("detached".into(), format!("the cell {} is detached", table.message().part));
+            description.node.problems.push(tailwater_api::tail::Problem { kind, summary, detail });
+            description.node.ready = false;
+        }
         Self {
             node: description.node.into(),
             readers: description.readers.into_iter().map(Node::from).collect(),
@@ -227,7 +264,7 @@ impl From<ClusterReport> for Status {
             leader: description.leader.map(|leader| hex(leader.0)).unwrap_or_default(),
             term: description.term.0,
             turned_away: description.turned_away.into_iter().map(Away::from).collect(),
-            cells: description.cells.iter().flat_map(|table| table.cells()).map(CellStatus::from).collect(),
+            cells: description.cells.map(|table| CellStatus::of_all(table.cells(), &[])).unwrap_or_default(),
         }
     }
 }

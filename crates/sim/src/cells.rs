@@ -8,6 +8,7 @@
 //! then. Next one cell stays away, and whatever doesn't touch it must go on. At last it returns, and the oracle compares
 //! all answers with what the cells have applied.
 
+mod accidents;
 mod bugs;
 mod clients;
 mod faults;
@@ -64,6 +65,8 @@ struct World {
     stage: Stage,
     bug: Option<CellsBug>,
     layout: Layout,
+    /// Whether cells lose data, so that there is no single history for the oracle.
+    has_accidents: bool,
     nodes: Mutex<Vec<Node>>,
     /// Whether faults happen and clients start requests.
     is_stormy: AtomicBool,
@@ -81,6 +84,23 @@ struct World {
 /// # Errors
 /// Fails if the temporary directory or the runtime can't be created.
 pub fn run_cells(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::io::Result<CellsReport> {
+    run_world(seed, bug, sink, false)
+}
+
+/// Runs a world in which cells are emptied, restored, rolled back and moved, and an operator repairs them.
+///
+/// # Errors
+/// See [`run_cells`].
+pub fn run_cell_accidents(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::io::Result<CellsReport> {
+    run_world(seed, bug, sink, true)
+}
+
+fn run_world(
+    seed: u64,
+    bug: Option<CellsBug>,
+    sink: Option<Sink>,
+    has_accidents: bool,
+) -> std::io::Result<CellsReport> {
     Stage::run(seed, sink, async |stage| {
         let layout = Layout { cells: 2 + stage.index(3) };
         let world = Arc::new(World {
@@ -88,13 +108,17 @@ pub fn run_cells(seed: u64, bug: Option<CellsBug>, sink: Option<Sink>) -> std::i
             stage,
             bug,
             layout,
+            has_accidents,
             is_stormy: AtomicBool::new(true),
             added: Mutex::new(1),
             away: Mutex::default(),
             memory: Mutex::default(),
             oracle: Mutex::default(),
         });
-        world.executor.run(play(&world)).await;
+        world
+            .executor
+            .run(async { if has_accidents { accidents::play(&world).await } else { play(&world).await } })
+            .await;
         (0..world.node_count()).for_each(|node| nodes::crash(&world, node));
         world.report()
     })

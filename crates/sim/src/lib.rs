@@ -42,7 +42,7 @@ mod violation;
 mod world;
 
 pub use archive::{ArchiveReport, run_archive, run_archive_accidents};
-pub use cells::{CellsBug, CellsReport, run_cells};
+pub use cells::{CellsBug, CellsReport, run_cell_accidents, run_cells};
 pub use mirror::{MirrorBug, MirrorReport, run_mirror};
 pub use plan::{Bug, WorldConfig};
 pub use trace::Sink;

@@ -4,10 +4,12 @@ use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use tailwater_sim::{ArchiveReport, run, run_archive, run_archive_accidents, run_cells, run_mirror};
+use tailwater_sim::{
+    ArchiveReport, run, run_archive, run_archive_accidents, run_cell_accidents, run_cells, run_mirror,
+};
 use tailwater_sim::{Bug, CellsBug, CellsReport, MirrorBug, MirrorReport, Report, Sink, Violation, WorldConfig};
 
-const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --archive | --archive-accidents] [--bug NAME] [--trace]";
+const USAGE: &str = "usage: tailwater-sim (SEED | FIRST..LAST) [--operations N | --mirror | --cells | --cells-accidents | --archive | --archive-accidents] [--bug NAME] [--trace]";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -15,6 +17,7 @@ enum Kind {
     Plain,
     Mirror,
     Cells,
+    CellAccidents,
     Archive,
     ArchiveAccidents,
 }
@@ -55,6 +58,7 @@ fn arguments() -> Option<Arguments> {
             "--bug" => arguments.bug = Some(all.next()?),
             "--mirror" => arguments.kind = Kind::Mirror,
             "--cells" => arguments.kind = Kind::Cells,
+            "--cells-accidents" => arguments.kind = Kind::CellAccidents,
             "--archive" => arguments.kind = Kind::Archive,
             "--archive-accidents" => arguments.kind = Kind::ArchiveAccidents,
             "--trace" => arguments.trace = true,
@@ -65,6 +69,7 @@ fn arguments() -> Option<Arguments> {
         Kind::Plain => arguments.bug(Bug::ALL).is_some(),
         Kind::Mirror => arguments.bug(MirrorBug::ALL).is_some(),
         Kind::Cells => arguments.bug(CellsBug::ALL).is_some(),
+        Kind::CellAccidents => arguments.bug(CellsBug::OF_ACCIDENTS).is_some(),
         Kind::Archive | Kind::ArchiveAccidents => false,
     };
     (is_known || arguments.bug.is_none()).then_some(arguments)
@@ -95,8 +100,11 @@ fn run_seed(arguments: &Arguments, seed: u64) -> std::io::Result<Outcome> {
         ];
         return Ok(Outcome { report: format!("{report:?}"), violation: report.violation, counts });
     }
-    if arguments.kind == Kind::Cells {
-        let report = run_cells(seed, arguments.bug(CellsBug::ALL), sink)?;
+    if matches!(arguments.kind, Kind::Cells | Kind::CellAccidents) {
+        let report = match arguments.kind {
+            Kind::Cells => run_cells(seed, arguments.bug(CellsBug::ALL), sink)?,
+            _ => run_cell_accidents(seed, arguments.bug(CellsBug::OF_ACCIDENTS), sink)?,
+        };
         let CellsReport { writes, lists, events, leased, faults, .. } = report;
         let counts = vec![
             (writes, "writes"),
@@ -172,6 +180,7 @@ fn main() -> ExitCode {
                 Kind::Plain => format!("OPERATIONS={}", arguments.operations),
                 Kind::Mirror => "MIRROR=1".to_owned(),
                 Kind::Cells => "CELLS=1".to_owned(),
+                Kind::CellAccidents => "CELLS=accidents".to_owned(),
                 Kind::Archive => "ARCHIVE=1".to_owned(),
                 Kind::ArchiveAccidents => "ARCHIVE=accidents".to_owned(),
             };

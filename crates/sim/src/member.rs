@@ -1,6 +1,6 @@
 //! A simulated member: its persistent state and its running process.
 
-mod disks;
+pub(crate) mod disks;
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;

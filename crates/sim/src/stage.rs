@@ -41,6 +41,11 @@ impl Stage {
         Duration::from_millis(self.random.lock().between(low, high))
     }
 
+    /// The time of day, from which terms are made.
+    pub(crate) fn unix_seconds(&self) -> u64 {
+        1_800_000_000 + self.begun.elapsed().as_secs()
+    }
+
     pub(crate) fn index(&self, count: usize) -> usize {
         self.random.lock().index(count)
     }

@@ -2,6 +2,7 @@
 
 use prost::Message;
 use sha2::{Digest, Sha256};
+use tailwater_api::cells::Table;
 use tailwater_api::leasepb::Lease;
 use tailwater_api::mvccpb::KeyValue;
 use tailwater_api::tenants::Quota;
@@ -133,6 +134,17 @@ impl<R: ReadAt> SnapshotReader<R> {
     pub fn history(&self) -> Result<History<'_, R>, SnapshotError> {
         let bucket = self.bolt.bucket(bucket::KEY.as_bytes())?.ok_or(SnapshotError::NoBucket(bucket::KEY))?;
         Ok(History { rows: self.bolt.rows(&bucket) })
+    }
+
+    /// Returns the table of the cells that the snapshot was taken of, if it has one.
+    ///
+    /// # Errors
+    /// See [`Self::quotas`].
+    pub fn cells(&self) -> Result<Option<Table>, SnapshotError> {
+        let Some(bucket) = self.bolt.bucket(bucket::CELLS.as_bytes())? else { return Ok(None) };
+        let mut rows = self.bolt.rows(&bucket);
+        let Some(row) = rows.next()? else { return Ok(None) };
+        Ok(Some(Table::decode(row.value).map_err(|error| RowError::new(bucket::CELLS, row.key, error))?))
     }
 
     /// Returns Tailwater's quotas.

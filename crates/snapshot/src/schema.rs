@@ -14,6 +14,7 @@
 //! | | `confState` | JSON, see [`ConfState`] |
 //! | | `scheduledCompactRev`, `finishedCompactRev` | a revision as in `key`, sub 0 |
 //! | | `storageVersion` | version as text |
+//! | `tailwaterCells` | `table` | `tailwater.cells.v1.Table` without its secret, in a snapshot of several cells. etcd ignores it |
 //! | `tailwaterQuotas` | a serial number (8, big endian) | `tailwater.tenants.v1.Quota`. etcd ignores this bucket, which exists only if it has rows |
 //!
 //! All ten of etcd's buckets are written, even if empty, because etcd's tools assume that some of them exist. The reader ignores
@@ -43,6 +44,7 @@ pub(crate) mod bucket {
     pub(crate) const MEMBERS: &str = "members";
     pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
     pub(crate) const META: &str = "meta";
+    pub(crate) const CELLS: &str = "tailwaterCells";
     pub(crate) const QUOTAS: &str = "tailwaterQuotas";
     /// The buckets that make up [`super::Facts`].
     pub(crate) const FACTS: [&str; 8] = [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, MEMBERS, MEMBERS_REMOVED, META];

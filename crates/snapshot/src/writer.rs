@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use prost::Message;
+use tailwater_api::cells::Table;
 use tailwater_api::leasepb::Lease;
 use tailwater_api::tenants::Quota;
 
@@ -74,6 +75,11 @@ impl SnapshotPlanner {
     /// See [`SnapshotWriter::lease`].
     pub fn lease(&mut self, lease: &Lease) -> Result<(), WriteError> {
         self.0.lease(lease)
+    }
+
+    /// Plans the table of cells.
+    pub fn cells(&mut self, table: &Table) {
+        self.0.cells(table);
     }
 
     /// Plans the quotas.
@@ -162,6 +168,11 @@ impl<W: Write> SnapshotWriter<W> {
         self.0.lease(lease)
     }
 
+    /// Adds the table of cells, at any time.
+    pub fn cells(&mut self, table: &Table) {
+        self.0.cells(table);
+    }
+
     /// Adds Tailwater's quotas. Call this at most once, at any time.
     pub fn quotas(&mut self, quotas: &[Quota]) {
         self.0.quotas(quotas);
@@ -230,6 +241,10 @@ impl<P: Pass> Snapshot<P> {
     fn lease(&mut self, lease: &Lease) -> Result<(), WriteError> {
         assert!(self.reached.is_none(), "leases come behind the history");
         self.pass.row(&lease.id.to_be_bytes(), Value::Bytes(&lease.encode_to_vec()))
+    }
+
+    fn cells(&mut self, table: &Table) {
+        self.facts.entry(bucket::CELLS).or_default().insert(b"table".into(), table.encode_to_vec());
     }
 
     fn quotas(&mut self, quotas: &[Quota]) {

@@ -47,14 +47,17 @@ use tailwater_model::{
 
 use crate::{Answer, ApplyError, Auth};
 pub use alarm::refuse_for_alarms;
+pub use cells::Verdict;
 use encode::PREFIXES;
 pub use encode::{ARCHIVED, NOTE, note_key};
 pub use journal::archived;
 pub use lease::LeaseChange;
 pub(crate) use lease::LeaseRecord;
-pub use level::{CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, MIRROR_AUTH_LEVEL, NOTES_LEVEL, QUOTAS_LEVEL, USUAL_LEVEL};
+pub use level::{
+    CELLS_LEVEL, FORMAT_LEVEL, HEALING_LEVEL, MIRROR_AUTH_LEVEL, NOTES_LEVEL, QUOTAS_LEVEL, REPAIRS_LEVEL, USUAL_LEVEL,
+};
 pub use members::{Cell, conf_state_of, member_message};
-pub use rows_of::{quota_rows, quotas_in};
+pub use rows_of::{part_rows, quota_rows, quotas_in, table_in};
 pub use tenants::{ANY_USER, quota_in_the_way};
 
 /// The machine's read access to storage: one event at a time, located through the key index.

@@ -43,10 +43,10 @@ impl StoredState {
     pub fn from_rows(state: LogState, rows: &[(Bytes, Bytes)]) -> Result<Self, StorageError> {
         // An empty key index is enough. It is only needed for lease attachments, which are stored in the events.
         let machine = Machine::load(KeyIndex::default(), state, rows.iter().cloned())?;
-        let lease = |(id, ttl, remaining)| StoredLease { id, ttl, remaining };
+        let lease = |(id, ttl, record): (_, _, &LeaseRecord)| StoredLease { id, ttl, remaining: record.remaining };
         let cell = machine.cell();
         Ok(Self {
-            leases: machine.lease_times().map(lease).collect(),
+            leases: machine.held_leases().map(lease).collect(),
             alarms: machine.alarms().collect(),
             members: cell.members,
             removed: cell.removed,

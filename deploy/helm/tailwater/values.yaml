@@ -160,7 +160,7 @@ gateway:
 
 # Makes this release one of several cells behind one endpoint. deploy/helm/cells has two layouts.
 cell:
-  # The releases of all cells, in this namespace. With TLS they must share their issuers.
+  # The releases of all cells, in this namespace. With TLS they must share their issuers. Give all the same archive.url.
   releases: []
   # The client URL of the home. Leave it empty in the home.
   home: ""

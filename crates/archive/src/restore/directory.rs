@@ -4,11 +4,11 @@ use std::path::Path;
 
 use prost::Message as _;
 use tailwater_api::archive::Mark;
-use tailwater_consensus::{RestoredState, quota_rows, quotas_in};
+use tailwater_consensus::{RestoredState, part_rows, quota_rows};
 use tailwater_eventlog::Founder;
 use tailwater_model::{Event, Revision, StorageError};
 
-use super::{Replayed, Sink};
+use super::{Replayed, Sink, unreadable};
 use crate::seal::sha256;
 
 /// A sink that builds a store. The store gets no history: it is compacted at its revision.
@@ -36,14 +36,15 @@ impl Sink for Directory {
 
 impl Replayed<Directory> {
     /// Makes the store durable, with its revision raised by `bump`. Returns that revision. Members can found a cell
-    /// together only if they have reached the same point and raised it equally.
+    /// together only if they have reached the same point and raised it equally. One cell of several starts detached.
     ///
     /// # Errors
     /// Fails if the store can't be written, or the revision can't be raised that far.
     pub fn finish(self, bump: u64) -> Result<Revision, StorageError> {
         let revision = raised(self.mark.revision, bump)?;
         let Mark { history_id, notes, .. } = self.mark;
-        let point = Mark { history_id, notes, revision: self.mark.revision, position: bump, ..Mark::default() };
+        let term = self.merged.as_ref().map_or(0, |merged| merged.slots);
+        let point = Mark { history_id, notes, term, revision: self.mark.revision, position: bump, ..Mark::default() };
         self.finish_at(revision, &sha256(&point.encode_to_vec())).map(|()| revision)
     }
 
@@ -51,9 +52,11 @@ impl Replayed<Directory> {
         let stored = self.state()?;
         let state =
             RestoredState { leases: stored.leases, alarms: Vec::new(), auth: stored.auth, digest: digest.into() };
-        let unreadable = |error: prost::DecodeError| StorageError::Inconsistent(error.to_string());
         let mut rows = state.to_rows().map_err(unreadable)?;
-        rows.extend(quota_rows(&quotas_in(&self.rows).map_err(unreadable)?));
+        rows.extend(quota_rows(&self.quotas()?));
+        rows.extend(
+            self.part()?.into_iter().flat_map(|it| part_rows(it.without_secret(), Revision(self.mark.revision))),
+        );
         self.sink.0.finish_overlaid(revision, &rows).map(drop)
     }
 }

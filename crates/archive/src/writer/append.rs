@@ -24,7 +24,7 @@ impl Writer {
             };
             let round = batch.round;
             let is_due = written.is_none_or(|written| written.elapsed() >= self.archive.intervals.heartbeat);
-            if (!batch.is_empty() || is_due)
+            if (self.is_news(&batch) || is_due)
                 && !self.store(batch, written.replace(Instant::now()).unwrap_or(begun)).await
             {
                 return;
@@ -36,13 +36,18 @@ impl Writer {
         }
     }
 
+    /// One of several cells may raise its revision without a change. A restore of all cells must know that.
+    fn is_news(&self, batch: &Batch) -> bool {
+        !batch.is_empty() || self.head.borrow().message.to.is_some_and(|end| end.revision < batch.to.revision)
+    }
+
     /// Whether the queued changes can wait for more, because the interval is longer than the default.
     fn may_wait(&self, written: Option<Instant>) -> bool {
         let queue = self.queue.borrow();
         self.interval > Self::INTERVAL
             && written.is_some_and(|written| written.elapsed() + Self::INTERVAL / 2 < self.interval)
             && queue.len() == 1
-            && !queue[0].is_empty()
+            && self.is_news(&queue[0])
             && queue[0].bytes < self.config.queue_bytes_max
     }
 
@@ -67,6 +72,7 @@ impl Writer {
             uptime_ms: self.uptime_ms(),
             peers: if batch.peers.is_empty() { head.peers.clone() } else { batch.peers },
             clock_jumps: Vec::new(),
+            table: self.table.borrow().clone(),
         };
         segment.clock_jumps = clock::jumps(&head, &segment);
         let name = segment_name(head.life, number);

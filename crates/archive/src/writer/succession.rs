@@ -37,6 +37,14 @@ impl Writer {
             self.archive.create_marker(&numbered(REVISIONS, revision)).await?;
             self.has_named_revision.set(true);
         }
+        if let Some(own) = cell.table.as_ref().filter(|own| own.version > 0)
+            && let Some(earlier) = self.archive.head(last).await?.and_then(|head| head.table)
+            && (earlier.id, &earlier.part) == (own.id, &own.part)
+            && (earlier.epoch, earlier.version) < (own.epoch, own.version)
+        {
+            // The operator has put this cluster in the place of the cell that wrote the last life.
+            return self.begin_life(self.new_life(last + 1, cell)).await;
+        }
         let owner = if_whole(self.archive.life(last).await)?.map(|life| life.cluster_id);
         if owner == Some(cell.cluster_id) || self.has_same_members(last, owner.is_some(), cell).await? {
             let next = self.new_life(last + 1, cell);

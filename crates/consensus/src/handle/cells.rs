@@ -1,15 +1,20 @@
 //! What a leader does in a cluster of several cells: the home gives its word, and every other cell asks for it.
 
+mod contact;
+mod repair;
+mod replace;
+mod survey;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tailwater_api::cells::{
-    LeaderRequest, LeaderResponse, Step, Word, WordRequest, leader_request::Request, step::Change,
+    Cell, LeaderRequest, LeaderResponse, Step, Word, WordRequest, leader_request::Request, step::Change,
 };
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Position, Slot};
-use tailwater_state::machine::CELLS_LEVEL;
+use tailwater_state::machine::{CELLS_LEVEL, REPAIRS_LEVEL};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -20,8 +25,7 @@ use crate::{ApplyError, ProposeError};
 
 /// How often a leader asks the home for its word. The keys of an expired lease outlive it by about this long.
 const LISTEN_INTERVAL: Duration = Duration::from_millis(200);
-const OTHER_HOME: &str = "the home was restored or emptied without this cell, and has another table; copy this cell's \
-                          keys with `tailwater make-mirror`, or restore all cells together";
+const OTHER_HOME: &str = "another cluster answers in place of the home; see `tailwater cells show`";
 
 /// Runs a function when it is dropped, so also when a future is cancelled.
 struct Finally<F: Fn()>(F);
@@ -51,12 +55,36 @@ impl Consensus {
         *self.shared.cells.home.lock() = Some(home);
     }
 
+    /// Sets the way to the leader of any cell, including the home. Only the first call counts. The caller must then run
+    /// [`Consensus::contact_cells`].
+    pub fn connect_cells(&self, dial: impl Fn(&Cell) -> Arc<dyn Plane> + Send + Sync + 'static) {
+        self.shared.cells.dial.get_or_init(|| Box::new(dial));
+    }
+
+    /// Returns the way to the home's leader, if that is another cell.
+    pub(super) fn home(&self) -> Option<Arc<dyn Plane>> {
+        let table = self.current_table().filter(|table| !table.is_detached() && !self.is_home())?;
+        self.dial(&table[Slot::HOME]).or_else(|| self.shared.cells.home.lock().clone())
+    }
+
+    fn dial(&self, cell: &Cell) -> Option<Arc<dyn Plane>> {
+        self.shared.cells.dial.get().map(|dial| dial(cell))
+    }
+
+    fn current_table(&self) -> Option<Arc<CellTable>> {
+        self.shared.cells.table.borrow().clone()
+    }
+
+    fn leads(&self) -> bool {
+        self.shared.status.lock().leader == self.member_id()
+    }
+
     /// Applies the home's word again and again, whenever this member leads another cell. Runs until dropped.
     pub async fn listen_to_home(&self) {
         let mut last_failure = None;
         loop {
             sleep(LISTEN_INTERVAL).await;
-            if self.is_home() || self.shared.status.lock().leader != self.member_id() {
+            if self.is_home() || !self.leads() {
                 continue;
             }
             let heard = self.hear_home(Vec::new()).await;
@@ -72,18 +100,32 @@ impl Consensus {
 
     /// See [`plane::Request::Cells`].
     pub(crate) async fn ask_cells(&self, request: LeaderRequest) -> Result<LeaderResponse, ProposeError> {
-        Ok(match request.request.ok_or(ApplyError::OtherCell)? {
-            Request::Word(request) => LeaderResponse { word: Some(self.word(request).await?), position: 0 },
-            Request::Hear(hear) => LeaderResponse { word: None, position: self.hear_home(hear.leases).await?.0 },
-        })
+        let mut response = LeaderResponse::default();
+        match request.request.ok_or(ApplyError::OtherCell)? {
+            Request::Word(request) => response.word = Some(self.word(request).await?),
+            Request::Hear(hear) => response.position = self.hear_home(hear.leases).await?.0,
+            Request::Contact(contact) => response.contact = Some(self.answer_contact(contact).await?),
+            Request::Inspect(request) => response.inspected = Some(Box::pin(self.inspect(request)).await?),
+            Request::Repair(request) => response.repair = Some(Box::pin(self.repair(request)).await?),
+            Request::Links(_) => response.links = Some(self.links()?),
+        }
+        Ok(response)
     }
 
-    /// Checks what only the leader knows, before a step is proposed.
+    /// Reaches the format level of a step before it is proposed. A table of an earlier release stays at its level until
+    /// something needs more, so that its members can still go back to that release.
     pub(super) async fn admit_step(&self, step: &Step) -> Result<(), ProposeError> {
-        if matches!(step.change, Some(Change::Init(_) | Change::Join(_))) {
-            self.check_no_archive().await?;
-        }
-        self.reach_level(CELLS_LEVEL, "cells").await
+        let is_released = match &step.change {
+            Some(Change::Init(_) | Change::Join(_)) => self.current_table().is_some(),
+            Some(Change::Hear(word)) => word.table.as_ref().is_none_or(|table| table.version == 0),
+            Some(Change::Add(_) | Change::Locate(_) | Change::Close(_)) => true,
+            _ => false,
+        };
+        if is_released { self.reach_level(CELLS_LEVEL, "cells").await } else { self.reach_repairs().await }
+    }
+
+    async fn reach_repairs(&self) -> Result<(), ProposeError> {
+        self.reach_level(REPAIRS_LEVEL, "`cells replace`").await
     }
 
     async fn word(&self, request: WordRequest) -> Result<Word, ProposeError> {
@@ -126,8 +168,9 @@ impl Consensus {
         let Some(request) = self.ask_apply(Question::WordRequest).await? else { return Ok(position) };
         leases.sort_unstable();
         leases.dedup();
-        let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, ..request })) };
-        let home = self.shared.cells.home.lock().clone().ok_or(ProposeError::Timeout)?;
+        let (home, table) = self.home().zip(self.current_table()).ok_or(ProposeError::Timeout)?;
+        let remembered = self.last_point(&table[Slot::HOME], request.remembered);
+        let request = LeaderRequest { request: Some(Request::Word(WordRequest { leases, remembered, ..request })) };
         // The home's errors must not be taken for this cell's, or callers would look for another leader here.
         let answer = home
             .ask_leader(plane::Request::Cells(request.into()))
@@ -142,11 +185,16 @@ impl Consensus {
     }
 
     /// Whether this cell was added to another table than the word's. Such a word would hide or delete its keys. The
-    /// leader checks this, and not the apply machine, so that members of all releases apply an entry alike.
+    /// apply machine checks this too, but only from format level 8 on.
     fn is_from_another_home(&self, word: &Word) -> bool {
-        let table = self.shared.cells.table.borrow();
-        let added = table.as_ref().filter(|table| table.slot_of(self.shared.config.cluster_id).is_some());
-        added.zip(word.table.as_ref()).is_some_and(|(own, told)| own.message().secret != told.secret)
+        let told = word.table.clone().and_then(|told| CellTable::new(told).ok());
+        self.attached().zip(told).is_some_and(|((own, slot), told)| !own.continues_with(&told, slot))
+    }
+
+    /// Returns the table and this cell's slot, if it has one.
+    fn attached(&self) -> Option<(Arc<CellTable>, Slot)> {
+        let table = self.current_table()?;
+        table.slot_of(self.shared.config.cluster_id).map(|slot| (table, slot))
     }
 
     /// Whether applying a word would change more than the position heard.
@@ -160,6 +208,14 @@ impl Consensus {
     }
 
     async fn step(&self, change: Change) -> Result<Position, ProposeError> {
-        Ok(self.propose(Command::Cells(Box::new(Step { change: Some(change) }))).await?.position)
+        Ok(self.propose(command(change)).await?.position)
     }
+}
+
+fn command(change: Change) -> Command {
+    Command::Cells(Box::new(Step { change: Some(change) }))
+}
+
+fn refused(reason: impl Into<String>) -> ProposeError {
+    ApplyError::TableRefused(reason.into()).into()
 }

@@ -7,11 +7,11 @@ use prost::Message as _;
 use tailwater_api::archive::{Mark, Note, NotesRequest, NotesResponse, WriterReport, notes_response::Sequel};
 use tailwater_api::write::{Clock, command::Command};
 use tailwater_model::{Position, StorageError, Term};
-use tailwater_state::machine::{ARCHIVED, NOTE, NOTES_LEVEL, archived, note_key};
+use tailwater_state::machine::{ARCHIVED, NOTE, NOTES_LEVEL, REPAIRS_LEVEL, archived, note_key};
 use tailwater_state::restored_digest;
 
 use super::Consensus;
-use crate::{ApplyError, ProposeError};
+use crate::ProposeError;
 
 /// Approximate size of a response. It is read on the thread that also carries heartbeats.
 const PAGE_BYTES: usize = 128 << 10;
@@ -25,11 +25,12 @@ impl Consensus {
     pub(crate) async fn read_notes(&self, request: NotesRequest) -> Result<NotesResponse, ProposeError> {
         let refused = |refusal: String| Ok(NotesResponse { refusal, ..NotesResponse::default() });
         self.barrier().await?;
-        *self.shared.notes_asked.lock() = Some(self.shared.ticks.load(Ordering::Relaxed));
-        if self.table().borrow().is_some() {
-            return refused("a cluster of several cells can't be archived; take snapshots instead".into());
+        *self.shared.notes_asked.lock() = Some((self.shared.ticks.load(Ordering::Relaxed), request.url));
+        let table = self.shared.cells.table.borrow().clone();
+        if table.as_ref().is_some_and(|table| table.is_detached()) {
+            return refused("this cell is detached, and is archived again once it serves".into());
         }
-        if let Err(members) = self.want_level(NOTES_LEVEL, None) {
+        if let Err(members) = self.want_level(if table.is_some() { REPAIRS_LEVEL } else { NOTES_LEVEL }, None) {
             return refused(super::healing::level_reason(&members));
         }
         if self.shared.mark.lock().is_none() {
@@ -38,7 +39,8 @@ impl Consensus {
         }
         let Some(end) = *self.shared.mark.lock() else { return Err(ProposeError::LeaderChanged) };
         let (cluster_id, restored) = (self.shared.config.cluster_id, restored_digest(&self.events)?);
-        let mut response = NotesResponse { end: Some(end), cluster_id, restored, ..NotesResponse::default() };
+        let table = table.and_then(|table| table.as_part(cluster_id));
+        let mut response = NotesResponse { end: Some(end), cluster_id, restored, table, ..NotesResponse::default() };
         match request.report {
             Some(report) => self.keep_report(report),
             None => response.reports.clone_from(&self.shared.writer_reports.lock()),
@@ -53,26 +55,10 @@ impl Consensus {
         Ok(response)
     }
 
-    /// Fails if this cell stands alone and has an archive, which a table of cells would stop.
-    pub(super) async fn check_no_archive(&self) -> Result<(), ProposeError> {
-        self.barrier().await?;
-        if self.table().borrow().is_some() {
-            return Ok(());
-        }
-        let shared = &self.shared;
-        let is_recent =
-            |ticks: u64| u128::from(ticks) * shared.config.heartbeat_interval.as_nanos() < ASKED_WITHIN.as_nanos();
-        let now = shared.ticks.load(Ordering::Relaxed);
-        if shared.notes_asked.lock().is_some_and(|asked| is_recent(now.saturating_sub(asked))) {
-            let reason = format!(
-                "this cluster has an archive, which would stop because cells can't be archived; set up snapshots \
-                 instead, restart its nodes without --archive, wait {ASKED_WITHIN:?}, and try again"
-            );
-            return Err(ApplyError::TableRefused(reason).into());
-        }
-        // The cell once had an archive, whose writer may not have found a new leader yet. Callers retry a timeout.
-        let is_new = shared.health.lock().as_ref().is_none_or(|health| is_recent(health.led_ticks));
-        if is_new && shared.keeps_notes.load(Ordering::Relaxed) { Err(ProposeError::Timeout) } else { Ok(()) }
+    /// Returns the URL of this cell's archive, as far as this member has heard of one while it led. Otherwise it is empty.
+    pub(super) fn archive_url(&self) -> String {
+        let asked = self.shared.notes_asked.lock().clone().filter(|(tick, _)| self.age(*tick) < ASKED_WITHIN);
+        asked.map(|(_, url)| url.trim_end_matches('/').to_owned()).unwrap_or_default()
     }
 
     fn keep_report(&self, report: WriterReport) {

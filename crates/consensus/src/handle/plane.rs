@@ -11,11 +11,17 @@ use crate::status::ConsensusStatus;
 
 impl Plane for Consensus {
     fn propose<'a>(&'a self, proposal: Proposal<'a>) -> Reply<'a, Applied> {
+        if self.shared.cells.is_unconfirmed() {
+            return Box::pin(self.once_confirmed(self.submit(proposal)));
+        }
         Box::pin(self.submit(proposal))
     }
 
     fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
         match request {
+            Request::Barrier if self.shared.cells.is_unconfirmed() => {
+                reply(self.once_confirmed(self.barrier()), Response::Barrier)
+            }
             Request::Barrier => reply(self.barrier(), Response::Barrier),
             Request::KeepAlive(ids) => reply(self.lease_keep_alive_all(ids), Response::KeepAlive),
             Request::TimeToLive { id, keys } => reply(self.lease_time_to_live(id, keys), Response::TimeToLive),

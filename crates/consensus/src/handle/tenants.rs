@@ -112,14 +112,14 @@ impl Consensus {
 
     /// The response is empty in the home itself, and if the home doesn't answer.
     async fn ask_home(&self, request: LeaderRequest) -> LeaderResponse {
-        let Some(home) = self.shared.cells.home.lock().clone() else { return LeaderResponse::default() };
+        let Some(home) = self.home() else { return LeaderResponse::default() };
         match timeout(REPORT_INTERVAL / 2, home.ask_leader(plane::Request::Tenants(request.into()))).await {
             Ok(Ok(plane::Response::Tenants(response))) => *response,
             _ => LeaderResponse::default(),
         }
     }
 
-    fn age(&self, tick: u64) -> Duration {
+    pub(super) fn age(&self, tick: u64) -> Duration {
         let ticks = self.shared.ticks.load(Ordering::Relaxed).saturating_sub(tick);
         self.shared.config.heartbeat_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX))
     }

@@ -1,15 +1,21 @@
 //! What a member knows of the other cells.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tailwater_api::cells::{Cell, Links, Point};
 use tailwater_model::{CellTable, Position};
 use tailwater_state::machine::Machine;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::plane::Plane;
+
+/// Returns the way to the leader of a cell.
+pub(crate) type Dial = Box<dyn Fn(&Cell) -> Arc<dyn Plane> + Send + Sync>;
 
 /// The part of a member's shared state that is about other cells.
 pub(crate) struct CellsState {
@@ -20,6 +26,17 @@ pub(crate) struct CellsState {
     pub(crate) wanted: Mutex<BTreeMap<u64, Vec<i64>>>,
     /// Held while the home is asked. The last answer served all tickets below this number, at this position.
     pub(crate) served: tokio::sync::Mutex<(u64, Position)>,
+    pub(crate) dial: OnceLock<Dial>,
+    /// Whether the cell has a table, and hasn't asked the other cells about itself since this member started or
+    /// was paused.
+    pub(crate) unconfirmed: AtomicBool,
+    /// If this time passes, the process was paused. It is only set in a cell with a table.
+    runs_until: OnceLock<Mutex<Option<Instant>>>,
+    /// The last point that each cell has answered with, by its cluster ID and `since`.
+    pub(crate) points: Mutex<BTreeMap<(u64, i64), Point>>,
+    pub(crate) links: Mutex<Links>,
+    /// Held during a repair.
+    pub(crate) repairing: tokio::sync::Mutex<()>,
 }
 
 impl CellsState {
@@ -30,14 +47,44 @@ impl CellsState {
             next_ticket: AtomicU64::new(0),
             wanted: Mutex::default(),
             served: tokio::sync::Mutex::default(),
+            dial: OnceLock::new(),
+            unconfirmed: AtomicBool::new(machine.table().is_some()),
+            runs_until: OnceLock::new(),
+            points: Mutex::default(),
+            links: Mutex::default(),
+            repairing: tokio::sync::Mutex::default(),
         }
+    }
+
+    /// Whether clients must wait, because the cell may have started on old disks, or may have been given up.
+    #[inline]
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.was_paused() || self.unconfirmed.load(Ordering::Acquire) && self.dial.get().is_some()
+    }
+
+    fn was_paused(&self) -> bool {
+        self.runs_until.get().is_some_and(|until| until.lock().is_some_and(|until| Instant::now() > until))
+    }
+
+    /// The process counts as paused unless this is called again `within` that time.
+    pub(crate) fn note_running(&self, within: Duration) {
+        let until = Instant::now() + within;
+        self.unconfirmed.fetch_or(self.was_paused(), Ordering::Release);
+        *self.runs_until.get_or_init(Mutex::default).lock() = Some(until);
+    }
+
+    /// Lets calls go on while the member shuts down.
+    pub(crate) fn ignore_pauses(&self) {
+        *self.runs_until.get_or_init(Mutex::default).lock() = None;
     }
 
     /// Publishes the machine's table.
     pub(crate) fn note(&self, machine: &Machine) {
         let Some(table) = machine.table() else { return };
         if self.table.borrow().as_ref().is_none_or(|known| !Arc::ptr_eq(known, table)) {
+            self.unconfirmed.fetch_or(self.table.borrow().is_none(), Ordering::Release);
             self.table.send_replace(Some(table.clone()));
+            *self.links.lock() = Links::default();
         }
     }
 }

@@ -129,8 +129,8 @@ pub(crate) struct Shared {
     pub(crate) mark: Mutex<Option<Mark>>,
     /// The last report of each recent writer of an archive, newest first.
     pub(crate) writer_reports: Mutex<Vec<WriterReport>>,
-    /// The tick at which a node with an archive last asked for notes.
-    pub(crate) notes_asked: Mutex<Option<u64>>,
+    /// The tick at which a node with an archive last asked for notes, and the URL of that archive.
+    pub(crate) notes_asked: Mutex<Option<(u64, String)>>,
     pub(crate) keeps_notes: AtomicBool,
     pub(crate) ticks: AtomicU64,
     pub(crate) syncs: AtomicU64,

@@ -132,7 +132,7 @@ pub(crate) struct Delivery {
     past: u64,
     ids: NodeIds,
     /// The number of cells when the stream was opened.
-    cell_count: usize,
+    ownership: crate::handle::Ownership,
     /// Watchers that ended because the fanout discarded its state, and whose cancel responses are still unsent.
     given_up: Vec<i64>,
     closed: bool,
@@ -157,7 +157,7 @@ impl Delivery {
             progress: Progress::default(),
             slices: Vec::new(),
             past: snapshot.past,
-            cell_count: snapshot.cell_count(),
+            ownership: snapshot.ownership(),
             given_up: Vec::new(),
             closed: false,
         }
@@ -376,13 +376,13 @@ impl Delivery {
         }
         // Load before draining, so that progress at this revision is correct once everything has been sent.
         let published = self.hub.published.load_full();
-        if published.snapshot.cell_count() != self.cell_count && self.under_way.is_empty() && self.message.is_none() {
+        if published.snapshot.ownership() != self.ownership && self.under_way.is_empty() && self.message.is_none() {
             // Some of the watched keys may be in another cell now, so nothing more may be said about them.
             let end = StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into());
             self.close(Ended::by(&end));
             return Next::Ended(end);
         }
-        if mail.tick && published.snapshot.cell_count() == self.cell_count {
+        if mail.tick && published.snapshot.ownership() == self.ownership {
             self.tick(&published);
         }
         let chunk = self.hub.chunk_bytes();
@@ -399,7 +399,7 @@ impl Delivery {
                     }
                 }
                 self.continue_message(&published, chunk)
-            } else if published.snapshot.cell_count() != self.cell_count {
+            } else if published.snapshot.ownership() != self.ownership {
                 break;
             } else {
                 self.put_answers(&mut out, chunk);

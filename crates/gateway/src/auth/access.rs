@@ -75,7 +75,7 @@ mod tests {
         let names: Vec<_> = root.iter().map(|path| path.rsplit('/').next().expect("it has a name")).collect();
         let expected = "Compact MemberRemove MemberPromote Defragment Hash HashKV Snapshot MoveLeader Downgrade AuthEnable \
                         AuthDisable UserAdd UserList UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
-                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Steer Top Quotas";
+                        RoleList RoleDelete RoleGrantPermission RoleRevokePermission Move Repair Steer Top Quotas";
         assert_eq!(names.join(" "), expected);
     }
 }

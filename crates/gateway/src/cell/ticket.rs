@@ -70,7 +70,8 @@ mod tests {
     use crate::auth::{Credentials, PROXIED};
 
     fn table(secret: &'static str) -> CellTable {
-        CellTable::new(Table { cells: vec![Cell::default()], secret: secret.into() }).expect("a home alone")
+        CellTable::new(Table { cells: vec![Cell::default()], secret: secret.into(), ..Table::default() })
+            .expect("a home alone")
     }
 
     fn call(secret: &'static str, client: Option<&str>) -> Parts {

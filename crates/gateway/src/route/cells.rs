@@ -8,7 +8,7 @@
 //! * An answer at revision R leaves only when all cells of its range have reached R.
 //! * A revision that a client names becomes a floor only if some cell has reached it. So no client can push the clock.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,10 +16,11 @@ use arc_swap::ArcSwapOption;
 use http::HeaderMap;
 use metrics::gauge;
 use parking_lot::Mutex;
-use tailwater_api::cells::{Cell, ConsultRequest, ConsultResponse, Table};
+use tailwater_api::cells::{Cell, ConsultResponse, Table};
 use tailwater_model::{CellTable, Slot};
 use tailwater_tls::ClientTls;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::Forwarder;
 use crate::Gateway;
@@ -29,6 +30,7 @@ use crate::metrics::{CELL_REVISION, CELL_UP};
 
 mod calls;
 mod client;
+mod health;
 mod list;
 mod reply;
 mod txn;
@@ -40,9 +42,9 @@ pub(super) use client::{CONSULT, Client};
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a call waits for the first table.
 const TABLE_WITHIN: Duration = Duration::from_secs(3);
-/// Every this many rounds, idle cells are raised too. Their watchers then get progress notifications, and the home
+/// This often, idle cells are raised too. Their watchers then get progress notifications, and the home
 /// knows how far to compact.
-const CLOSING_ROUNDS: u64 = 10;
+const CLOSING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Routes a node's calls once its cell is one of several. Until then it costs nothing. Clones share their state. Keep one
 /// for as long as the node serves.
@@ -77,6 +79,8 @@ struct Shared {
     has_auth: AtomicBool,
     /// What each cell told in the last round, by slot. `None` if it didn't answer.
     told: Mutex<Vec<Option<ConsultResponse>>>,
+    /// A bit for each slot whose cell has let its last question time out.
+    silent: AtomicU64,
     /// Bytes that lists over several cells hold.
     list_bytes: AtomicUsize,
 }
@@ -87,7 +91,7 @@ pub(crate) struct Routes {
     table: Arc<CellTable>,
     /// By slot.
     forwarders: Vec<Forwarder>,
-    /// The slot of this node's own cell. `None` while that cell hasn't heard that it was added.
+    /// The slot of this node's own cell. `None` while that cell hasn't heard that it was added, or after it was replaced.
     own: Option<Slot>,
     tickets: Tickets,
 }
@@ -133,6 +137,7 @@ impl Cells {
             has_heard: AtomicBool::new(false),
             has_auth: AtomicBool::new(false),
             told: Mutex::default(),
+            silent: AtomicU64::new(0),
             list_bytes: AtomicUsize::new(0),
         };
         Self { shared: Arc::new(shared) }
@@ -147,23 +152,28 @@ impl Cells {
         self.shared.followed.store(table.clone());
         self.change(|known| match (known, table) {
             (Some(known), Some(table)) if known.message().secret == table.message().secret => {
-                (table.cells().len() >= known.cells().len() && *table != *known).then_some(Some(table))
+                (table.generation() >= known.generation() && *table != *known).then_some(Some(table))
             }
             (None, None) => None,
             (_, table) => Some(table),
         });
     }
 
-    /// Like [`Cells::follow`], unless this node's cell has lost its table and `table` lacks one of the known cells. That
-    /// cell may be alive, with newer keys than a restored copy of them. Returns `false` if it keeps the table for that.
+    /// Like [`Cells::follow`], unless this node's cell is detached, or has lost its table and `table` lacks one of the
+    /// known cells. That cell may be alive, with newer keys than a restored copy of them. Returns `false` in these cases.
     #[must_use]
     pub fn try_follow(&self, table: Option<Arc<CellTable>>) -> bool {
         let continues = |known: &CellTable, table: &CellTable| {
             known.message().secret == table.message().secret
-                || known.cells().iter().all(|cell| table.slot_of(cell.cluster_id).is_some())
+                || match known.id() == table.id() {
+                    true => table.generation() >= known.generation(),
+                    false => known.all().iter().all(|slot| table.slot_of(known[slot].cluster_id).is_some()),
+                }
         };
-        let several = self.routes().filter(|routes| routes.own.is_some() && routes.table.cells().len() > 1);
-        let is_safe = several.is_none_or(|routes| table.as_ref().is_some_and(|table| continues(&routes.table, table)));
+        let was_added = |routes: &Routes| routes.own.is_some() || routes.table.message().version > 0;
+        let several = self.routes().filter(|routes| was_added(routes) && routes.table.has_several());
+        let is_safe = table.as_ref().is_none_or(|table| !table.is_detached())
+            && several.is_none_or(|routes| table.as_ref().is_some_and(|table| continues(&routes.table, table)));
         if is_safe {
             self.follow(table);
         }
@@ -178,33 +188,48 @@ impl Cells {
 
     /// Keeps track of every cell's revision. Runs until dropped.
     pub async fn run(&self) {
-        for round in 1_u64.. {
+        let mut closed = Instant::now();
+        loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            let routes = match &self.shared.here {
-                Some(gateway) => gateway.routes(),
-                None => self.routes(),
-            };
-            let Some(routes) = routes else { continue };
-            let floor = if round.is_multiple_of(CLOSING_ROUNDS) { self.shared.seen.get().0 } else { 0 };
-            let request = ConsultRequest { floor, ..ConsultRequest::default() };
-            let client = Client::new(routes.clone(), &HeaderMap::new(), None);
-            let all = client.consult_in_reach(routes.table.all(), &request).await;
-            *self.shared.told.lock() = all.iter().map(|(_, told)| told.clone().ok()).collect();
-            for (slot, told) in all {
-                let name = routes.name(slot).to_owned();
-                gauge!(CELL_UP, "cell" => name.clone()).set(u8::from(told.as_ref().is_ok_and(|told| told.has_leader)));
-                #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53 for decades")]
-                told.into_iter()
-                    .for_each(|told| gauge!(CELL_REVISION, "cell" => name.clone()).set(told.revision as f64));
+            let Some(routes) = self.current_routes() else { continue };
+            let mut floor = 0;
+            if closed.elapsed() >= CLOSING_INTERVAL {
+                (closed, floor) = (Instant::now(), self.shared.seen.get().0);
             }
+            let client = Client::new(routes.clone(), &HeaderMap::new(), None);
+            let told = tokio::select! {
+                biased;
+                told = client.health(floor) => told,
+                never = client.keep_refreshing() => match never {},
+            };
+            for (cell, told) in routes.table.cells().iter().zip(&told) {
+                let is_up = f64::from(told.as_ref().is_some_and(|told| told.has_leader));
+                // A series can't be deleted, and 0 would raise an alert.
+                gauge!(CELL_UP, "cell" => cell.name.clone()).set(if cell.is_removed { f64::NAN } else { is_up });
+                #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53 for decades")]
+                if let Some(told) = told.as_ref().filter(|told| told.revision > 0) {
+                    gauge!(CELL_REVISION, "cell" => cell.name.clone()).set(told.revision as f64);
+                }
+            }
+            *self.shared.told.lock() = told;
             self.shared.has_heard.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Returns what each cell has told lately, by slot. `None` stands for a cell that didn't answer.
+    /// Returns what each cell has told lately, by slot. `None` stands for a cell of which nothing is known.
     #[must_use]
     pub fn told(&self) -> Vec<Option<ConsultResponse>> {
         self.shared.told.lock().clone()
+    }
+
+    /// Returns the table that this node routes by.
+    #[must_use]
+    pub fn table(&self) -> Option<Arc<CellTable>> {
+        self.current_routes().map(|routes| routes.table.clone())
+    }
+
+    fn current_routes(&self) -> Option<Arc<Routes>> {
+        self.shared.here.as_ref().map_or_else(|| self.routes(), Gateway::routes)
     }
 
     /// Ends current and future watch streams with UNAVAILABLE, so that clients resume them elsewhere.
@@ -223,11 +248,18 @@ impl Cells {
         self.routes()
     }
 
-    /// Adopts a table that a cell has told without its secret, if it has more cells.
-    fn learn(&self, told: Table) {
-        if self.shared.routes.load().as_ref().is_some_and(|routes| routes.forwarders.len() < told.cells.len()) {
+    /// Adopts a table that the cell `from` has told without its secret, if it is a later one.
+    fn learn(&self, from: Slot, told: Table) {
+        let is_news = |known: &CellTable, told: &Table| match told.generation().cmp(&known.generation()) {
+            // A gateway whose own cell is gone has no other way to hear of new addresses.
+            std::cmp::Ordering::Equal => {
+                from == Slot::HOME && known.slot_of(self.shared.own.0).is_none() && told.cells != known.cells()
+            }
+            order => order.is_gt(),
+        };
+        if self.shared.routes.load().as_ref().is_some_and(|routes| is_news(&routes.table, &told)) {
             self.change(|known| {
-                let known = known.filter(|known| known.cells().len() < told.cells.len())?;
+                let known = known.filter(|known| is_news(known, &told))?;
                 let table = CellTable::new(Table { secret: known.message().secret.clone(), ..told }).ok()?;
                 Some(Some(Arc::new(table)))
             });
@@ -251,7 +283,11 @@ impl Cells {
             };
             let cells = table.iter().flat_map(|table| table.cells());
             let forwarders: Vec<_> = cells.clone().map(forwarder).collect();
-            *others = cells.cloned().zip(forwarders.clone()).filter(|(cell, _)| cell.cluster_id != *own_id).collect();
+            *others = cells
+                .cloned()
+                .zip(forwarders.clone())
+                .filter(|(cell, _)| cell.cluster_id != *own_id && !cell.is_removed)
+                .collect();
             tracing::info!(cells = forwarders.len(), "routing by the table of cells");
             self.shared.routes.store(table.map(|table| {
                 let (own, tickets) = (table.slot_of(*own_id), Tickets::new(&table));
@@ -266,7 +302,8 @@ impl Gateway {
     /// Returns the routes, if this node's cell is one of several.
     pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
         let snapshot = self.fanout().peek();
-        let (table, cells) = (snapshot.cells.as_ref()?, self.cells().get()?.upgrade()?);
+        let (table, cells) =
+            (snapshot.cells.as_ref().filter(|table| !table.is_detached())?, self.cells().get()?.upgrade()?);
         if cells.shared.followed.load().as_ref().is_none_or(|followed| !Arc::ptr_eq(followed, table)) {
             cells.follow(Some(table.clone()));
         }
@@ -282,6 +319,10 @@ impl Routes {
     /// Whether any cell has a replica that answers.
     pub(super) fn has_replica(&self) -> bool {
         self.forwarders.iter().any(Forwarder::has_replica)
+    }
+
+    fn is_silent(&self, slot: Slot) -> bool {
+        self.cells.shared.silent.load(Ordering::Relaxed) >> slot.0 & 1 == 1
     }
 
     fn name(&self, slot: Slot) -> &str {

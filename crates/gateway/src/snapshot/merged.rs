@@ -1,5 +1,5 @@
 //! One snapshot of several cells. Each cell's snapshot goes to a temporary file, and their histories are merged up to a
-//! revision that all of them have reached. Users, members and leases are the home's.
+//! revision that all of them have reached. Users, members and leases are the home's, unless that is left out.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,8 +7,9 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use tailwater_api::cells::Table;
 use tailwater_api::etcdserverpb as pb;
-use tailwater_model::{CellTable, Slot};
+use tailwater_model::{CellTable, Slot, Slots};
 use tailwater_snapshot::{
     Change, History, Lease, Limits, RowRevision, Shape, SnapshotError, SnapshotReader, WriteError,
 };
@@ -17,10 +18,12 @@ use super::{Ended, Planned, Row, Rows, SnapshotPieces, SnapshotThread, unknown};
 use crate::caller::Answers;
 use crate::status::{Code, Fault};
 
-/// The snapshots of all cells, by slot.
+/// The snapshots of several cells.
 struct Merged {
     table: Arc<CellTable>,
     files: Vec<SnapshotReader<File>>,
+    /// The cell of each file, in the order of the table.
+    slots: Vec<Slot>,
     /// Later rows are left out.
     revision: i64,
 }
@@ -33,11 +36,11 @@ struct Head {
     lease: i64,
 }
 
-/// Merges the responses to `Maintenance.Snapshot` of all cells, by slot. Must be called inside a tokio runtime.
+/// Merges the responses to `Maintenance.Snapshot` of the cells in `slots`. Must be called inside a tokio runtime.
 ///
 /// # Errors
 /// Fails if no thread can be started.
-pub(crate) fn merge(table: Arc<CellTable>, parts: Vec<Answers>) -> Result<SnapshotPieces, Fault> {
+pub(crate) fn merge(table: Arc<CellTable>, slots: Slots, parts: Vec<Answers>) -> Result<SnapshotPieces, Fault> {
     SnapshotThread::start(move |thread| {
         let downloaded = thread.runtime.block_on(async {
             tokio::select! {
@@ -45,7 +48,7 @@ pub(crate) fn merge(table: Arc<CellTable>, parts: Vec<Answers>) -> Result<Snapsh
                 () = thread.pieces.closed() => Err(Ended::Gone),
             }
         });
-        thread.send(&plan(table, downloaded?)?)
+        thread.send(&plan(table, slots.iter().collect(), downloaded?)?)
     })
 }
 
@@ -60,14 +63,12 @@ async fn download(mut answers: Answers) -> Result<SnapshotReader<File>, Fault> {
     Ok(reader)
 }
 
-fn plan(table: Arc<CellTable>, files: Vec<SnapshotReader<File>>) -> Result<Planned<Merged>, Ended> {
-    let mut facts = files[Slot::HOME.0].facts()?;
+fn plan(table: Arc<CellTable>, slots: Vec<Slot>, files: Vec<SnapshotReader<File>>) -> Result<Planned<Merged>, Ended> {
+    let mut facts = files[0].facts()?;
     let (mut revision, mut compacted) = (i64::MAX, None);
     let mut quotas = Vec::new();
-    for (slot, file) in files.iter().enumerate() {
-        quotas.extend(
-            file.quotas()?.into_iter().filter(|it| table.owners_of_quota(&it.prefix).sole() == Some(Slot(slot))),
-        );
+    for (slot, file) in slots.iter().zip(&files) {
+        quotas.extend(file.quotas()?.into_iter().filter(|it| table.owners_of_quota(&it.prefix).sole() == Some(*slot)));
         let own = file.facts()?;
         (revision, compacted) = (revision.min(Shape::of(file, &own)?.revision), compacted.max(own.compacted()));
     }
@@ -76,7 +77,7 @@ fn plan(table: Arc<CellTable>, files: Vec<SnapshotReader<File>>) -> Result<Plann
         return Err(Ended::Failed(Fault::Other(Code::Unavailable, text.to_owned())));
     }
     (facts.scheduled_compaction, facts.finished_compaction) = (compacted, compacted);
-    let merged = Merged { table, files, revision };
+    let merged = Merged { table, files, slots, revision };
     let leases = merged.leases()?;
     Planned::new(merged, revision, facts, leases, quotas)
 }
@@ -86,9 +87,12 @@ impl Merged {
     /// lease is included with the shortest TTL, or its keys would stay forever.
     fn leases(&self) -> Result<Vec<Lease>, Ended> {
         let mut leases = BTreeMap::new();
-        let mut of_home = self.files[Slot::HOME.0].leases()?;
-        while let Some(lease) = of_home.next()? {
-            leases.insert(lease.id.to_be_bytes(), lease);
+        // Without the home, the other cells' copies are all that is left.
+        for file in if self.slots[0] == Slot::HOME { &self.files[..1] } else { &self.files } {
+            let mut held = file.leases()?;
+            while let Some(lease) = held.next()? {
+                leases.insert(lease.id.to_be_bytes(), lease);
+            }
         }
         self.each_head(|head| {
             if head.lease != 0 {
@@ -101,13 +105,13 @@ impl Merged {
 
     fn each_head(&self, mut each: impl FnMut(&Head) -> Result<(), WriteError>) -> Result<(), Ended> {
         let mut histories = self.files.iter().map(SnapshotReader::history).collect::<Result<Vec<_>, _>>()?;
-        let first = histories.iter_mut().enumerate().map(|(slot, history)| self.next(Slot(slot), history));
+        let first = self.slots.iter().zip(&mut histories).map(|(slot, history)| self.next(*slot, history));
         let mut heads = first.collect::<Result<Vec<_>, _>>()?;
         let mut last = None::<RowRevision>;
         while let Some((_, slot)) =
             heads.iter().zip(0..).filter_map(|(head, slot)| Some((head.as_ref()?.at, slot))).min()
         {
-            let next = self.next(Slot(slot), &mut histories[slot])?;
+            let next = self.next(self.slots[slot], &mut histories[slot])?;
             let mut head = std::mem::replace(&mut heads[slot], next).expect("the lowest head exists");
             // Cells may have used the same revisions before they joined.
             head.at = last.map_or(head.at, |last| head.at.max(RowRevision { sub: last.sub + 1, ..last }));
@@ -135,6 +139,12 @@ impl Merged {
 }
 
 impl Rows for Merged {
+    fn table(&self) -> Option<Table> {
+        let mut table = self.table.without_secret();
+        self.table.all().iter().for_each(|slot| table.cells[slot.0].is_left_out = !self.slots.contains(&slot));
+        Some(table)
+    }
+
     fn each(&self, mut each: impl FnMut(RowRevision, Row<'_>) -> Result<(), WriteError>) -> Result<(), Ended> {
         self.each_head(|head| each(head.at, if head.is_put { Row::Put(&head.bytes) } else { Row::Delete(&head.bytes) }))
     }

@@ -7,11 +7,12 @@ use std::path::Path;
 
 use prost::Message as _;
 use sha2::{Digest, Sha256};
+use tailwater_api::cells::Table;
 use tailwater_api::mvccpb;
 use tailwater_api::tenants::Quota;
-use tailwater_consensus::{RestoredState, StoredLease, quota_rows};
+use tailwater_consensus::{RestoredState, StoredLease, StoredRow, part_rows, quota_rows};
 use tailwater_eventlog::{Founder, LogState, RestoredPut};
-use tailwater_model::{Alarm, AlarmKind, AuthFacts, LeaseId, MemberId, Revision, StorageError};
+use tailwater_model::{Alarm, AlarmKind, AuthFacts, CellTable, LeaseId, MemberId, Revision, Slot, StorageError};
 use tailwater_snapshot::{Auth, Change, Facts, ReadAt, Shape, SnapshotError, SnapshotReader};
 
 /// Options for a restore.
@@ -78,6 +79,8 @@ pub struct Restoration {
     founder: Founder,
     state: RestoredState,
     quotas: Vec<Quota>,
+    /// The rows of a detached cell.
+    part: Vec<StoredRow>,
     revision: Revision,
     compacted: Revision,
     rows: u64,
@@ -122,7 +125,35 @@ impl Restoration {
         quotas.iter().for_each(|quota| digest.update(quota.encode_to_vec()));
         let state = state(reader, &facts, digest)?;
         let is_cut = !is_raised && shape.compacted > facts.compacted().unwrap_or(0);
-        Ok(Self { founder, state, quotas, revision: Revision(revision), compacted: Revision(compacted), rows, is_cut })
+        Ok(Self {
+            founder,
+            state,
+            quotas,
+            part: Vec::new(),
+            revision: Revision(revision),
+            compacted: Revision(compacted),
+            rows,
+            is_cut,
+        })
+    }
+
+    /// Like [`Restoration::begin_part`], for the cell in `slot`. The store is detached: it serves no keys until it is
+    /// given its place in a table.
+    ///
+    /// # Errors
+    /// See [`restore`].
+    pub fn begin_cell<R: ReadAt>(
+        reader: &SnapshotReader<R>,
+        restoring: &Restoring<'_>,
+        table: &CellTable,
+        slot: Slot,
+    ) -> Result<Self, RestoreError> {
+        let mut begun = Self::begin_part(reader, restoring, Some(&|key| table.owner(key) == slot))?;
+        let part = Table { part: table[slot].name.clone(), ..table.without_secret() };
+        begun.quotas.retain(|quota| !quota.prefix.is_empty() || slot == Slot::HOME);
+        begun.state.digest = Sha256::digest([begun.state.digest, part.encode_to_vec()].concat()).to_vec();
+        begun.part = part_rows(part, Revision(begun.revision.0.saturating_sub_unsigned(restoring.bump_revision)));
+        Ok(begun)
     }
 
     /// The newest revision so far.
@@ -160,7 +191,7 @@ impl Restoration {
     /// # Errors
     /// See [`restore`].
     pub fn finish(self) -> Result<Restored, RestoreError> {
-        let rows = [self.state.to_rows()?, quota_rows(&self.quotas)].concat();
+        let rows = [self.state.to_rows()?, quota_rows(&self.quotas), self.part].concat();
         let numbers = self.founder.finish(self.revision, self.compacted, &rows)?;
         let cut = self.is_cut.then_some(numbers.compacted);
         Ok(Restored { numbers, rows: self.rows, leases: self.state.leases.len() as u64, cut })

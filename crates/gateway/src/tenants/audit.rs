@@ -44,7 +44,7 @@ impl AuditLevel {
             "Range" | "RangeStream" | "LeaseTimeToLive" | "LeaseLeases" | "Leader" | "Observe" => Self::All,
             "MemberList" | "AuthStatus" | "Top" | "Usage" => Self::All,
             // An empty request only asks.
-            "Alarm" | "Quotas" | "Steer" | "Move" if request_bytes == 0 => Self::All,
+            "Alarm" | "Quotas" | "Steer" | "Repair" | "Move" if request_bytes == 0 => Self::All,
             "LeaseKeepAlive" | "Status" | "Check" | "Watch" | "Consult" | "Report" => return None,
             _ => Self::Admin,
         })
@@ -59,7 +59,9 @@ impl Gateway {
 
     /// Like [`Gateway::unready`], for probes. Clients should also avoid a node that refuses audited calls.
     pub(crate) fn unfit(&self) -> Option<&'static str> {
-        self.unready().or_else(|| self.tenants().auditor.get()?.is_blocked().then_some(BLOCKED))
+        self.unready()
+            .or_else(|| crate::cell::detached(&self.fanout().peek()))
+            .or_else(|| self.tenants().auditor.get()?.is_blocked().then_some(BLOCKED))
     }
 
     pub(super) fn is_audited(&self, level: Option<AuditLevel>) -> bool {

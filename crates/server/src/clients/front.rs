@@ -146,7 +146,7 @@ impl Front {
     /// Panics if called twice.
     pub(crate) fn describe_with(&self, describe: impl Fn() -> ClusterReport + Send + Sync + 'static) {
         let cells = self.cells.clone();
-        let describe = move || Status::from(describe()).with_cells(&cells.get().map(Cells::told).unwrap_or_default());
+        let describe = move || Status::with_cells(describe(), cells.get());
         assert!(self.description.set(Box::new(describe)).is_ok(), "a process is described in one way");
     }
 

@@ -1,5 +1,6 @@
 //! `tailwater archive`: shows what an archive holds, restores from it, and maintains it.
 
+mod cells;
 mod check;
 mod maintain;
 mod prefix;
@@ -11,9 +12,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use tailwater_archive::{Archive, ArchiveError, Difference};
+use tailwater_archive::{ArchiveError, Difference};
 use tailwater_model::KeyRange;
 
+use self::cells::Chosen;
 use crate::config::open_archive;
 use crate::data_dir::keep_new_files_private;
 use crate::flags::{ArchiveCommand, ArchiveFlags, refuse};
@@ -39,8 +41,9 @@ async fn command(flags: &ArchiveFlags) -> anyhow::Result<()> {
             archive.other_names().await?.first().map(|name| format!("; it holds other things, such as {name:?}"));
         bail!("no cluster has written to {url}{}", other.unwrap_or_default());
     }
-    let work = Box::pin(dispatch(&archive, &flags.command));
-    let done = archive.showing_progress(work, |progress| remark(&progress.to_string())).await;
+    let chosen = Chosen::new(flags, archive).await.with_context(|| format!("cannot read {url}"))?;
+    let work = Box::pin(dispatch(&chosen, &flags.command));
+    let done = chosen.first.showing_progress(work, |progress| remark(&progress.to_string())).await;
     done.map_err(|error| match error.downcast_ref() {
         Some(ArchiveError::TooNew(_) | ArchiveError::TooOld(_)) => {
             anyhow!("{error}; `tailwater archive list` shows what each incarnation has, and --incarnation chooses one")
@@ -49,16 +52,20 @@ async fn command(flags: &ArchiveFlags) -> anyhow::Result<()> {
     })
 }
 
-async fn dispatch(archive: &Archive, command: &ArchiveCommand) -> anyhow::Result<()> {
+async fn dispatch(chosen: &Chosen<'_>, command: &ArchiveCommand) -> anyhow::Result<()> {
     match command {
-        ArchiveCommand::List { write_out } => show::list(archive, write_out == "json").await,
-        ArchiveCommand::Check => check::run(archive).await,
-        ArchiveCommand::History(flags) => show::history(archive, flags).await,
-        ArchiveCommand::Diff(flags) => show::diff(archive, flags).await,
-        ArchiveCommand::Restore(flags) => restore::run(archive, flags).await,
-        ArchiveCommand::Base => maintain::base(archive).await,
-        ArchiveCommand::Prune(flags) => maintain::prune(archive, flags).await,
-        ArchiveCommand::HandOver { history } => maintain::hand_over(archive, *history).await,
+        ArchiveCommand::List { write_out } if write_out == "json" => show::list_as_json(chosen).await,
+        ArchiveCommand::List { .. } => show::list(chosen).await,
+        ArchiveCommand::Check => check::run(chosen).await,
+        ArchiveCommand::History(flags) => {
+            let (_, archive) = chosen.holding(&KeyRange::Key(flags.key.clone().into())).remove(0);
+            show::history(&archive?, flags).await
+        }
+        ArchiveCommand::Diff(flags) => show::diff(chosen, flags).await,
+        ArchiveCommand::Restore(flags) => restore::run(chosen, flags).await,
+        ArchiveCommand::Base => chosen.each(maintain::base).await,
+        ArchiveCommand::Prune(flags) => chosen.each(async |archive| maintain::prune(archive, flags).await).await,
+        ArchiveCommand::HandOver { history } => maintain::hand_over(&chosen.first, *history).await,
     }
 }
 

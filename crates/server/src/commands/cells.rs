@@ -1,14 +1,18 @@
-//! `tailwater cells`: sets up and shows the table of cells. The command holds no state, and every step is safe to
+//! `tailwater cells`: sets up, shows and repairs the table of cells. The command holds no state, and every step is safe to
 //! repeat, so it can be interrupted and run again.
 
 mod checks;
+pub(crate) mod layout;
 mod overrides;
+mod repair;
 
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::slice::from_ref;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Add, Cell, Init, Join, SteerRequest, SteerResponse, Table, steer_request::Change};
 use tokio::time::{Instant, sleep};
 
@@ -17,15 +21,17 @@ use crate::flags::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, refuse};
 use crate::status::{CellStatus, json};
 use crate::survey::render_cells;
 
+/// What a restore says of one cell among several.
+pub(crate) const AWAITS_PLACE: &str = "serves no keys until `tailwater cells replace` or `assemble` gives it its place";
 const STEER: &str = "/tailwater.cells.v1.Cells/Steer";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a new cell may take to hear that it was added.
 const ADDED_WITHIN: Duration = Duration::from_secs(30);
 const NO_TABLE: &str = "this cluster is a single cell; `tailwater cells init` lets it have more";
-const EARLIER_TABLE: &str = "the cell was added to a table that the home has lost; copy its keys with `tailwater \
-                             make-mirror`, or restore all cells together";
+const EARLIER_TABLE: &str =
+    "the cell was added to a table that the home has lost; run `tailwater cells show` at the cell";
 const ONLY_JOINED: &str = "the new cell has joined, and serves the home's keys instead of its own until it is added; \
-                           remove this cause and run the command again";
+                           remove this cause and run the command again, or `tailwater cells leave` there";
 
 /// Runs the command.
 pub(crate) fn run(flags: &CellsFlags) -> ExitCode {
@@ -49,14 +55,26 @@ async fn steer(command: &CellsCommand) -> anyhow::Result<String> {
         CellsCommand::Init { name, cluster } => {
             let mut cluster = connect(cluster, &cluster.endpoints)?;
             ask(&mut cluster, Some(Change::Init(Init { name: name.clone(), ..Init::default() }))).await?;
-            Ok(render_cells(&await_ready(&mut cluster, name, 0).await?))
+            Ok(render_cells(&await_cells(&mut cluster, |cells| cells.first().is_some_and(CellStatus::serves)).await?))
         }
         CellsCommand::Add(flags) => add(flags).await,
         CellsCommand::Show { write_out, cluster } => {
-            let cells = show(&mut connect(cluster, &cluster.endpoints)?).await?;
-            ensure!(!cells.is_empty(), NO_TABLE);
-            Ok(if write_out == "json" { json(&cells) + "\n" } else { render_cells(&cells) })
+            show(&mut connect(cluster, &cluster.endpoints)?.impatient(), write_out).await
         }
+        CellsCommand::Replace { names, cell, accept_loss, repair } => {
+            repair::run(Action::Replace, repair::named(names, cell, repair).await?, *accept_loss, repair).await
+        }
+        CellsCommand::Assemble { cell, dry_run, connect } => repair::assemble(cell, *dry_run, connect).await,
+        CellsCommand::Remove { name, accept_loss, repair } => {
+            repair::run(Action::Remove, vec![Cell { name: name.clone(), ..Cell::default() }], *accept_loss, repair)
+                .await
+        }
+        CellsCommand::Locate { name, cell, repair } => {
+            repair::run(Action::Locate, repair::named(from_ref(name), from_ref(cell), repair).await?, false, repair)
+                .await
+        }
+        CellsCommand::Leave(repair) => repair::run(Action::Leave, Vec::new(), false, repair).await,
+        CellsCommand::Upgrade(repair) => repair::run(Action::Upgrade, Vec::new(), false, repair).await,
     }
 }
 
@@ -70,14 +88,33 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     let table = table.context(NO_TABLE)?;
     let mut new = Cell { name: flags.name.clone(), spans: spans.clone(), ..Cell::default() };
     let found = ask(&mut cell, None).await?;
-    let alone = found.own.filter(|_| found.table.is_none()).map(|own| own.cluster_id);
+    // A cell that has left is a home without other cells.
+    let is_alone = |own: &Cell| {
+        found
+            .table
+            .as_ref()
+            .is_none_or(|it| it.id != table.id && it.cells.iter().map(|it| it.cluster_id).eq([own.cluster_id]))
+    };
+    let own = found.own.clone().filter(is_alone);
+    let alone = own.as_ref().map(|own| own.cluster_id);
     if checks::is_new(&table, &new, alone)? {
         checks::ranges_are_empty(&mut cluster, &spans).await?;
         checks::quotas_stay(&mut cluster, &spans).await?;
     }
-    if alone.is_some() {
+    if let Some(own) = own {
+        checks::links_work(&mut cluster, Cell { name: flags.name.clone(), spans: spans.clone(), ..own }).await?;
         checks::leased_keys_stay(&mut cluster, &mut cell, cells.first().map_or(0, |home| home.compacted)).await?;
         checks::users_stay(&mut cluster, &mut cell).await?;
+    }
+    if spans.iter().any(|span| span.start.contains(&b',')) {
+        tailwater_ctl::complain("warning: a comma is a part of the key; for several prefixes, repeat --prefix");
+    }
+    if flags.dry_run {
+        return Ok(format!(
+            "The cell {} gets the keys {}.\nNothing was changed.\n",
+            flags.name,
+            CellStatus::from(&new).keys()
+        ));
     }
     let revision = cells.iter().map(|told| told.revision).fold(revision, i64::max);
     let joined =
@@ -90,33 +127,67 @@ async fn add(flags: &AddFlags) -> anyhow::Result<String> {
     ensure!(!was_added || is_in(ask(&mut cluster, None).await?.table), EARLIER_TABLE);
     (new.cluster_id, new.peer_urls) = (own.cluster_id, own.peer_urls);
     let added = ask(&mut cluster, Some(Change::Add(Add { cell: Some(new), revision: joined.revision }))).await;
-    let added = if was_added { added? } else { added.context(ONLY_JOINED)? };
-    let slot = added.table.iter().flat_map(|table| &table.cells).position(|cell| cell.cluster_id == own.cluster_id);
-    Ok(render_cells(&await_ready(&mut cluster, &flags.name, slot.unwrap_or(table.cells.len())).await?))
+    if was_added {
+        added?
+    } else {
+        added.context(ONLY_JOINED)?
+    };
+    let is_added = |cells: &[CellStatus]| cells.iter().any(|cell| cell.name == flags.name && cell.serves());
+    Ok(render_cells(&await_cells(&mut cluster, is_added).await?))
 }
 
-/// Waits until the cell in `slot` answers as a part of the cluster. Returns all cells.
-async fn await_ready(cluster: &mut Endpoints, name: &str, slot: usize) -> anyhow::Result<Vec<CellStatus>> {
+/// Waits until the cells show a change of the table, and returns them.
+async fn await_cells(
+    cluster: &mut Endpoints,
+    is_done: impl Fn(&[CellStatus]) -> bool,
+) -> anyhow::Result<Vec<CellStatus>> {
     let deadline = Instant::now() + ADDED_WITHIN;
     loop {
-        let cells = show(cluster).await?;
-        if cells.get(slot).is_some_and(|cell| cell.state == "ready") {
-            return Ok(cells);
+        // A node may not show yet that its cell is attached.
+        match ask(cluster, None).await.map(|shown| statuses(&shown)) {
+            Ok(cells) if is_done(&cells) => return Ok(cells),
+            cells if Instant::now() > deadline => {
+                std::io::stdout().write_all(render_cells(&cells.context("the table has changed")?).as_bytes())?;
+                bail!(
+                    "the table has changed, but a cell isn't ready; all cells must reach each other's peer and client URLs"
+                );
+            }
+            _ => sleep(POLL_INTERVAL).await,
         }
-        if Instant::now() > deadline {
-            bail!(
-                "the cell {name} is in the table, but doesn't answer; all cells must reach each other's peer and client URLs"
-            );
-        }
-        sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn show(cluster: &mut Endpoints) -> anyhow::Result<Vec<CellStatus>> {
-    let SteerResponse { table, cells, .. } = ask(cluster, None).await?;
-    let known = table.unwrap_or_default().cells;
-    let told = |slot| cells.get(slot).filter(|told: &&tailwater_api::cells::ConsultResponse| told.revision > 0);
-    Ok(known.iter().enumerate().map(|(slot, cell)| CellStatus::from(cell).told(told(slot))).collect())
+async fn show(cluster: &mut Endpoints, form: &str) -> anyhow::Result<String> {
+    let shown = match ask(cluster, None).await {
+        Err(error) if error.to_string().contains(tailwater_api::errors::DETACHED) => {
+            let Ok(own) = repair::own_cell(cluster).await else { return Err(error) };
+            return Err(error.context(format!("asked a node of the cell {}", own.name)));
+        }
+        shown => shown?,
+    };
+    let (table, cells) = (shown.table.as_ref().context(NO_TABLE)?, statuses(&shown));
+    Ok(match form {
+        "json" => json(&cells) + "\n",
+        "layout" => layout::render(table),
+        "endpoints" => {
+            for (cell, _) in table
+                .cells
+                .iter()
+                .zip(&shown.cells)
+                .filter(|(cell, told)| !cell.is_removed && told.client_urls.is_empty())
+            {
+                tailwater_ctl::complain(&format!("warning: the cell {} didn't name its members", cell.name));
+            }
+            let urls: Vec<_> = shown.cells.iter().flat_map(|told| told.client_urls.clone()).collect();
+            format!("{}\n", tailwater_ctl::without_controls(&urls.join(","), &[]))
+        }
+        _ => render_cells(&cells),
+    })
+}
+
+fn statuses(shown: &SteerResponse) -> Vec<CellStatus> {
+    let told: Vec<_> = shown.cells.iter().cloned().map(Some).collect();
+    CellStatus::of_all(shown.table.as_ref().map_or(&[], |table| &table.cells), &told)
 }
 
 async fn ask(cluster: &mut Endpoints, change: Option<Change>) -> anyhow::Result<SteerResponse> {

@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::flags::ConnectFlags;
 
+/// What an error says of a node that doesn't know a method.
+pub(super) const UNKNOWN_METHOD: &str = "is an etcd or an older Tailwater, or a peer URL";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the cluster may be silent once it has answered. This covers elections and restarts.
@@ -68,10 +70,13 @@ impl Endpoints {
             let url = &self.urls[0];
             match error {
                 CallError::Status { code, .. } if code == tonic::Code::Unimplemented as i32 => {
-                    bail!("{url} is an etcd or an older Tailwater, or a peer URL; {}", self.remedy)
+                    bail!("{url} {UNKNOWN_METHOD}; {}", self.remedy)
                 }
                 _ if error.to_string().ends_with(tailwater_api::errors::USER_EMPTY) => {
                     bail!("{url}: {error}; auth is enabled, so add --user or --cert")
+                }
+                _ if tries >= self.urls.len() && error.to_string().contains(tailwater_api::errors::DETACHED) => {
+                    bail!("{url}: {error}")
                 }
                 CallError::Status { code, .. } if code != tonic::Code::Unavailable as i32 => bail!("{url}: {error}"),
                 // The cluster is there, but has no leader.

@@ -60,6 +60,9 @@ pub(crate) struct ArchivingFlags {
 pub(crate) struct ArchiveFlags {
     #[command(subcommand)]
     pub(crate) command: ArchiveCommand,
+    /// In a cluster of several cells: only this one. A restored cell waits for `tailwater cells replace` or `assemble`
+    #[arg(long, global = true, value_name = "NAME", value_parser = super::cells::name)]
+    pub(crate) cell: Option<String>,
     #[command(flatten, next_help_heading = "The archive")]
     pub(crate) store: StoreFlags,
 }
@@ -166,6 +169,9 @@ pub(crate) struct PointFlags {
     /// The incarnation to read, as `archive list` numbers them [default: the last that began early enough]
     #[arg(long = "incarnation", visible_alias = "life", value_name = "NUMBER")]
     pub(crate) life: Option<u64>,
+    /// In a cluster of several cells: leave out this one; may be repeated
+    #[arg(long, value_name = "CELL")]
+    pub(crate) without: Vec<String>,
     /// Increase the revision by at least this amount, and above all in the archive, so that clients don't mistake old data for new; Kubernetes needs 1000000000
     #[arg(long, default_value_t = 0)]
     pub(crate) bump_revision: u64,

@@ -33,12 +33,73 @@ pub(crate) enum CellsCommand {
     Add(AddFlags),
     /// List the cells, their keys and their state
     Show {
-        /// "table" or "json"
-        #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json"])]
+        /// "table", "json", "endpoints" for the client URLs of all members, or "layout" for `snapshot restore --layout`
+        #[arg(short = 'w', long, default_value = "table", value_parser = ["table", "json", "endpoints", "layout"])]
         write_out: String,
         #[command(flatten)]
         cluster: ClusterFlags,
     },
+    /// Put restored or empty clusters in the places of lost cells or a lost home, or accept a cell that was rolled back
+    Replace {
+        /// Names of the cells
+        #[arg(required = true, value_name = "NAME", value_parser = name)]
+        names: Vec<String>,
+        /// Client URLs of a new cell, separated by commas; once for each name, in the same order
+        #[arg(long, required = true, value_name = "URLS")]
+        cell: Vec<String>,
+        /// Give up the writes that the new cells lack
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(flatten)]
+        repair: RepairFlags,
+    },
+    /// Make one cluster of cells that were all restored from one backup
+    Assemble {
+        /// Client URLs of a restored cell, separated by commas; once for each cell and for the home
+        #[arg(long, required = true, value_name = "URLS")]
+        cell: Vec<String>,
+        /// Only check, and print the plan
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        connect: ConnectFlags,
+    },
+    /// Take a cell out of the cluster. The home gets its ranges, but not its keys
+    Remove {
+        /// Name of the cell
+        #[arg(value_parser = name)]
+        name: String,
+        /// Remove it even if it has keys, or doesn't answer
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(flatten)]
+        repair: RepairFlags,
+    },
+    /// Tell the other cells where a cell or the home is now
+    Locate {
+        /// Name of the cell
+        #[arg(value_parser = name)]
+        name: String,
+        /// Its client URLs, separated by commas
+        #[arg(long, value_name = "URLS")]
+        cell: String,
+        #[command(flatten)]
+        repair: RepairFlags,
+    },
+    /// Make the detached or removed cell at --endpoints a separate cluster, with its data
+    Leave(RepairFlags),
+    /// Let cells of an earlier release store what reveals a rollback. That release can't open them afterwards
+    Upgrade(RepairFlags),
+}
+
+/// Flags of the commands that print a plan.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RepairFlags {
+    /// Only check, and print the plan
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
 }
 
 /// Flags of `tailwater cells add`.
@@ -52,6 +113,9 @@ pub(crate) struct AddFlags {
     pub(crate) cell: String,
     #[command(flatten)]
     pub(crate) spans: SpanFlags,
+    /// Only check
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) cluster: ClusterFlags,
 }
@@ -94,7 +158,7 @@ impl SpanFlags {
     }
 }
 
-fn name(text: &str) -> Result<String, &'static str> {
+pub(crate) fn name(text: &str) -> Result<String, &'static str> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let fits = is_plain && (1..=63).contains(&text.len());
     if fits { Ok(text.to_owned()) } else { Err("a name has 1 to 63 letters, digits, dashes, dots or underscores") }

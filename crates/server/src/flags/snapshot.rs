@@ -39,6 +39,9 @@ pub(crate) struct ExportFlags {
 pub(crate) struct SaveFlags {
     /// File to write the snapshot to
     pub(crate) file: PathBuf,
+    /// In a cluster of several cells: leave out this one, such as a lost one; may be repeated
+    #[arg(long, value_name = "CELL", value_parser = super::cells::name)]
+    pub(crate) without: Vec<String>,
     /// Client URLs, separated by commas; the first one that responds is used
     #[arg(long, default_value = "127.0.0.1:2379")]
     pub(crate) endpoints: String,
@@ -79,7 +82,13 @@ pub(crate) struct RestoreFlags {
     /// Compact all history below the raised revision, so that watchers notice; needed with --bump-revision
     #[arg(long)]
     pub(crate) mark_compacted: bool,
-    #[command(flatten, next_help_heading = "For one of several cells, which gets only these keys and no history")]
+    /// Restore only this cell. It serves no keys until `tailwater cells replace` or `assemble`
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["from", "SpanFlags"])]
+    pub(crate) cell: Option<String>,
+    /// With --cell: a file with the ranges of all cells, to split the snapshot [default: the cells that it was taken of]
+    #[arg(long, value_name = "FILE", requires = "cell")]
+    pub(crate) layout: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "For a separate cluster, which gets only these keys and no history")]
     pub(crate) spans: SpanFlags,
     /// Restore all keys except those of --prefix and --range, as the home needs
     #[arg(long, requires = "SpanFlags")]

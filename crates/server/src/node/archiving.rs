@@ -37,7 +37,7 @@ pub(super) fn start(
         );
     }
     let runtime = Builder::new_current_thread().thread_name("archive").enable_all().build()?;
-    let node = Node { write_plane, source, problems: config.problems.clone() };
+    let node = Node { write_plane, source, url: archiving.url.clone(), problems: config.problems.clone() };
     let (stop, stopped) = oneshot::channel();
     std::thread::Builder::new().name("archive".into()).spawn(move || {
         let writer = Writer::new(archiving.archive, Box::new(node), archiving.writer).with_interval(archiving.interval);
@@ -59,12 +59,14 @@ pub(crate) fn now_ms() -> u64 {
 struct Node {
     write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
+    url: String,
     problems: Problems,
 }
 
 #[async_trait(?Send)]
 impl Feed for Node {
     async fn notes(&self, request: NotesRequest) -> Result<NotesResponse, String> {
+        let request = NotesRequest { url: self.url.clone(), ..request };
         let response = self.write_plane.ask_leader(Request::Journal(request.into())).await;
         response.and_then(Box::<NotesResponse>::try_from).map(|journal| *journal).map_err(|error| error.to_string())
     }

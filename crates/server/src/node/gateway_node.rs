@@ -17,8 +17,9 @@ use crate::peers::upstream::Upstream;
 use crate::{peers, telemetry};
 
 const UNREADY: &str = "tailwater: no replica is known that answers reads";
+const NO_CELL: &str = "tailwater: no cell of this gateway's table serves; if they were all given up, restart it";
 const TABLE_LOST: &str = "the upstream cell has lost the table of cells, so this gateway keeps the old one";
-const TABLE_REMEDY: &str = "restore all cells together; restart this gateway only when the old cells are stopped";
+const TABLE_REMEDY: &str = "see `tailwater cells show`; if all cells were given up, restart this gateway";
 
 /// The components of a gateway process.
 pub(crate) struct GatewayNode {
@@ -26,13 +27,17 @@ pub(crate) struct GatewayNode {
     host: Host,
     front: Front,
     forwarder: Forwarder,
+    refusal: Refusal,
     upstream: Upstream,
     /// This node's description. The cluster ID is filled in once it is known.
     announced: NodeReport,
 }
 
+/// Why no cell serves keys, although replicas answer.
+type Refusal = Arc<Mutex<Option<&'static str>>>;
+
 /// Answers probes.
-struct Readiness(Forwarder);
+struct Readiness(Forwarder, Refusal);
 
 impl Plain for Readiness {
     fn unserved(&self) -> (Code, String) {
@@ -40,7 +45,7 @@ impl Plain for Readiness {
     }
 
     fn unready(&self) -> Option<String> {
-        (!self.0.is_ready()).then(|| self.unserved().1)
+        self.1.lock().map(str::to_owned).or_else(|| (!self.0.is_ready()).then(|| self.unserved().1))
     }
 }
 
@@ -54,7 +59,8 @@ impl GatewayNode {
         // The recorder must exist before the forwarder registers its metrics.
         let metrics = telemetry::start_metrics()?;
         let forwarder = Forwarder::new(config.message_bytes_max(), Some(config.tls.client_dialer.clone()));
-        let readiness = Arc::new(Readiness(forwarder.clone()));
+        let refusal = Refusal::default();
+        let readiness = Arc::new(Readiness(forwarder.clone(), refusal.clone()));
         let front = Front::new(readiness, metrics, config, host.control.handle());
         front.forward(forwarder.clone(), config.json_access());
         tracing::info!(
@@ -66,7 +72,7 @@ impl GatewayNode {
         );
         // The random ID identifies only this run of the process.
         let announced = config.announced(MemberId(rand::random_range(1..=u64::MAX)), 0);
-        Ok(Self { config: config.clone(), host, front, forwarder, upstream: Upstream::new(config), announced })
+        Ok(Self { config: config.clone(), host, front, forwarder, refusal, upstream: Upstream::new(config), announced })
     }
 
     /// Serves until a signal arrives or the cluster is replaced by another one.
@@ -95,7 +101,11 @@ impl GatewayNode {
         self.front.show(cells.clone());
         let was_lost = AtomicBool::new(false);
         let hear = |described: ClusterReport| {
-            let is_lost = !cells.try_follow(described.cells.clone());
+            let is_lost = !cells.try_follow(described.cells.clone()) && cells.table().is_some();
+            let is_cut_off = is_lost && cells.told().iter().flatten().all(|told| told.revision == 0);
+            let only = described.cells.as_ref().filter(|_| cells.table().is_none());
+            *self.refusal.lock() =
+                only.and_then(|table| table.message().detached().refusal()).or(is_cut_off.then_some(NO_CELL));
             self.config.problems.set("table-lost", TABLE_LOST, is_lost.then(|| TABLE_REMEDY.to_owned()));
             if !was_lost.swap(is_lost, Ordering::Relaxed) && is_lost {
                 tracing::warn!(remedy = TABLE_REMEDY, "{TABLE_LOST}");
@@ -108,8 +118,8 @@ impl GatewayNode {
         tokio::select! {
             () = discovery::keep(&self.forwarder, at, self.host.clients.handle(), hear, tell) => Ok(Ending::Own),
             () = peers::cells::keep(&cells, &self.config, self.host.clients.handle()) => Ok(Ending::Own),
-            // A gateway follows no tail that would reveal that the cluster is gone, so it always polls.
-            moved = self.upstream.moved(&found, || false) => {
+            // A gateway follows no tail that would reveal that the cluster is gone, so it polls unless a cell serves.
+            moved = self.upstream.moved(&found, || cells.told().iter().flatten().any(|told| told.has_leader)) => {
                 moved?;
                 Ok(Ending::Again)
             }

@@ -318,7 +318,7 @@ impl MemberNode {
                 cells::keep(cells, &self.config, self.host.clients.handle()).await;
             }
         };
-        tokio::join!(routing, cells::listen_to_home(&self.consensus, &self.config, self.peer.handle()));
+        tokio::join!(routing, cells::contact_leaders(&self.consensus, &self.config, self.peer.handle()));
     }
 
     /// Joins the cluster. A member whose data has diverged can't join yet, so it starts listening early to report the

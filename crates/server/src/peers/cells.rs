@@ -1,23 +1,31 @@
 //! Connects a node to the other cells of its cluster. The table names their peer URLs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::StreamExt as _;
+use futures_util::future::{join, join_all, join3};
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use tailwater_api::cells::Cell;
 use tailwater_consensus::Consensus;
 use tailwater_gateway::{Cells, Forwarder};
-use tailwater_model::{MemberId, Slot};
+use tailwater_model::MemberId;
 use tailwater_transport::{DescribeClient, Directory, Greeter, Router, RouterConfig};
 use tokio::runtime::Handle;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::peers::discovery;
 use crate::peers::upstream::Upstream;
 
-/// How often a member asks for the home's members.
-const HOME_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a leader asks for another cell's members.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
+/// A link to another cell is closed once it wasn't used for at least this long.
+const UNUSED_FOR: Duration = Duration::from_secs(30);
 
 /// Keeps track of the other cells' replicas and revisions. Connections to replicas run on `clients`. Runs until dropped.
 pub(crate) async fn keep(cells: &Cells, config: &Config, clients: &Handle) {
@@ -43,41 +51,63 @@ pub(crate) async fn keep(cells: &Cells, config: &Config, clients: &Handle) {
     join(cells.run(), discover_all).await;
 }
 
-/// Lets a member of another cell hear the home, once it has one. Streams run on `peers`. Runs until dropped.
-pub(crate) async fn listen_to_home(consensus: &Consensus, config: &Config, peers: &Handle) {
-    let mut tables = consensus.table();
-    if tables.wait_for(|table| table.is_some()).await.is_err() || consensus.is_home() {
-        return pending().await;
-    }
-    let home = || tables.borrow().as_ref().map(|table| table.cells()[Slot::HOME.0].clone()).unwrap_or_default();
-    let client = DescribeClient::new(&config.link());
-    let follow = async {
+/// Keeps a member in contact with the other cells' leaders. Streams run on `peers`. Runs until dropped.
+pub(crate) async fn contact_leaders(consensus: &Consensus, config: &Config, peers: &Handle) {
+    let links = Arc::new(Mutex::new(BTreeMap::<_, Link>::new()));
+    let (known, config, peers) = (links.clone(), config.clone(), peers.clone());
+    consensus.connect_cells(move |cell| {
+        let mut links = known.lock();
+        let link =
+            links.entry((cell.cluster_id, cell.peer_urls.clone())).or_insert_with(|| Link::to(cell, &config, &peers));
+        link.is_used = true;
+        link.router.clone()
+    });
+    let close_unused = async {
         loop {
-            let directory = Arc::new(Directory::new(home().cluster_id));
-            let router_config = RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) };
-            // ID 0 identifies this node as a non-member, which may connect from any address.
-            let router =
-                Router::with_plane(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
-            consensus.connect_home(Arc::new(router.clone()));
-            // Until the cell has been added, an operator may still name another home.
-            while home().cluster_id == directory.cluster_id() {
-                find_members(&home(), &directory, &router, &client).await;
-                tokio::time::sleep(HOME_INTERVAL).await;
-            }
+            sleep(UNUSED_FOR).await;
+            links.lock().retain(|_, link| std::mem::take(&mut link.is_used));
         }
     };
-    join(consensus.listen_to_home(), follow).await;
+    join3(consensus.listen_to_home(), consensus.contact_cells(), close_unused).await;
 }
 
-/// Asks the home's members for its members and its leader, and believes the one with the newest term.
-async fn find_members(home: &Cell, directory: &Directory, router: &Router, client: &DescribeClient) {
-    let mut urls: Vec<_> = directory.members().into_iter().flat_map(|member| member.peer_urls).collect();
-    urls.extend(home.peer_urls.iter().cloned());
-    urls.sort();
-    urls.dedup();
-    let answers = join_all(urls.iter().map(|url| client.report(url, home.cluster_id, HOME_INTERVAL))).await;
-    if let Some(newest) = answers.into_iter().flatten().max_by_key(|told| (told.term, told.leader.is_some())) {
-        directory.set_members(&newest.members);
-        newest.leader.into_iter().for_each(|leader| router.set_leader(leader));
+/// The way to one cell's leader.
+struct Link {
+    router: Arc<Router>,
+    is_used: bool,
+    _finding: AbortOnDropHandle<()>,
+}
+
+impl Link {
+    fn to(cell: &Cell, config: &Config, peers: &Handle) -> Self {
+        let directory = Arc::new(Directory::new(cell.cluster_id));
+        let router_config = RouterConfig { link: config.link(), ..RouterConfig::new(config.request_timeout()) };
+        // ID 0 identifies this node as a non-member, which may connect from any address.
+        let router =
+            Router::with_plane(None, Greeter::new(MemberId(0), directory.clone()), router_config, peers.clone());
+        let finding = find_members(cell.clone(), directory, router.clone(), DescribeClient::new(&config.link()));
+        Self { router: Arc::new(router), is_used: true, _finding: AbortOnDropHandle::new(peers.spawn(finding)) }
+    }
+}
+
+/// Keeps asking a cell's members for its members and its leader, and believes the one with the newest term.
+async fn find_members(cell: Cell, directory: Arc<Directory>, router: Router, client: DescribeClient) {
+    loop {
+        let known = directory.members();
+        let urls: BTreeSet<_> =
+            known.iter().flat_map(|member| &member.peer_urls).chain(&cell.peer_urls).cloned().collect();
+        let mut answers: FuturesUnordered<_> =
+            urls.iter().map(|url| client.report(url, cell.cluster_id, MEMBERS_INTERVAL)).collect();
+        let mut told = Vec::new();
+        while let Some(answer) = answers.next().await {
+            told.extend(answer);
+            // A new link doesn't wait for a silent member.
+            let newest = told.iter().max_by_key(|told| (told.term, told.leader.is_some()));
+            if let Some(newest) = newest.filter(|_| known.is_empty() || answers.is_empty()) {
+                directory.set_members(&newest.members);
+                newest.leader.into_iter().for_each(|leader| router.set_leader(leader));
+            }
+        }
+        sleep(MEMBERS_INTERVAL).await;
     }
 }

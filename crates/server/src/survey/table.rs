@@ -114,6 +114,9 @@ pub(crate) fn render_cells(cells: &[CellStatus]) -> String {
     }
     let mut out = String::new();
     put_columns(&mut out, &rows);
+    for cell in cells.iter().filter(|cell| !cell.problem.is_empty()) {
+        put_line(&mut out, &format!("Cell {}: {}.", cell.name, cell.problem));
+    }
     out
 }
 

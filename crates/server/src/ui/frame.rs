@@ -45,6 +45,7 @@ pub(super) struct Frame<'a> {
 struct CellView<'a> {
     name: &'a str,
     state: &'a str,
+    problem: &'a str,
     revision: i64,
     disk_bytes: u64,
     /// Empty for the home, and unless the viewer may see keys.
@@ -111,6 +112,7 @@ impl<'a> Frame<'a> {
         let cells = survey.cells.iter().map(|cell| CellView {
             name: &cell.name,
             state: &cell.state,
+            problem: &cell.problem,
             revision: cell.revision,
             disk_bytes: cell.disk_bytes,
             keys: if with_keys { cell.keys() } else { String::new() },

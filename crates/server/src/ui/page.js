@@ -111,9 +111,10 @@ function showFacts(frame) {
   if (!frame.nodes.length) alarm = 'No node answers. Asking again every second.';
   else if (!frame.leader) alarm = 'No leader: writes and linearizable reads wait for an election.';
   else if (leader && !isKnown(leader)) alarm = `The leader, ${leader.name || leader.id}, does not answer.`;
-  const away = (frame.cells ?? []).find(({ state }) => state && state !== 'ready');
+  const away = (frame.cells ?? []).find(({ state, problem }) => state && state !== 'ready' && !problem);
   if (away && !alarm) alarm = `The cell ${away.name} has ${away.state === 'no leader' ? 'no leader' : 'given no answer'}.`;
-  alarm = [alarm, ...(frame.problems ?? [])].filter(Boolean).join('\n');
+  const ofCells = (frame.cells ?? []).map(({ name, problem }) => problem && `Cell ${name}: ${problem}.`);
+  alarm = [alarm, ...ofCells, ...(frame.problems ?? [])].filter(Boolean).join('\n');
   text($('alarm'), alarm);
   $('alarm').hidden = !alarm;
   document.title = `${alarm || frame.turned_away.length ? '⚠ ' : ''}${leader ? leader.name : 'no leader'} · tailwater`;
@@ -125,7 +126,7 @@ function showCells(cells) {
   while (body.children.length < cells.length) body.append(made('cell'));
   cells.forEach(({ name, state, revision, disk_bytes, keys }, slot) => {
     const row = body.children[slot];
-    Object.assign(row.dataset, { cell: name, state: state === 'no leader' ? 'not ready' : state });
+    Object.assign(row.dataset, { cell: name, state: ['', 'ready', 'no answer'].includes(state) ? state : 'not ready' });
     text(row.querySelector('.name'), name);
     text(row.querySelector('.state'), state || 'not asked');
     text(row.querySelector('.revision'), revision ? whole.format(revision) : '–');

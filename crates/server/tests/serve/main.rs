@@ -5,6 +5,7 @@
 
 mod addresses;
 mod archive;
+mod cells;
 mod checks;
 mod cluster;
 mod data_dir;

@@ -1,7 +1,7 @@
 //! Tests TLS: which connections are accepted, how rejections are logged, and certificate rotation under load.
 
 mod gateways;
-mod pki;
+pub(crate) mod pki;
 
 use std::path::Path;
 use std::sync::Arc;

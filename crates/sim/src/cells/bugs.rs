@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, request::Parts};
 use prost::Message;
-use tailwater_api::cells::{ConsultResponse, LeaderRequest, Word, leader_request::Request};
+use tailwater_api::cells::{ConsultResponse, Contact, LeaderRequest, LeaderResponse, Word, leader_request::Request};
 use tailwater_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tailwater_model::{CELLS_MAX, Revision};
 use tokio::time::sleep;
@@ -47,9 +47,23 @@ pub enum CellsBug {
     Grant,
     /// The oracle expects too much: that order between cells holds for clients that move between nodes.
     Gateways,
+    /// Contacts don't say how far the other cell had come.
+    NoPoint,
+    /// Requests for the home's word don't say how far the home had come.
+    WordAfterRollback,
+    /// Contacts have no table.
+    NoClaim,
+    /// A new home doesn't learn the other cells' leases.
+    LeasesForgotten,
+    /// A new home doesn't learn the other cells' users.
+    UsersForgotten,
 }
 
 impl CellsBug {
+    /// The bugs that only show in worlds with accidents.
+    pub const OF_ACCIDENTS: [Self; 5] =
+        [Self::NoPoint, Self::WordAfterRollback, Self::NoClaim, Self::LeasesForgotten, Self::UsersForgotten];
+
     /// Every planted bug.
     pub const ALL: [Self; 12] = [
         Self::Floor,
@@ -71,6 +85,27 @@ impl CellsBug {
 pub(super) type Memory = BTreeSet<i64>;
 
 impl World {
+    pub(super) fn spoil_question(&self, request: &mut LeaderRequest) {
+        match &mut request.request {
+            Some(Request::Contact(contact)) => self.spoil_contact(contact),
+            Some(Request::Word(word)) if self.has(CellsBug::WordAfterRollback) => word.remembered = None,
+            _ => {}
+        }
+    }
+
+    pub(super) fn spoil_answer(&self, answer: &mut LeaderResponse) {
+        answer.contact.iter_mut().for_each(|contact| self.spoil_contact(contact));
+        if let Some(inspected) = &mut answer.inspected {
+            inspected.leases.retain(|_| !self.has(CellsBug::LeasesForgotten));
+            inspected.auth.take_if(|_| self.has(CellsBug::UsersForgotten));
+        }
+    }
+
+    fn spoil_contact(&self, contact: &mut Contact) {
+        contact.remembered.take_if(|_| self.has(CellsBug::NoPoint));
+        contact.table.take_if(|_| self.has(CellsBug::NoClaim));
+    }
+
     pub(super) fn spoil_head(&self, head: &mut Parts) {
         match (self.bug, head.uri.path()) {
             (Some(CellsBug::Floor), PUT | TXN) | (Some(CellsBug::Create), WATCH | CHECK) => drop_floor(head),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tailwater_consensus::raft_log::{SimDisk, SyncMode};
-use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble};
+use tailwater_consensus::{Chosen, Consensus, ConsensusConfig, Parts, PeerTransport, SourceReady, assemble_at};
 use tailwater_eventlog::LocalSource;
 use tailwater_fanout::{Fanout, FanoutConfig, FanoutParts};
 use tailwater_gateway::{AccessControl, AuthConfig, AutoCompaction, Cells, Forwarder, Gateway, GatewayConfig};
@@ -46,6 +46,8 @@ pub(super) struct Node {
     pub(super) is_cut: bool,
     /// Whether the member's fanout has stopped following.
     pub(super) lags: bool,
+    /// The member's peer URL, if it is no longer the first one.
+    pub(super) moved_to: Option<String>,
 }
 
 /// What serves a node's client port.
@@ -55,9 +57,8 @@ pub(super) enum Door {
     Gateway(Forwarder),
 }
 
-/// One cell has three members in most worlds. The others have one, which is cheaper and fails more simply.
-pub(super) fn plan(stage: &Stage, layout: Layout) -> Vec<Node> {
-    let node = |cell, disk| Node {
+pub(super) fn node(cell: usize, disk: Option<SimDisk>) -> Node {
+    Node {
         cell,
         disk,
         run: 0,
@@ -67,7 +68,12 @@ pub(super) fn plan(stage: &Stage, layout: Layout) -> Vec<Node> {
         bell: Arc::default(),
         is_cut: false,
         lags: false,
-    };
+        moved_to: None,
+    }
+}
+
+/// One cell has three members in most worlds. The others have one, which is cheaper and fails more simply.
+pub(super) fn plan(stage: &Stage, layout: Layout) -> Vec<Node> {
     let replicated = stage.index(layout.cells + 1);
     let members = (0..layout.cells).flat_map(|cell| vec![cell; if cell == replicated { 3 } else { 1 }]);
     let members = members.map(|cell| node(cell, Some(SimDisk::new(SyncMode::Honest))));
@@ -92,6 +98,10 @@ impl World {
     pub(super) fn members(&self, cell: usize) -> Vec<usize> {
         let nodes = self.nodes.lock();
         (0..nodes.len()).filter(|at| nodes[*at].cell == cell && nodes[*at].disk.is_some()).collect()
+    }
+
+    pub(super) fn peer_url(&self, node: usize) -> String {
+        self.nodes.lock()[node].moved_to.clone().unwrap_or_else(|| listed(node as u64 + 1).peer_urls.remove(0))
     }
 
     pub(super) fn any_member(&self, cell: usize) -> usize {
@@ -122,10 +132,13 @@ impl PeerTransport for Wire {
     fn send(&self, to: MemberId, message: Bytes) {
         let (world, from) = (self.world.upgrade().expect("the world outlives its tasks"), self.from);
         let to = usize::try_from(to.0).expect("a small ID") - 1;
+        let run = world.nodes.lock()[to].run;
         world.clone().executor.spawn(None, async move {
             world.delay().await;
             let nodes = world.nodes.lock();
-            if let Some(consensus) = nodes[to].consensus.as_ref().filter(|_| !nodes[from].is_cut && !nodes[to].is_cut) {
+            // A connection ends with its process. The next one may belong to a restored cluster.
+            let is_open = nodes[to].run == run && !nodes[from].is_cut && !nodes[to].is_cut;
+            if let Some(consensus) = nodes[to].consensus.as_ref().filter(|_| is_open) {
                 consensus.receive(&message);
                 nodes[to].bell.notify_one();
             }
@@ -146,7 +159,11 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
         (it.cell, it.disk.clone())
     };
     let Some(disk) = disk else { return world.spawn_in(node, run_gateway(world.clone(), node, cell)) };
-    let members = world.members(cell).into_iter().map(|member| listed(member as u64 + 1)).collect();
+    let members = world
+        .members(cell)
+        .into_iter()
+        .map(|member| Listed { peer_urls: vec![world.peer_url(member)], ..listed(member as u64 + 1) })
+        .collect();
     let config = ConsensusConfig {
         heartbeat_interval: TICK,
         election_ticks: ELECTION_TICKS,
@@ -157,13 +174,17 @@ pub(super) fn start(world: &Arc<World>, node: usize) {
     let any = || world.random.lock().any();
     let chosen = Chosen { salt: any(), proposer_id: any(), history_id: any(), seed: any() };
     let wire = Wire { world: Arc::downgrade(world), from: node };
-    let (consensus, parts, waiting) = match assemble(config, Arc::new(disk), Arc::new(wire), chosen) {
-        Ok(assembled) => assembled,
-        Err(error) => return world.judge(broken(Guarantee::Sound, format!("node {node} can't start: {error}"))),
-    };
-    consensus.connect_home(Arc::new(SimPlane::new(world, node, 0)));
+    let (consensus, parts, waiting) =
+        match assemble_at(config, Arc::new(disk), Arc::new(wire), chosen, world.unix_seconds()) {
+            Ok(assembled) => assembled,
+            Err(error) => return world.judge(broken(Guarantee::Sound, format!("node {node} can't start: {error}"))),
+        };
+    let known = Arc::downgrade(world);
+    consensus.connect_cells(move |cell| Arc::new(SimPlane::to(known.clone(), node, cell)));
     world.nodes.lock()[node].consensus = Some(consensus.clone());
-    world.spawn_in(node, async move { consensus.listen_to_home().await });
+    world.spawn_in(node, async move {
+        futures_util::future::join(consensus.listen_to_home(), consensus.contact_cells()).await;
+    });
     world.executor.spawn(Some(node), Threads { world: world.clone(), node, cell, parts, waiting, read: None }.run());
 }
 
@@ -257,6 +278,7 @@ impl Threads {
     }
 
     fn turn(&mut self, is_tick: bool) -> Result<(), String> {
+        self.parts.set_now(self.world.unix_seconds());
         self.parts.step_replica(is_tick)?;
         while self.parts.step_log()? {
             self.parts.step_replica(false)?;
@@ -284,7 +306,9 @@ impl Threads {
             let (fanout, parts) = tailwater_fanout::assemble(config, Arc::new(source.clone()), clock);
             self.read = Some(ReadPlane { observed: source.tail.end(), source, fanout, parts, is_open: false });
         }
-        let Some(ReadPlane { source, observed, .. }) = &mut self.read else { return Ok(()) };
+        let Some(ReadPlane { source, observed, .. }) = self.read.as_mut().filter(|_| !self.world.has_accidents) else {
+            return Ok(());
+        };
         let frames = source.follow(*observed, usize::MAX, Duration::ZERO).map_err(|error| error.to_string())?;
         *observed = source.tail.end();
         self.world.observe(self.cell, &frames);

@@ -122,9 +122,10 @@ impl World {
         let (oracle, mut hasher) = (self.oracle.lock(), DefaultHasher::new());
         oracle.truth.values().flat_map(|(_, events)| events).for_each(|event| event.encode_to_vec().hash(&mut hasher));
         CellsReport {
-            writes: oracle.writes.len() as u64,
-            lists: oracle.lists.len() as u64,
-            events: oracle.watched.iter().map(|watched| watched.events.len() as u64).sum(),
+            writes: oracle.report.writes + oracle.writes.len() as u64,
+            lists: oracle.report.lists + oracle.lists.len() as u64,
+            events: oracle.report.events
+                + oracle.watched.iter().map(|watched| watched.events.len() as u64).sum::<u64>(),
             history: hasher.finish(),
             ..oracle.report.clone()
         }

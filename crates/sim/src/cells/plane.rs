@@ -1,8 +1,9 @@
-//! A member's way to the leader of its own cell, or of the home.
+//! A member's way to the leader of its own cell, or of another.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
+use tailwater_api::cells::Cell;
 use tailwater_api::write::command::Command;
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response};
 use tailwater_consensus::{Applied, Consensus, ConsensusStatus, ProposeError, Reply};
@@ -16,11 +17,18 @@ pub(super) struct SimPlane {
     world: Weak<World>,
     from: usize,
     cell: usize,
+    /// One of these must be the peer URL of a member. `None` for the own cell.
+    urls: Option<Vec<String>>,
 }
 
 impl SimPlane {
     pub(super) fn new(world: &Arc<World>, from: usize, cell: usize) -> Self {
-        Self { world: Arc::downgrade(world), from, cell }
+        Self { world: Arc::downgrade(world), from, cell, urls: None }
+    }
+
+    pub(super) fn to(world: Weak<World>, from: usize, cell: &Cell) -> Self {
+        let index = usize::try_from(cell.cluster_id).expect("a small ID") - 1;
+        Self { world, from, cell: index, urls: Some(cell.peer_urls.clone()) }
     }
 
     fn world(&self) -> Arc<World> {
@@ -30,6 +38,11 @@ impl SimPlane {
     /// Returns a member in reach that believes it leads. That may be a former leader.
     fn any_leader(&self) -> Option<(usize, Consensus)> {
         let world = self.world();
+        let is_found =
+            |urls: &Vec<String>| world.members(self.cell).iter().any(|it| urls.contains(&world.peer_url(*it)));
+        if !self.urls.as_ref().is_none_or(is_found) {
+            return None;
+        }
         let (members, nodes) = (world.members(self.cell), world.nodes.lock());
         let in_reach =
             members.into_iter().filter(|to| *to == self.from || !nodes[*to].is_cut && !nodes[self.from].is_cut);
@@ -78,12 +91,16 @@ impl Plane for SimPlane {
         })
     }
 
-    fn ask_leader(&self, request: Request) -> Reply<'_, Response> {
+    fn ask_leader(&self, mut request: Request) -> Reply<'_, Response> {
+        if let Request::Cells(request) = &mut request {
+            self.world().spoil_question(request);
+        }
         Box::pin(async move {
             let asked = request.clone();
             let mut response = self.ask(move |leader| leader.ask_leader(asked.clone())).await?;
             if let (Request::Cells(request), Response::Cells(answer)) = (&request, &mut response) {
                 answer.word.iter_mut().for_each(|word| self.world().spoil_word(request, word));
+                self.world().spoil_answer(answer);
             }
             Ok(response)
         })

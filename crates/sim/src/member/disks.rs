@@ -172,7 +172,7 @@ impl Member {
 }
 
 /// Copies a directory recursively. The source is missing if the member never ran.
-fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     if !from.exists() {
         return Ok(());

@@ -1,6 +1,6 @@
 //! Runs worlds of several cells behind one endpoint.
 
-use tailwater_sim::{CellsBug, run_cells};
+use tailwater_sim::{CellsBug, run_cell_accidents, run_cells};
 use tailwater_testkit::seed;
 
 use crate::planted::assert_found;
@@ -35,13 +35,18 @@ fn stored_seed(bug: CellsBug) -> u64 {
         CellsBug::Slots => 1,
         CellsBug::Split => 2,
         CellsBug::Limit => 1,
-        CellsBug::Page => 4,
-        CellsBug::Create => 8,
+        CellsBug::Page => 7,
+        CellsBug::Create => 1,
         CellsBug::All => 1,
         CellsBug::Idle => 1,
         CellsBug::Word => 3,
         CellsBug::Grant => 1,
         CellsBug::Gateways => 1,
+        CellsBug::NoPoint => 2,
+        CellsBug::WordAfterRollback => 2,
+        CellsBug::NoClaim => 2,
+        CellsBug::LeasesForgotten => 1,
+        CellsBug::UsersForgotten => 1,
     }
 }
 
@@ -49,5 +54,22 @@ fn stored_seed(bug: CellsBug) -> u64 {
 fn planted_bugs_are_found() {
     assert_found(&CellsBug::ALL, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
         run_cells(seed, Some(bug), None).unwrap().violation
+    });
+}
+
+#[test]
+fn lost_cells_are_repaired_and_the_others_lose_nothing() {
+    assert_eq!(run_cell_accidents(1, None, None).unwrap(), run_cell_accidents(1, None, None).unwrap());
+    for seed in (2..=8).chain([501, seed()]) {
+        let report = run_cell_accidents(seed, None, None).unwrap();
+        assert_eq!(report.violation, None, "make sim CELLS=accidents SEED={seed}");
+        assert!(report.writes > 50 && report.lists > 10 && report.events > 10, "{report:?}");
+    }
+}
+
+#[test]
+fn planted_bugs_are_found_after_accidents() {
+    assert_found(&CellsBug::OF_ACCIDENTS, stored_seed, SEEDS_OF_A_BUG, |bug, seed| {
+        run_cell_accidents(seed, Some(bug), None).unwrap().violation
     });
 }

@@ -4,18 +4,21 @@
 //! command, so a closed revision is durable and equal on all members.
 
 mod home_state;
+mod identity;
+mod repair;
 
 use std::sync::Arc;
 
 use prost::Message as _;
-use tailwater_api::cells::{self, Add, Cell, Init, Join, Table, step::Change};
+use tailwater_api::cells::{self, Add, Cell, Init, Join, Point, Table, step::Change};
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::write::command::Command;
 use tailwater_model::{CellTable, Fact, HistoryId, KeyRange, Position, Revision, Slot, Slots};
 
-use super::{LeaseChange, Machine, MachineError, encode};
+use super::{LeaseChange, Machine, MachineError, REPAIRS_LEVEL, encode};
 use crate::{Answer, ApplyError};
 use home_state::Delta;
+pub use identity::Verdict;
 
 /// A floor may be at most this far above the revision, so that a broken node can't use up all numbers.
 const FLOOR_STEP_MAX: i64 = 1 << 48;
@@ -32,17 +35,22 @@ pub(super) struct Cells {
 #[derive(Clone, Debug)]
 pub(super) struct Membership {
     table: Arc<CellTable>,
-    /// `None` from the time when the cell joins until it hears that it was added.
+    /// `None` from the time when the cell joins until it hears that it was added, and while it is detached.
     slot: Option<Slot>,
     /// The home's position up to which this cell has its word, and the history of that position.
     heard: (HistoryId, Position),
+    /// How far other cells have come, at least. Each has at most one point.
+    points: Vec<Point>,
+    /// The ID of the table that this cell has left, or 0.
+    left: u64,
 }
 
 impl Membership {
     /// Reads the stored row. The slot is found by [`Machine::find_slot`].
     pub(super) fn load(state: cells::State) -> Option<Self> {
         let table = Arc::new(CellTable::new(state.table?).ok()?);
-        Some(Self { table, slot: None, heard: (HistoryId(state.heard_history), Position(state.heard)) })
+        let heard = (HistoryId(state.heard_history), Position(state.heard));
+        Some(Self { table, slot: None, heard, points: state.points, left: state.left })
     }
 }
 
@@ -86,6 +94,8 @@ impl Machine {
             Command::Quotas(request) => {
                 request.changed().map(|it| table.owners_of_quota(&it.prefix)).unwrap_or_default()
             }
+            // The operator must be able to log in at a restored cell.
+            Command::AuthTokenSecret(_) if table.is_detached() => return Ok(()),
             command if super::changes_data(command) || super::changes_auth(command) => Slots::of(Slot::HOME),
             _ => return Ok(()),
         };
@@ -100,9 +110,15 @@ impl Machine {
             Change::Init(init) => self.init(init)?,
             Change::Join(join) => self.join(join)?,
             Change::Add(add) => self.add_cell(add)?,
-            Change::Locate(cell) => self.locate(cell)?,
+            Change::Locate(cell) => self.locate(self.home_table()?, cell)?,
             Change::Hear(word) => self.hear(word)?,
             Change::Close(_) => {}
+            Change::Meet(contact) => self.meet(&contact)?,
+            Change::Remember(told) => self.remember(told.points),
+            Change::Install(install) => self.install(install)?,
+            Change::Attach(attach) => self.attach_to(attach)?,
+            Change::Retire(retire) => self.retire(retire)?,
+            Change::Leave(init) => self.leave(init)?,
         }
         Ok(Answer::Done)
     }
@@ -120,23 +136,23 @@ impl Machine {
         }
         let home = Cell { cluster_id: self.cluster_id, name, peer_urls: self.peer_urls(), ..Cell::default() };
         self.cells.delta = Delta::from(self.state.applied);
-        self.set_table(checked_table(Table { cells: vec![home], secret })?);
+        self.set_table(checked_table(Table { cells: vec![home], secret, ..Table::default() })?);
         Ok(())
     }
 
     fn join(&mut self, Join { home, spans, revision }: Join) -> Result<(), ApplyError> {
         let home = home.unwrap_or_default();
-        if home.cluster_id == self.cluster_id || self.cells.membership.is_some() && self.is_home() {
+        if self.table().is_some_and(|table| table.is_detached()) {
+            return Err(ApplyError::OtherCell);
+        }
+        if home.cluster_id == self.cluster_id || self.cells.membership.is_some() && self.is_home() && self.left() == 0 {
             return Err(refused("this cell is a home; name a cell that was founded separately, with other peer URLs"));
         }
         let own = Cell { cluster_id: self.cluster_id, spans, ..Cell::default() };
         let planned = checked_table(Table { cells: vec![home.clone(), own], ..Table::default() })?;
-        let others = planned.split(&KeyRange::all()).into_iter().filter(|(slot, _)| *slot == Slot::HOME);
-        if let Some(key) = others.into_iter().find_map(|(_, range)| self.first_key(&range)) {
-            return Err(refused(format!("the new cell has the key \"{key}\", which is outside of its ranges")));
-        }
-        self.check_quotas_stay(&planned, Slot(1))?;
+        self.check_fits(&planned, Slot(1))?;
         match &self.cells.membership {
+            _ if self.left() != 0 => {}
             Some(Membership { table, slot: Some(_), .. }) if table.cells()[0].cluster_id == home.cluster_id => {
                 return Ok(());
             }
@@ -145,7 +161,7 @@ impl Machine {
         }
         // A cell that was restored from a backup may lack revisions that it once told clients.
         let since = self.fresh_revision(Revision(revision))?;
-        self.output.leases.extend(self.leases.keys().map(|id| LeaseChange::Gone(*id)));
+        self.stop_lease_timers();
         self.cells.membership = None;
         self.set_table(checked_table(Table { cells: vec![home], ..Table::default() })?);
         self.compact_at(since);
@@ -154,7 +170,8 @@ impl Machine {
 
     fn add_cell(&mut self, Add { cell, revision }: Add) -> Result<(), ApplyError> {
         let (mut table, mut cell) = (self.home_table()?, cell.unwrap_or_default());
-        if let Some(known) = table.cells.iter().find(|it| it.cluster_id == cell.cluster_id || it.name == cell.name) {
+        let mut present = table.cells.iter().filter(|it| !it.is_removed);
+        if let Some(known) = present.find(|it| it.cluster_id == cell.cluster_id || it.name == cell.name) {
             let is_same = (known.cluster_id, &known.spans) == (cell.cluster_id, &cell.spans);
             let text = format!("the table has the cell {} already, with other members or other ranges", known.name);
             return if is_same { Ok(()) } else { Err(refused(text)) };
@@ -169,13 +186,25 @@ impl Machine {
             return Err(refused(format!("the home has the key \"{key}\": {remedy}")));
         }
         self.check_quotas_stay(&table, Slot::HOME)?;
-        self.set_table(table);
         self.state.revision = self.state.revision.max(since);
+        self.set_table(table);
         Ok(())
     }
 
-    fn locate(&mut self, cell: Cell) -> Result<(), ApplyError> {
-        let mut table = self.home_table()?;
+    /// Fails if this cell has a key or a quota that isn't `slot`'s in `planned`.
+    fn check_fits(&self, planned: &CellTable, slot: Slot) -> Result<(), ApplyError> {
+        let mut others = planned.split(&KeyRange::all()).into_iter().filter(|(owner, _)| *owner != slot);
+        if let Some(key) = others.find_map(|(_, range)| self.first_key(&range)) {
+            return Err(refused(format!("the new cell has the key \"{key}\", which is outside of its ranges")));
+        }
+        self.check_quotas_stay(planned, slot)
+    }
+
+    fn stop_lease_timers(&mut self) {
+        self.output.leases.extend(self.leases.keys().map(|id| LeaseChange::Gone(*id)));
+    }
+
+    fn locate(&mut self, mut table: Table, cell: Cell) -> Result<(), ApplyError> {
         if let Some(known) = table.cells.iter_mut().find(|known| known.cluster_id == cell.cluster_id) {
             known.peer_urls = cell.peer_urls;
         }
@@ -216,17 +245,30 @@ impl Machine {
     }
 
     fn set_table(&mut self, table: CellTable) {
-        let (table, heard) =
-            (Arc::new(table), self.cells.membership.as_ref().map(|cells| cells.heard).unwrap_or_default());
+        let (table, before) = (Arc::new(table), self.cells.membership.take());
+        let (heard, mut points, left) = before.map(|it| (it.heard, it.points, it.left)).unwrap_or_default();
+        points.retain(|point| identity::slot_at(&table, point).is_some());
         self.output.facts.push(Fact::Cells(table.clone()));
-        self.cells.membership = Some(Membership { slot: table.slot_of(self.cluster_id), table, heard });
+        self.cells.membership = Some(Membership { slot: table.slot_of(self.cluster_id), table, heard, points, left });
         self.store_cells();
+        self.store_layout();
     }
 
     fn store_cells(&mut self) {
-        let Some(Membership { table, heard: (history, heard), .. }) = &self.cells.membership else { return };
-        let state = cells::State { table: Some(table.message().clone()), heard: heard.0, heard_history: history.0 };
+        let Some(Membership { table, heard: (history, heard), points, left, .. }) = &self.cells.membership else {
+            return;
+        };
+        let (table, points) = (Some(table.message().clone()), points.clone());
+        let state = cells::State { table, heard: heard.0, heard_history: history.0, points, left: *left };
         self.store(encode::CELLS.to_vec(), Some(encode::sealed(state.encode_to_vec())));
+    }
+
+    /// Stores the table for the archive. It has a row of its own, because the other one changes with every word.
+    pub(super) fn store_layout(&mut self) {
+        let part = self.table().and_then(|table| table.as_part(self.cluster_id));
+        if let Some(part) = part.filter(|_| self.level >= REPAIRS_LEVEL) {
+            self.store(encode::LAYOUT.to_vec(), Some(encode::sealed(part.encode_to_vec())));
+        }
     }
 }
 

@@ -22,6 +22,7 @@
 //! | `mirror` | encoded `tailwater.mirror.v1.State`; from format level 3 on |
 //! | `piece/` + number (8 bytes) | encoded `tailwater.mirror.v1.Piece`, while a mirror copies its source; never loaded |
 //! | `cells` | encoded `tailwater.cells.v1.State`; from format level 4 on |
+//! | `layout` | encoded `tailwater.cells.v1.Table` without its secret, for the archive; from format level 8 on; never loaded |
 //! | `note/` + number (8 bytes) | encoded `tailwater.archive.v1.Note`; from format level 5 on |
 //! | `quota/p` + prefix, `quota/u` + user | encoded `tailwater.tenants.v1.Quota`; from format level 7 on |
 //! | `counting/` + prefix | encoded `tailwater.tenants.v1.Counting`; a restored quota has none |
@@ -53,6 +54,7 @@ pub(super) const RESTORED: &[u8] = b"restored";
 pub(super) const LEVEL: &[u8] = b"cluster_version/a newer release wrote this: start that one";
 pub(super) const MIRROR: &[u8] = b"mirror";
 pub(super) const CELLS: &[u8] = b"cells";
+pub(super) const LAYOUT: &[u8] = b"layout";
 /// The prefix of the metadata journal's rows.
 pub const NOTE: &[u8] = b"note/";
 pub(crate) const QUOTA: &[u8] = b"quota/";
@@ -92,7 +94,7 @@ pub(crate) const PREFIXES: [&[u8]; 18] = [
 ];
 
 /// The prefixes of the rows that an archive keeps, in key order.
-pub const ARCHIVED: [&[u8]; 3] = [AUTH, LEASE, QUOTA];
+pub const ARCHIVED: [&[u8]; 4] = [AUTH, LAYOUT, LEASE, QUOTA];
 /// The length of the auth row without the token secret.
 pub(super) const AUTH_BYTES_BEFORE_SECRET: usize = 10;
 
@@ -258,7 +260,7 @@ pub(super) fn load_row(machine: &mut Machine, key: &[u8], value: &[u8]) -> Optio
             &archive::Note::decode(value).ok()?,
             value.len(),
         );
-    } else if !key.starts_with(PIECE) {
+    } else if !key.starts_with(PIECE) && key != LAYOUT {
         return None;
     }
     Some(())

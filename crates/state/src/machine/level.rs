@@ -10,6 +10,7 @@
 //! | 5 | the command that replaces a member, the successors that wait for their promotion, the leader's clock, and notes |
 //! | 6 | auth in a mirror: the step that replaces users and roles, and copies, token secrets and returns with auth enabled |
 //! | 7 | quotas, and the owners of leases |
+//! | 8 | cells that detach and are replaced or removed, the TTLs of their leases, and the table of cells in notes |
 //!
 //! The leader raises the level once every member supports the next one (`replica/level.rs`), up to [`USUAL_LEVEL`]. A
 //! mirror is founded at level 3, and a cell goes to a higher level when it first uses a feature of that level. The level
@@ -27,7 +28,9 @@ use super::{Machine, MachineError, encode};
 use crate::Answer;
 
 /// The highest format level that this program supports.
-pub const FORMAT_LEVEL: u32 = 7;
+pub const FORMAT_LEVEL: u32 = 8;
+/// The level that introduced repairs and archives of several cells.
+pub const REPAIRS_LEVEL: u32 = 8;
 /// The level that introduced quotas.
 pub const QUOTAS_LEVEL: u32 = 7;
 /// The level that introduced mirrors with auth.
@@ -92,6 +95,7 @@ impl Machine {
             if self.level == TERMS_LEVEL {
                 self.note_term();
             }
+            self.store_layout();
         }
         Ok(Answer::Done)
     }

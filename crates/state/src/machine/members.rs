@@ -68,6 +68,7 @@ impl Machine {
         }
         let survivor = Member { is_learner: false, ..self.members[&survivor].clone() };
         self.put_member(survivor);
+        self.detach_if_forced();
         self.members_changed();
         Answer::Done
     }

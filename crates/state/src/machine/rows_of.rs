@@ -1,11 +1,14 @@
 //! Builds the machine's state rows for a restored store, which is created without running a machine.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 use tailwater_api::authpb;
+use tailwater_api::cells::{Detached, State, Table};
 use tailwater_api::tenants::Quota;
 use tailwater_eventlog::EventLog;
-use tailwater_model::{Alarm, AuthFacts, LeaseId, StorageError};
+use tailwater_model::{Alarm, AuthFacts, LeaseId, Revision, StorageError};
 
 use super::{LeaseRecord, encode};
 use crate::Auth;
@@ -62,4 +65,20 @@ pub fn quotas_in<'a>(rows: impl IntoIterator<Item = (&'a Bytes, &'a Bytes)>) -> 
 pub fn quota_rows(quotas: &[Quota]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let level = quotas.first().map(|_| (encode::LEVEL.to_vec(), encode::level(super::QUOTAS_LEVEL)));
     quotas.iter().map(encode::quota).chain(level).collect()
+}
+
+/// Returns the table of cells among the rows of an archive.
+///
+/// # Errors
+/// Fails if it can't be decoded.
+pub fn table_in(rows: &BTreeMap<Bytes, Bytes>) -> Result<Option<Table>, DecodeError> {
+    rows.get(encode::LAYOUT).map(|value| Table::decode(value.get(1..).unwrap_or_default())).transpose()
+}
+
+/// Returns the rows that make a restored store the detached cell `table.part`. `revision` is that of the backup. They
+/// must be written after all other rows.
+pub fn part_rows(table: Table, revision: Revision) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let table = Table { detached: Detached::Restored.into(), restored_at: revision.0, ..table };
+    let state = encode::sealed(State { table: Some(table), ..State::default() }.encode_to_vec());
+    vec![(encode::CELLS.to_vec(), state), (encode::LEVEL.to_vec(), encode::level(super::REPAIRS_LEVEL))]
 }

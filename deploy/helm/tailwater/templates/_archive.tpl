@@ -8,7 +8,11 @@
 {{- define "tailwater.archiveArgs" -}}
 {{- if include "tailwater.archives" . }}
 {{- $archive := .root.Values.archive }}
+{{- if .root.Values.cell.home }}
+- {{ printf "--archive=%s/cells/%s" (trimSuffix "/" $archive.url) .root.Release.Name | quote }}
+{{- else }}
 - {{ printf "--archive=%s" $archive.url | quote }}
+{{- end }}
 - --archive-retention={{ $archive.retention }}
 - --archive-retention-bytes={{ int64 $archive.retentionBytes }}
 {{- with $archive.endpoint }}

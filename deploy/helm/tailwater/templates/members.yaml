@@ -19,9 +19,6 @@
 {{- if and .Values.archive.restore (not .Values.archive.url) }}
 {{- fail "archive.restore needs archive.url" }}
 {{- end }}
-{{- if and .Values.archive.url .Values.cell.releases }}
-{{- fail "a cluster of several cells can't have archive.url: use snapshot.enabled" }}
-{{- end }}
 # Outside the pods' template, so that other replicas or another state restart no member. The leader follows the list.
 apiVersion: v1
 kind: ConfigMap

@@ -35,8 +35,6 @@ pub(crate) struct Health {
     pub(crate) spare: i64,
     /// The ticks since each other member was last heard.
     pub(crate) silent_ticks: Vec<(MemberId, u64)>,
-    /// The ticks since this member was elected.
-    pub(crate) led_ticks: u64,
 }
 
 impl ReplicaCore {
@@ -79,11 +77,6 @@ impl ReplicaCore {
             Health {
                 spare: fit as i64 - quorum(self.voters().count()) as i64,
                 silent_ticks: others.map(|member| (member.id, self.silent_ticks(member.id))).collect(),
-                led_ticks: if self.leader_state.term == self.node.raft.term {
-                    self.ticks - self.leader_state.since
-                } else {
-                    0
-                },
             }
         })
     }

@@ -17,7 +17,8 @@ use futures_util::future::try_join_all;
 use futures_util::stream;
 use http::{Response, request::Parts};
 use prost::Message;
-use tailwater_api::cells::{ConsultRequest, SteerRequest, SteerResponse, steer_request::Change};
+use tailwater_api::cells::repair_request::Action;
+use tailwater_api::cells::{ConsultRequest, RepairRequest, SteerRequest, SteerResponse, steer_request::Change};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse, UsageRequest};
 use tailwater_api::{errors, etcdserverpb as pb, grpc};
 use tailwater_model::usage::Usage;
@@ -86,8 +87,11 @@ impl Routes {
         let (mut routes, mut attempts) = (self, 1);
         loop {
             let answer = Call { routes: &routes, method, head, message: &message }.answer().await;
-            if !is_misrouted(&answer) || attempts == ATTEMPTS_MAX {
+            if !is_misrouted(&answer) {
                 return answer;
+            } else if attempts == ATTEMPTS_MAX {
+                let text = format!("{}; if this lasts, `tailwater cells show` names the cause", errors::OTHER_CELL);
+                return Err(Fault::Other(Code::Unavailable, text));
             }
             attempts += 1;
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -155,6 +159,11 @@ impl Call<'_> {
             (_, "Usage") => self.usage(self.request()?).await,
             (_, "Quotas") => self.quotas(self.request()?).await,
             (_, "Steer") => self.steer(self.request()?).await,
+            (_, "Repair") => match self.request::<RepairRequest>()?.action() {
+                Action::Identify | Action::Leave => self.send_to_own().await,
+                Action::Check => self.send(Slot::HOME).await,
+                _ => self.send_to_any(self.first_in_reach().await?).await,
+            },
             _ if self.method.path == CONSULT => Err(crate::cell::only_for_nodes()),
             _ => self.send_to_own().await,
         }
@@ -235,11 +244,12 @@ impl Call<'_> {
     /// client is told so: it may believe, say, that it has just locked someone out.
     async fn spread(&self, needs_all: bool) -> Result<(), Fault> {
         // The home may have a cell that this node doesn't know yet.
-        let mut heard = self.client()?.node().consult_in_reach(Slots::of(Slot::HOME), &Default::default()).await;
+        let mut heard =
+            self.client()?.node().patient(true).consult_in_reach(Slots::of(Slot::HOME), &Default::default()).await;
         let routes = self.routes.cells.routes().unwrap_or_else(|| self.routes.clone());
         let (others, hear) =
             (routes.table.all().without(Slot::HOME), ConsultRequest { hear: true, ..Default::default() });
-        heard.extend(routes.client(self.head)?.node().consult_in_reach(others, &hear).await);
+        heard.extend(routes.client(self.head)?.node().patient(needs_all).consult_in_reach(others, &hear).await);
         let Some((slot, _)) = heard.iter().find(|(_, heard)| needs_all && heard.is_err()) else { return Ok(()) };
         let text = format!("tailwater: the change is made, but the cell {} hasn't confirmed it", routes.name(*slot));
         Err(Fault::Other(Code::Unavailable, text))
@@ -342,13 +352,25 @@ impl Call<'_> {
     }
 
     async fn snapshot(&self) -> Result<Response<Body>, Fault> {
-        let (client, all) = (self.client()?, self.routes.table.all());
+        let (client, table) = (self.client()?, &self.routes.table);
+        let refused = |text| Fault::Other(Code::FailedPrecondition, format!("tailwater: {text}"));
+        let mut all = table.all();
+        for name in self.head.headers.get_all(snapshot::WITHOUT_CELL) {
+            all = all.without(table.named(name.to_str().unwrap_or_default()).map_err(refused)?);
+        }
+        if all == Slots::default() {
+            return Err(refused("a snapshot needs at least one cell".to_owned()));
+        }
+        for (slot, told) in client.node().patient(true).consult_in_reach(all, &Default::default()).await {
+            let hint = format!("`tailwater snapshot save --without {}` saves the other cells", table[slot].name);
+            told.map_err(|fault| Fault::Other(Code::Unavailable, format!("{}; {hint}", fault.status().1)))?;
+        }
         let (revision, _) = client.gather(all, &ConsultRequest { linearizable: true, ..Default::default() }).await?;
         client.gather(all, &ConsultRequest { floor: revision.0, ..Default::default() }).await?;
         let any = wanted::Wanted::default();
         let calls = try_join_all(all.iter().map(|slot| client.send(slot, SNAPSHOT, self.message, &any))).await?;
         let parts = calls.into_iter().map(Answers::of).collect::<Result<_, _>>()?;
-        let mut pieces = snapshot::merge(self.routes.table.clone(), parts)?;
+        let mut pieces = snapshot::merge(table.clone(), all, parts)?;
         let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx));
         Ok(streaming(stream::StreamExt::map(pieces, |piece| piece.map(|piece| crate::body::framed(&piece)))))
     }
@@ -363,16 +385,28 @@ impl Call<'_> {
             None => {
                 // A cell that has only joined may never reach its home, and can still be given another one.
                 let answer = match self.routes.own {
-                    Some(_) => self.send_to_any(Slot::HOME).await?,
-                    None => self.send_to_own().await?,
+                    None if !self.is_orphaned() => self.send_to_own().await?,
+                    _ => self.send_to_any(self.first_in_reach().await?).await?,
                 };
                 let mut shown: SteerResponse = Answers::of(answer)?.only().await?;
-                let told = self.client()?.node().consult_in_reach(self.routes.table.all(), &Default::default()).await;
-                shown.table = Some(self.routes.table.without_secret());
-                shown.cells = told.into_iter().map(|(_, told)| told.unwrap_or_default()).collect();
+                let routes = self.routes.cells.routes().unwrap_or_else(|| self.routes.clone());
+                shown.table = Some(routes.table.without_secret());
+                shown.cells =
+                    routes.client(self.head)?.health(0).await.into_iter().map(Option::unwrap_or_default).collect();
                 Ok(reply(&shown))
             }
         }
+    }
+
+    /// Returns the first cell that has a leader, or else the home.
+    async fn first_in_reach(&self) -> Result<Slot, Fault> {
+        let told = self.client()?.node().consult_in_reach(self.routes.table.all(), &Default::default()).await;
+        Ok(told.iter().find(|(_, told)| told.as_ref().is_ok_and(|told| told.has_leader)).map_or(Slot::HOME, |it| it.0))
+    }
+
+    /// Whether this is a gateway whose own cell was replaced or removed.
+    fn is_orphaned(&self) -> bool {
+        self.routes.own.is_none() && self.routes.cells.shared.here.is_none() && self.routes.table.message().version > 0
     }
 
     /// Passes the call on to one cell as it is.
@@ -393,8 +427,10 @@ impl Call<'_> {
 
     /// Passes the call on to `first`, or to any other cell while that one is away.
     async fn send_to_any(&self, first: Slot) -> Result<Response<Body>, Fault> {
-        let mut answer = self.send(first).await;
-        for slot in self.routes.table.all().without(first).iter() {
+        let mut slots: Vec<_> = self.routes.table.all().iter().collect();
+        slots.sort_by_key(|slot| (self.routes.is_silent(*slot), *slot != first));
+        let mut answer = self.send(slots.remove(0)).await;
+        for slot in slots {
             if status(&answer).is_some_and(|(code, _)| code == Code::Unavailable) {
                 answer = self.send(slot).await;
             }
@@ -403,6 +439,9 @@ impl Call<'_> {
     }
 
     async fn send_to_own(&self) -> Result<Response<Body>, Fault> {
+        if self.is_orphaned() {
+            return self.send(Slot::HOME).await;
+        }
         let (shared, body) = (&self.routes.cells.shared, Body::from(framed(self.message)));
         if let Some(gateway) = &shared.here {
             return Ok(gateway.call_here(Origin::named(&self.head.headers), self.head, Input::Unread(body)).await);

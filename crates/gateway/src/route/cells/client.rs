@@ -26,6 +26,8 @@ use crate::status::{Code, Fault};
 pub(in crate::route) const CONSULT: &str = "/tailwater.cells.v1.Cells/Consult";
 /// A cell that takes longer than this to answer is out of reach. Calls that can do without it go on.
 const IN_REACH: Duration = Duration::from_secs(2);
+/// Such calls give a cell that was out of reach the last time only this long.
+const STILL_SILENT: Duration = Duration::from_millis(50);
 /// Delay before a call that had no effect is tried again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -34,6 +36,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub(in crate::route) struct Client {
     pub(super) routes: Arc<Routes>,
     headers: HeaderMap,
+    /// Whether it waits even for a cell that was out of reach the last time.
+    is_patient: bool,
 }
 
 impl Client {
@@ -42,7 +46,11 @@ impl Client {
         let mut headers = headers.clone();
         headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("application/grpc"));
         name_client(&mut headers, common_name);
-        Self { routes, headers }
+        Self { routes, headers, is_patient: false }
+    }
+
+    pub(super) fn patient(self, is_patient: bool) -> Self {
+        Self { is_patient, ..self }
     }
 
     /// Returns a client without credentials or deadline, for the node's own questions.
@@ -132,8 +140,18 @@ impl Client {
         ask: impl Fn(Slot) -> F,
     ) -> Vec<(Slot, Result<A, Fault>)> {
         let asked = slots.iter().map(|slot| {
-            let answer = timeout(IN_REACH, ask(slot));
-            async move { (slot, answer.await.unwrap_or_else(|_| Err(self.away(slot)))) }
+            let answer = timeout(
+                if self.routes.is_silent(slot) && !self.is_patient { STILL_SILENT } else { IN_REACH },
+                ask(slot),
+            );
+            async move {
+                let (answer, silent) = (answer.await, &self.routes.cells.shared.silent);
+                match answer {
+                    Ok(_) => silent.fetch_and(!(1 << slot.0), Ordering::Relaxed),
+                    Err(_) => silent.fetch_or(1 << slot.0, Ordering::Relaxed),
+                };
+                (slot, answer.unwrap_or_else(|_| Err(self.away(slot))))
+            }
         });
         join_all(asked).await
     }
@@ -142,7 +160,7 @@ impl Client {
         let mut told: ConsultResponse = self.unary(slot, CONSULT, request, &[]).await?;
         let cells = &self.routes.cells;
         cells.shared.has_auth.store(told.has_auth, Ordering::Relaxed);
-        told.table.take().into_iter().for_each(|table| cells.learn(table));
+        told.table.take().into_iter().for_each(|table| cells.learn(slot, table));
         Ok(told)
     }
 
@@ -175,6 +193,14 @@ impl Client {
             let mut told: FuturesUnordered<_> =
                 slots.map(|slot| timeout(IN_REACH, node.consult(slot, &request))).collect();
             while is_future() && told.next().await.is_some() {}
+        }
+    }
+
+    /// Keeps the revisions and the table up to date while a round waits for a silent cell.
+    pub(super) async fn keep_refreshing(&self) -> std::convert::Infallible {
+        loop {
+            sleep(super::REFRESH_INTERVAL).await;
+            self.refresh().await;
         }
     }
 

@@ -3,12 +3,21 @@
 use anyhow::{Context as _, bail};
 use tailwater_archive::{Archive, ArchiveError, Damage, Verdict};
 
-use super::{remark, say};
+use super::{Chosen, remark, say};
 
 /// A lifecycle rule may have deleted a million objects.
 const FINDINGS_SHOWN_MAX: usize = 1000;
 
-pub(super) async fn run(archive: &Archive) -> anyhow::Result<()> {
+pub(super) async fn run(chosen: &Chosen<'_>) -> anyhow::Result<()> {
+    chosen.each(check).await?;
+    if chosen.table.is_some() {
+        let latest = chosen.latest().await.context("the cells can't be restored together")?;
+        say(&format!("All cells can be restored at {latest}."))?;
+    }
+    Ok(())
+}
+
+async fn check(archive: &Archive) -> anyhow::Result<()> {
     let Verdict { findings, latest } = archive.verify().await.context("no access, so the archive wasn't checked")?;
     let shown = if findings.iter().all(ArchiveError::is_unreadable) { 1 } else { FINDINGS_SHOWN_MAX };
     findings.iter().take(shown).try_for_each(|error| say(&error.to_string()))?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tailwater_archive::{Archive, Difference, Target};
+use tailwater_archive::{Difference, Target};
 use tailwater_client::{Client, Error, api};
 use tailwater_consensus::StoredLease;
 use tailwater_ctl::complain;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use self::cluster::Cluster;
 use super::restore::describe;
-use super::{escaped, say, say_difference, with_prefix};
+use super::{Chosen, escaped, say, say_difference, with_prefix};
 use crate::commands::question;
 use crate::flags::PointFlags;
 
@@ -51,16 +51,21 @@ impl Repair {
 }
 
 pub(super) async fn run(
-    archive: &Archive,
+    archive: &Chosen<'_>,
     point: (Option<u64>, Target),
     prefix: &str,
     flags: &PointFlags,
 ) -> anyhow::Result<()> {
     let (range, is_terminal) = (with_prefix(prefix), question::is_terminal());
     let Cluster { client, endpoints, id } = Cluster::connect(flags, &range, is_terminal).await?;
-    let replayed = archive.replay(point, &range, || Ok(BTreeMap::new())).await?;
+    let replayed = archive.replay((point, &flags.without), &range, || Ok(BTreeMap::new())).await?;
+    // The missing cells' keys would be deleted.
+    ensure!(
+        flags.without.is_empty() && replayed.part()?.is_none(),
+        "--prefix finds its cells by itself; name the home's archive, without --cell or --without"
+    );
     let (restored, leases) = (describe(&replayed), replayed.state()?.leases);
-    let (archived_id, was_empty) = (archive.cluster_id(replayed.life).await?, replayed.sink.is_empty());
+    let (archived_id, was_empty) = (archive.first.cluster_id(replayed.life).await?, replayed.sink.is_empty());
     let repairs = compare(&client, &range, replayed.sink).await.context("cannot read the cluster")?;
     repairs.iter().try_for_each(|(key, repair)| say_difference(key, repair.difference()))?;
     if is_terminal {
@@ -101,7 +106,7 @@ fn counts(repairs: &BTreeMap<Bytes, Repair>) -> String {
 }
 
 /// Warns if the repairs replace values that the archive lacks, so that it can't undo them.
-async fn warn_of_unarchived(archive: &Archive, repairs: &BTreeMap<Bytes, Repair>) -> anyhow::Result<()> {
+async fn warn_of_unarchived(archive: &Chosen<'_>, repairs: &BTreeMap<Bytes, Repair>) -> anyhow::Result<()> {
     let newest = repairs.values().map(|repair| repair.mod_revision).max().unwrap_or(0);
     let deadline = Instant::now() + LAG_MAX;
     while let end = archive.highest_revision().await?

@@ -3,19 +3,22 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use tailwater_archive::{Archive, Directory, Point, Replayed, Target, bump_above};
+use tailwater_archive::{Directory, Point, Replayed, Target, bump_above};
 use tailwater_eventlog::{EventLog, EventLogConfig};
 use tailwater_model::{KeyRange, Revision};
 
-use super::{prefix, remark, say};
+use super::{Chosen, escaped, prefix, remark, say};
+use crate::commands::cells::AWAITS_PLACE;
 use crate::data_dir::{self, DataDir};
 use crate::flags::PointFlags;
 use crate::peers::snapshots;
 
 /// The memtable and the cache of a store that is only read once.
 const STORE_MEMORY_BYTES: usize = 16 << 20;
+/// One of several cells is raised by at least this. Its members then agree, even if the archive grows meanwhile.
+const CELL_BUMP: u64 = 1_000_000_000;
 
-pub(super) async fn run(archive: &Archive, flags: &PointFlags) -> anyhow::Result<()> {
+pub(super) async fn run(archive: &Chosen<'_>, flags: &PointFlags) -> anyhow::Result<()> {
     let target = flags.revision.map(Revision).map(Target::Revision).or(flags.time.map(Target::Time));
     let point = (flags.life, target.unwrap_or(Target::Latest));
     if let Some(prefix) = &flags.running.prefix {
@@ -27,9 +30,20 @@ pub(super) async fn run(archive: &Archive, flags: &PointFlags) -> anyhow::Result
         let scratch = tempfile::Builder::new().prefix(".restoring-").tempdir_in(parent);
         let scratch = scratch.with_context(|| parent.display().to_string())?;
         let state = scratch.path().join("state");
-        let replayed = archive.replay(point, &KeyRange::all(), || Directory::new(&state)).await?;
+        let replayed = archive.replay((point, &flags.without), &KeyRange::all(), || Directory::new(&state)).await?;
         let restored = describe(&replayed);
-        let bump = bump(archive, Revision(replayed.mark.revision), flags.bump_revision).await?;
+        let bump = match replayed.part()?.filter(|_| flags.snapshot.is_none()) {
+            // It gets a still higher revision with its place in the table, but only the archive may know how high.
+            Some(table) => {
+                remark(&format!("The cell {} {AWAITS_PLACE}.", escaped(table.message().part.as_bytes())));
+                bump_above(
+                    Revision(replayed.mark.revision),
+                    archive.highest_revision().await?,
+                    flags.bump_revision.max(CELL_BUMP),
+                )
+            }
+            None => bump(archive, Revision(replayed.mark.revision), flags.bump_revision).await?,
+        };
         let revision = replayed.finish(bump)?;
         let raised = if flags.bump_revision > 0 { format!(", raised to revision {revision},") } else { String::new() };
         anyhow::Ok((scratch, format!("Restored {restored}{raised}")))
@@ -49,7 +63,7 @@ pub(super) async fn run(archive: &Archive, flags: &PointFlags) -> anyhow::Result
 }
 
 /// Returns by how much to raise the restored revision, and tells the operator if the amount `asked` for is too low.
-async fn bump(archive: &Archive, restored: Revision, asked: u64) -> anyhow::Result<u64> {
+async fn bump(archive: &Chosen<'_>, restored: Revision, asked: u64) -> anyhow::Result<u64> {
     let highest = archive.highest_revision().await?;
     let bump = if asked == 0 { 0 } else { bump_above(restored, highest, asked) };
     if bump > asked {

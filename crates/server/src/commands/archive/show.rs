@@ -1,20 +1,54 @@
 //! `tailwater archive list|history|diff`.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
 use anyhow::ensure;
 use serde_json::{Value, json};
 use tailwater_archive::{Archive, Change, LifeSummary, Point, Stretch, format_time};
-use tailwater_model::{EventKind, Revision};
+use tailwater_model::{EventKind, KeyRange, Revision};
 use tailwater_text::size;
 
-use super::{escaped, say, say_difference, with_prefix};
+use super::{Chosen, escaped, say, say_difference, with_prefix};
 use crate::flags::{DiffFlags, HistoryFlags};
 
-pub(super) async fn list(archive: &Archive, as_json: bool) -> anyhow::Result<()> {
-    let lives = archive.summary().await?;
-    if as_json {
-        return say(&Value::from_iter(lives.iter().map(life_json)).to_string());
+pub(super) async fn list_as_json(chosen: &Chosen<'_>) -> anyhow::Result<()> {
+    let mut all = Vec::new();
+    for (name, archive) in chosen.holding(&KeyRange::all()) {
+        for mut life in archive?.summary().await?.iter().map(life_json) {
+            name.into_iter().for_each(|name| life["cell"] = name.into());
+            all.push(life);
+        }
     }
-    for LifeSummary { number, cluster_id, origin, stretches } in &lives {
+    say(&Value::from(all).to_string())
+}
+
+pub(super) async fn list(chosen: &Chosen<'_>) -> anyhow::Result<()> {
+    let ends = RefCell::new(Vec::new());
+    let list = async |archive: &Archive| {
+        let lives = archive.summary().await?;
+        ends.borrow_mut().push(
+            lives.iter().flat_map(|life| &life.stretches).next_back().map(|it| (it.last.revision, it.last.clock_ms)),
+        );
+        list_lives(&lives)
+    };
+    chosen.each(list).await?;
+    let ends = ends.take();
+    let (Some(Some(first)), Some(Some(last)), Some(_)) = (ends.iter().min(), ends.iter().max(), &chosen.table) else {
+        return Ok(());
+    };
+    let seconds = last.1.saturating_sub(first.1) / 1000;
+    if first.0 < last.0 && seconds > 2 * Archive::HEARTBEAT.as_secs() {
+        super::remark(&format!(
+            "Warning: one cell's archive ends {seconds} s before another's, which reaches revision {}.",
+            last.0
+        ));
+    }
+    say(&format!("All cells reach revision {}.", first.0))
+}
+
+fn list_lives(lives: &[LifeSummary]) -> anyhow::Result<()> {
+    for LifeSummary { number, cluster_id, origin, stretches } in lives {
         let origin =
             origin.map_or(String::new(), |(life, point)| format!(", restored from incarnation {life} at {point}"));
         say(&format!("Incarnation {number}: cluster {cluster_id:x}{origin}"))?;
@@ -67,15 +101,19 @@ pub(super) async fn history(archive: &Archive, flags: &HistoryFlags) -> anyhow::
     gaps.iter().for_each(|after| tracing::warn!(%after, "the archive has a gap, so versions may be missing"));
     ensure!(
         is_found,
-        "the archive has no version of {} in the incarnation that was read; --incarnation chooses another",
+        "the archive has no version of {} in the incarnation that was read; --incarnation chooses another, and --cell a removed cell",
         escaped(flags.key.as_bytes())
     );
     printed
 }
 
-pub(super) async fn diff(archive: &Archive, flags: &DiffFlags) -> anyhow::Result<()> {
+pub(super) async fn diff(chosen: &Chosen<'_>, flags: &DiffFlags) -> anyhow::Result<()> {
     ensure!(flags.from <= flags.to, "give the earlier revision first");
     let revisions = (Revision(flags.from), Revision(flags.to));
-    let keys = archive.difference(flags.life, &with_prefix(&flags.prefix), revisions).await?;
+    let (range, mut keys) = (with_prefix(&flags.prefix), BTreeMap::new());
+    ensure!(flags.life.is_none() || chosen.table.is_none(), "each cell has its own incarnations, so add --cell");
+    for (_, archive) in chosen.holding(&range) {
+        keys.extend(archive?.difference(flags.life, &range, revisions).await?);
+    }
     keys.iter().try_for_each(|(key, difference)| say_difference(key, *difference))
 }

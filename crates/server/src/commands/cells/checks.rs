@@ -1,4 +1,4 @@
-//! What `tailwater cells add` checks first, because joining can't be undone: that the home will accept the cell, and
+//! What `tailwater cells add` checks first, because joining drops the cell's history: that the home will accept the cell, and
 //! that the cell loses nothing when it takes over the home's leases and users. The checks only read, and work with
 //! every release.
 
@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use tailwater_api::cells::{Cell, Span, Table};
+use tailwater_api::cells::repair_request::Action;
+use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, Span, Table};
 use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_model::{CellTable, KeyRange};
 
-use crate::commands::endpoints::Endpoints;
+use crate::commands::endpoints::{Endpoints, UNKNOWN_METHOD};
 use crate::commands::tenants::QUOTAS;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -20,9 +21,13 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 /// Returns `false` if the table has this cell already, and fails if the cell doesn't fit into it. `cluster_id` is known
 /// while the cell stands alone.
 pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyhow::Result<bool> {
-    if let Some(known) = table.cells.iter().find(|known| known.name == new.name) {
+    if let Some(known) = table.cells.iter().find(|known| known.name == new.name && !known.is_removed) {
         ensure!(known.spans == new.spans, "there is a cell {} with other keys", new.name);
-        ensure!(cluster_id.is_none_or(|id| id == known.cluster_id), "there is a cell {} with other members", new.name);
+        ensure!(
+            cluster_id.is_none(),
+            "there is a cell {} with other members or other data; if it is lost, use `tailwater cells replace`",
+            new.name
+        );
         return Ok(false);
     }
     if let Some(known) = table.cells.iter().find(|known| Some(known.cluster_id) == cluster_id) {
@@ -31,6 +36,15 @@ pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyh
     let cells = table.cells.iter().chain([new]).cloned().collect();
     CellTable::new(Table { cells, ..Table::default() }).map_err(anyhow::Error::msg)?;
     Ok(true)
+}
+
+/// Fails unless the home and the cell reach each other, and the home's archive would cover the cell.
+pub(super) async fn links_work(home: &mut Endpoints, cell: Cell) -> anyhow::Result<()> {
+    let request = RepairRequest { action: Action::Check.into(), cells: vec![cell], ..RepairRequest::default() };
+    match home.ask::<RepairResponse>(super::repair::REPAIR, &request).await {
+        Err(error) if !error.to_string().contains(UNKNOWN_METHOD) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 pub(super) async fn ranges_are_empty(home: &mut Endpoints, spans: &[Span]) -> anyhow::Result<()> {

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use tailwater_gateway::{Restoration, Restored, Restoring};
-use tailwater_model::KeyRange;
+use tailwater_model::{CellTable, KeyRange, Slot};
 use tailwater_snapshot::{Limits, SnapshotReader};
 
 use self::online::Download;
+use crate::commands::cells::{AWAITS_PLACE, layout};
 use crate::data_dir::{self, DataDir, ETCD_DATABASE};
 use crate::flags::RestoreFlags;
 
@@ -35,8 +36,11 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
             let ranges: Vec<KeyRange> = flags.spans.spans().iter().map(KeyRange::from).collect();
             ensure!(!ranges.iter().any(KeyRange::is_empty), "--range wants a first key that is below the end");
             let part = |key: &[u8]| ranges.iter().any(|range| range.contains(key)) != flags.except;
-            let restore =
-                || Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?.finish();
+            let cell = chosen_cell(flags, &reader)?;
+            let restore = || match &cell {
+                Some((table, slot)) => Restoration::begin_cell(&reader, &restoring, table, *slot)?.finish(),
+                None => Restoration::begin_part(&reader, &restoring, (!ranges.is_empty()).then_some(&part))?.finish(),
+            };
             DataDir::found(&config.data_dir, founding, || restore().context(name))?
         }
         (None, _) if founding.members.len() > 1 => bail!(
@@ -64,6 +68,35 @@ pub(super) fn run(flags: &RestoreFlags) -> anyhow::Result<()> {
         "restored snapshot"
     );
     Ok(())
+}
+
+/// Returns the table and the slot for `--cell`, and warns of what the restored store will lack.
+fn chosen_cell(flags: &RestoreFlags, reader: &SnapshotReader<File>) -> anyhow::Result<Option<(CellTable, Slot)>> {
+    let saved =
+        reader.cells()?.map(CellTable::new).transpose().map_err(anyhow::Error::msg)?.filter(CellTable::has_several);
+    for cell in saved.iter().flat_map(CellTable::cells).filter(|cell| cell.is_left_out) {
+        ensure!(
+            flags.cell.as_ref() != Some(&cell.name),
+            "the snapshot was saved without the cell {}; use another, or an empty cluster",
+            cell.name
+        );
+        tracing::warn!(cell = cell.name, "the snapshot was saved without the keys of a cell");
+    }
+    let Some(name) = &flags.cell else {
+        if !flags.spans.spans().is_empty() {
+            tracing::warn!(
+                "this part serves at once, without the other keys; to split into cells, use --cell and --layout"
+            );
+        } else if saved.is_some() {
+            tracing::warn!("restoring several cells as one; to restore a single cell or the home, use --cell");
+        }
+        return Ok(None);
+    };
+    let table = flags.layout.as_deref().map(layout::read).transpose()?.or(saved);
+    let table = table.context("the snapshot has no table of cells; give their ranges with --layout")?;
+    let slot = table.named(name).map_err(anyhow::Error::msg)?;
+    tracing::info!(cell = name, "the restored cell {AWAITS_PLACE}");
+    Ok(Some((table, slot)))
 }
 
 /// Opens and checks the file to restore. Also returns its name, for messages.

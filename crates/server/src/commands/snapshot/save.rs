@@ -36,6 +36,9 @@ async fn open(flags: &SaveFlags) -> anyhow::Result<tonic::Streaming<pb::Snapshot
         let opened = async {
             let channel = connect(&url, &link).await?;
             let mut request = tonic::Request::new(pb::SnapshotRequest::default());
+            for name in &flags.without {
+                request.metadata_mut().append(tailwater_gateway::WITHOUT_CELL, name.parse()?);
+            }
             if let Some(login) = &login {
                 request.metadata_mut().insert("token", log_in(channel.clone(), login.clone()).await?);
             }

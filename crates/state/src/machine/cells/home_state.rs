@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tailwater_api::cells::{Cell, Grant, Leases, Word, WordRequest};
+use tailwater_api::cells::{Cell, Grant, Leases, Point, Word, WordRequest};
+use tailwater_api::tail::AuthState;
 use tailwater_model::{AuthFacts, HistoryId, LeaseId, Position, Revision, Slot};
 
 use super::{checked_table, refused};
-use crate::machine::{LeaseRecord, Machine, encode, rows_of};
+use crate::machine::{LeaseRecord, Machine, REPAIRS_LEVEL, encode, rows_of};
 use crate::{ApplyError, Auth};
 
 /// The home remembers this many ended leases. A cell that has missed more gets a list of all leases.
@@ -48,53 +49,78 @@ impl Machine {
 
     /// Returns the question that this cell's leader asks the home, or `None` if the cell has no home to listen to.
     pub fn word_request(&self) -> Option<WordRequest> {
-        let (history, heard) = self.cells.membership.as_ref().filter(|_| !self.is_home())?.heard;
+        let cells = self.cells.membership.as_ref().filter(|cells| !self.is_home() && !cells.table.is_detached())?;
+        let (history, heard) = cells.heard;
         Some(WordRequest {
             heard: heard.0,
             heard_history: history.0,
             leases: Vec::new(),
             cluster_id: self.cluster_id,
             peer_urls: self.peer_urls(),
+            remembered: self.remembered(cells.table[Slot::HOME].cluster_id),
+            since: cells.slot.map(|slot| cells.table[slot].since),
         })
     }
 
     /// Answers a cell's question. Also returns the cells whose peer URLs in the table are out of date.
     pub fn word(&self, request: &WordRequest) -> Result<(Word, Vec<Cell>), ApplyError> {
-        let (table, after) = (self.home_table()?, Position(request.heard));
+        let (mut table, after) = (self.home_table()?, Position(request.heard));
+        // The word of a home that was rolled back would end the leases that it has forgotten.
+        if request.remembered.is_some_and(|point| !self.has_passed(&point)) {
+            return Err(ApplyError::OtherCell);
+        }
         let is_known = HistoryId(request.heard_history) == self.state.history
             && (self.cells.delta.since..=self.state.applied).contains(&after);
         let ended = self.cells.delta.ended.iter().rev().take_while(|(position, _)| is_known && *position > after);
         // A cell that has heard nothing yet got its leases from a backup, so it can match them only by ID.
         let granted = |lease: &LeaseRecord| if after == Position(0) { 0 } else { lease.granted.0 };
         let grant = |(id, lease): (&LeaseId, &LeaseRecord)| Grant { id: id.0, position: granted(lease) };
-        let now = [(self.cluster_id, self.peer_urls()), (request.cluster_id, request.peer_urls.clone())];
-        let is_moved =
-            |(id, urls): &(u64, _)| table.cells.iter().any(|it| it.cluster_id == *id && it.peer_urls != *urls);
-        let moved = now.into_iter().filter(is_moved);
-        let moved = moved.map(|(cluster_id, peer_urls)| Cell { cluster_id, peer_urls, ..Cell::default() }).collect();
+        let mut moved = Vec::new();
+        for (id, since, urls) in
+            [(self.cluster_id, None, &self.peer_urls()), (request.cluster_id, request.since, &request.peer_urls)]
+        {
+            let cell =
+                table.cells.iter_mut().find(|it| it.cluster_id == id && since.is_none_or(|since| since == it.since));
+            if let Some(cell) = cell.filter(|cell| cell.peer_urls != *urls) {
+                cell.peer_urls.clone_from(urls);
+                moved.push(Cell { cluster_id: id, peer_urls: urls.clone(), ..Cell::default() });
+            }
+        }
+        // A replaced home has no history, but the other cells keep theirs.
+        let compacted = Some(self.state.compacted.0).filter(|compacted| *compacted > table.cells[0].since).unwrap_or(0);
+        let (opened, ttls) =
+            request.leases.iter().filter_map(|id| Some((*id, self.leases.get(&LeaseId(*id))?.ttl))).unzip();
         let word = Word {
             after: after.0,
             position: self.state.applied.0,
             history: self.state.history.0,
             table: Some(table),
             revision: self.state.revision.0,
-            compacted: self.state.compacted.0,
+            compacted,
+            term: self.state.applied_term.0,
             auth: (!is_known || self.cells.delta.auth > after).then(|| self.auth.to_facts().into()),
             ended: ended.map(|(_, id)| id.0).collect(),
             all: (!is_known).then(|| Leases { grants: self.leases.iter().map(grant).collect() }),
-            opened: request.leases.iter().copied().filter(|id| self.leases.contains_key(&LeaseId(*id))).collect(),
+            opened,
+            ttls,
         };
         Ok((word, moved))
     }
 
     /// Applies the home state.
     pub(super) fn hear(&mut self, word: Word) -> Result<(), ApplyError> {
-        let cells = self.cells.membership.as_ref().filter(|cells| cells.slot != Some(Slot::HOME));
+        let cells =
+            self.cells.membership.as_ref().filter(|cells| cells.slot != Some(Slot::HOME) && !cells.table.is_detached());
         let cells = cells.filter(|cells| cells.heard.1 == Position(word.after)).ok_or(ApplyError::OtherCell)?;
         let (table, compacted) =
             (checked_table(word.table.unwrap_or_default())?, self.checked(Revision(word.compacted))?);
-        let auth = word.auth.map(AuthFacts::from);
-        let auth_rows = auth.as_ref().map(rows_of::auth).transpose().map_err(|error| refused(error.to_string()))?;
+        let has_repairs = self.level >= REPAIRS_LEVEL;
+        if has_repairs && cells.slot.is_some_and(|own| !cells.table.continues_with(&table, own)) {
+            return Err(ApplyError::OtherCell);
+        }
+        let auth = word.auth.map(decoded_auth).transpose()?;
+        let Cell { cluster_id, since, .. } = table[Slot::HOME];
+        let point = Point { cluster_id, since, history: word.history, position: word.position, term: word.term };
         let floor = self.checked(Revision(word.revision))?;
         let since = table.slot_of(self.cluster_id).map(|slot| Revision(table.cells()[slot.0].since));
         if table != *cells.table {
@@ -104,9 +130,7 @@ impl Machine {
         let Some(since) = since else { return Ok(()) };
         self.state.revision = self.state.revision.max(floor);
         self.compact_at(since.max(compacted));
-        if let Some((auth, rows)) = auth.zip(auth_rows) {
-            self.replace_auth(&auth, rows);
-        }
+        auth.into_iter().for_each(|auth| self.replace_auth(auth));
         let ended = match word.all {
             Some(all) => self.ended_among(&all, Position(word.after)),
             None => word.ended.into_iter().rev().map(LeaseId).collect(),
@@ -114,13 +138,15 @@ impl Machine {
         for id in ended {
             self.revoke(id);
         }
+        let mut ttls = word.ttls.into_iter().filter(|_| has_repairs);
         for id in word.opened.into_iter().map(LeaseId) {
-            self.leases.entry(id).or_default();
-            self.store(encode::lease_key(id), Some(encode::lease(&LeaseRecord::default())));
+            let ttl = ttls.next().unwrap_or(0);
+            self.leases.entry(id).or_default().ttl = ttl;
+            self.store(encode::lease_key(id), Some(encode::lease(&LeaseRecord { ttl, ..LeaseRecord::default() })));
         }
         self.cells.membership.as_mut().expect("checked above").heard =
             (HistoryId(word.history), Position(word.position));
-        self.store_cells();
+        self.remember(has_repairs.then_some(point));
         Ok(())
     }
 
@@ -130,12 +156,18 @@ impl Machine {
         self.leases.keys().copied().filter(|id| granted.get(&id.0).is_none_or(|position| *position > heard.0)).collect()
     }
 
-    fn replace_auth(&mut self, auth: &AuthFacts, rows: Vec<rows_of::Row>) {
-        let before = std::mem::replace(&mut self.auth, Auth::from_facts(auth));
+    pub(super) fn replace_auth(&mut self, (auth, rows): (AuthFacts, Vec<rows_of::Row>)) {
+        let before = std::mem::replace(&mut self.auth, Auth::from_facts(&auth));
         let users = before.user_names().map(|name| encode::user_key(name.as_bytes()));
         let roles = before.role_names().map(|name| encode::role_key(name.as_bytes()));
         users.chain(roles).for_each(|key| self.store(key, None));
         rows.into_iter().for_each(|(key, value)| self.store(key, Some(value)));
         self.auth_fact = true;
     }
+}
+
+/// Returns users and roles with their rows.
+pub(super) fn decoded_auth(auth: AuthState) -> Result<(AuthFacts, Vec<rows_of::Row>), ApplyError> {
+    let auth = AuthFacts::from(auth);
+    rows_of::auth(&auth).map(|rows| (auth, rows)).map_err(|error| refused(error.to_string()))
 }

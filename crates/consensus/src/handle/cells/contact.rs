@@ -1,0 +1,204 @@
+//! The leaders of the home and of each cell tell each other who they are, in both directions.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use tailwater_api::cells::{Cell, Close, Contact, LeaderRequest, LeaderResponse, Links, Point, Points};
+use tailwater_api::cells::{leader_request::Request, step::Change};
+use tailwater_model::{CellTable, MemberId, Revision, Slot, Slots};
+use tailwater_state::machine::{REPAIRS_LEVEL, Verdict};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::command;
+use crate::{ApplyError, Consensus, ProposeError, plane};
+
+const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
+/// The other cells' points are stored in every this many rounds. A new leader knows only those.
+const STORING_ROUNDS: usize = 20;
+/// How often a member looks whether it leads, and a client whether it may go on, until the first round has ended.
+const UNCONFIRMED_PAUSE: Duration = Duration::from_millis(20);
+
+impl Consensus {
+    /// Keeps in contact with the other cells, whenever this member leads. Runs until dropped.
+    pub async fn contact_cells(&self) {
+        drop(self.table().wait_for(Option::is_some).await);
+        // A repair gives a cell up after the same time.
+        let pause_max = self.contact_timeout();
+        let _until_dropped = super::Finally(|| self.shared.cells.ignore_pauses());
+        let notice_pauses = async {
+            loop {
+                self.shared.cells.note_running(pause_max);
+                sleep(pause_max / 4).await;
+            }
+        };
+        join(notice_pauses, self.contact_rounds()).await;
+    }
+
+    fn contact_timeout(&self) -> Duration {
+        self.shared.config.request_timeout / 3
+    }
+
+    async fn contact_rounds(&self) {
+        let (cells, mut unled) = (&self.shared.cells, Instant::now());
+        for round in 0.. {
+            let (leader, is_first) = (self.shared.status.lock().leader, cells.is_unconfirmed());
+            if leader == MemberId(0) || leader == self.member_id() {
+                unled = Instant::now();
+            }
+            let is_confirmed = if leader == self.member_id() {
+                let done = self.contact_round(round, is_first).await;
+                done.inspect_err(|error| tracing::debug!(%error, "a round of contacts with other cells failed")).is_ok()
+            } else {
+                *cells.links.lock() = Links::default();
+                // By then the leader has had its first round.
+                unled.elapsed() > self.shared.config.request_timeout
+            };
+            cells.unconfirmed.fetch_and(!(is_first && is_confirmed), Ordering::Release);
+            sleep(if cells.is_unconfirmed() { UNCONFIRMED_PAUSE } else { CONTACT_INTERVAL }).await;
+        }
+    }
+
+    /// Holds a client's call back until the first round after a start or a pause has ended. A cell that was rolled back
+    /// or replaced has then detached.
+    pub(in crate::handle) async fn once_confirmed<T>(
+        &self,
+        call: impl Future<Output = Result<T, ProposeError>>,
+    ) -> Result<T, ProposeError> {
+        let deadline = Instant::now() + self.shared.config.request_timeout;
+        while self.shared.cells.is_unconfirmed() {
+            if !self.leads() || Instant::now() > deadline {
+                return Err(ProposeError::NoLeader);
+            }
+            sleep(UNCONFIRMED_PAUSE).await;
+        }
+        call.await
+    }
+
+    async fn contact_round(&self, round: usize, is_first: bool) -> Result<(), ProposeError> {
+        self.barrier().await?;
+        let Some((table, own)) = self.attached().filter(|(table, _)| table.has_several()) else { return Ok(()) };
+        let (cells, mut links) = (&self.shared.cells, Links::default());
+        let slots = if own == Slot::HOME || is_first { table.all() } else { self.partners(&table, round) };
+        let asked = slots.without(own).iter().map(async |slot| (slot, self.contact(&table[slot]).await));
+        for (slot, answer) in join_all(asked).await {
+            let name = table[slot].name.clone();
+            match answer? {
+                Answer::Silent => links.silent.push(name),
+                Answer::Older => {}
+                Answer::Told(told) => match (told.table.clone().and_then(|it| CellTable::new(it).ok()), told.point) {
+                    // Only answers count. The other cell has then compared itself with the point that this one replaces.
+                    (Some(its), Some(point)) if !its.is_detached() && its.agrees(&table, slot) => {
+                        cells.points.lock().insert((point.cluster_id, point.since), point);
+                    }
+                    // It has joined, and is about to hear that it was added.
+                    (Some(its), _) if !its.is_detached() && its.slot_of(table[slot].cluster_id).is_none() => {}
+                    _ => drop(links.strangers.insert(name, told.table.unwrap_or_default().detached)),
+                },
+            }
+        }
+        if self.current_table().is_some_and(|now| now == table) {
+            *cells.links.lock() = links;
+        }
+        if round.is_multiple_of(STORING_ROUNDS) && self.shared.level.load(Ordering::Relaxed) >= REPAIRS_LEVEL {
+            let points = table.cells().iter().filter_map(|cell| self.last_point(cell, None)).collect();
+            self.step(Change::Remember(Points { points })).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the home. While that is away, adds another cell in turn, which may know of a new home.
+    fn partners(&self, table: &CellTable, round: usize) -> Slots {
+        let (links, home) = (self.shared.cells.links.lock(), &table[Slot::HOME].name);
+        let is_away = links.silent.contains(home) || links.strangers.contains_key(home);
+        let other = table.all().iter().nth(round % table.all().iter().count()).filter(|_| is_away);
+        Slots::of(Slot::HOME).and(other.map(Slots::of).unwrap_or_default())
+    }
+
+    /// Fails only for a reason in this cell.
+    async fn contact(&self, cell: &Cell) -> Result<Answer, ProposeError> {
+        match self.ask_cell(cell, Request::Contact(self.contact_for(cell.cluster_id).await?)).await {
+            Ok(LeaderResponse { contact: Some(told), .. }) => {
+                self.meet(&told).await.map(|()| Answer::Told(told.into()))
+            }
+            Err(ProposeError::Refused(ApplyError::OtherCell)) => Ok(Answer::Older),
+            _ => Ok(Answer::Silent),
+        }
+    }
+
+    pub(super) async fn answer_contact(&self, told: Contact) -> Result<Contact, ProposeError> {
+        self.meet(&told).await?;
+        self.contact_for(told.point.unwrap_or_default().cluster_id).await
+    }
+
+    pub(super) async fn contact_for(&self, cluster_id: u64) -> Result<Contact, ProposeError> {
+        let contact = self.read_machine(move |machine| machine.contact(cluster_id)).await?;
+        let cell = contact.table.iter().flat_map(|table| &table.cells).find(|cell| cell.cluster_id == cluster_id);
+        Ok(Contact { remembered: cell.and_then(|cell| self.last_point(cell, contact.remembered)), ..contact })
+    }
+
+    /// Acts on what another cell has told.
+    pub(super) async fn meet(&self, told: &Contact) -> Result<(), ProposeError> {
+        self.barrier().await?;
+        let judged = told.clone();
+        if let Some(verdict) = self.read_machine(move |machine| machine.verdict(&judged)).await? {
+            if let Verdict::Detach(reason) = verdict {
+                tracing::error!(reason = reason.refusal(), told_by = told.peer_urls.join(","), "detaching this cell");
+            }
+            self.step(Change::Meet(told.clone())).await?;
+        }
+        // All cells can only be restored up to the lowest revision of any archive, so an idle cell must keep up.
+        let is_ours = |(own, _): (std::sync::Arc<CellTable>, _)| {
+            told.table.as_ref().is_some_and(|its| its.id == own.id() && its.detached().refusal().is_none())
+        };
+        let floor = Revision(told.revision);
+        if floor > self.events.state().revision
+            && !self.archive_url().is_empty()
+            && self.attached().is_some_and(is_ours)
+        {
+            self.propose_above(floor, None, command(Change::Close(Close {}))).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the later of a cell's `stored` point and the one that this member has heard.
+    pub(super) fn last_point(&self, cell: &Cell, stored: Option<Point>) -> Option<Point> {
+        let heard = self.shared.cells.points.lock().get(&(cell.cluster_id, cell.since)).copied();
+        heard.into_iter().chain(stored).max_by_key(|point| point.position)
+    }
+
+    pub(super) fn links(&self) -> Result<Links, ProposeError> {
+        let links = self.leads().then(|| self.shared.cells.links.lock().clone()).ok_or(ProposeError::NoLeader)?;
+        Ok(Links { archive: self.archive_url(), absent: self.absent_members(), ..links })
+    }
+
+    pub(super) fn absent_members(&self) -> Vec<String> {
+        let silent = self.shared.health.lock().as_ref().map(|health| health.silent_ticks.clone()).unwrap_or_default();
+        let is_absent =
+            |id| silent.iter().any(|(other, ticks)| *other == id && *ticks > self.shared.config.election_ticks as u64);
+        self.shared
+            .cell
+            .lock()
+            .members
+            .iter()
+            .filter(|member| is_absent(member.id))
+            .map(|member| member.name.clone())
+            .collect()
+    }
+
+    /// Asks a cell's leader. A leader of an earlier release answers what it doesn't know with `OtherCell`.
+    pub(super) async fn ask_cell(&self, cell: &Cell, request: Request) -> Result<LeaderResponse, ProposeError> {
+        let is_slow = matches!(&request, Request::Inspect(it) if it.upgrade || it.with_state || it.call_back.is_some());
+        let patience = if is_slow { self.shared.config.request_timeout } else { self.contact_timeout() };
+        let leader = self.dial(cell).ok_or(ProposeError::Timeout)?;
+        let asking = leader.ask_leader(plane::Request::Cells(LeaderRequest { request: Some(request) }.into()));
+        Ok(*Box::try_from(timeout(patience, asking).await.map_err(|_| ProposeError::Timeout)??)?)
+    }
+}
+
+enum Answer {
+    Told(Box<Contact>),
+    /// The other leader runs an earlier release.
+    Older,
+    Silent,
+}

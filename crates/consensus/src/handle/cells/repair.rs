@@ -1,0 +1,170 @@
+//! The leader's side of `tailwater cells`. Each action checks, makes a plan for the operator, and only then changes
+//! anything. It stores no progress: after an interruption, the same request finds what is left to do.
+
+use tailwater_api::cells::{Cell, Detached, Init, Inspect, Install, RepairRequest, RepairResponse, Retire, Table};
+use tailwater_api::cells::{leader_request::Request, repair_request::Action, step::Change};
+use tailwater_model::{CellTable, Slot};
+
+use super::refused;
+use super::replace::{JUMP, SPREAD, misplaced_archive, one_way};
+use super::survey::{is_cell, table_of, unreachable};
+use crate::{ApplyError, Consensus, ProposeError};
+
+type Repaired = Result<RepairResponse, ProposeError>;
+
+/// Whether a plan is to be carried out.
+pub(super) fn allows(request: &RepairRequest, plan: &RepairResponse) -> Result<bool, ProposeError> {
+    if plan.is_lossy && !request.accept_loss && !request.dry_run {
+        return Err(refused("this may lose keys, so it needs --accept-loss; nothing was changed"));
+    }
+    Ok(!request.dry_run)
+}
+
+pub(super) fn planned(plan: impl Into<Vec<String>>, is_lossy: bool) -> RepairResponse {
+    RepairResponse { plan: plan.into(), is_lossy, own: None }
+}
+
+impl Consensus {
+    pub(super) async fn repair(&self, request: RepairRequest) -> Repaired {
+        let _alone = self.shared.cells.repairing.lock().await;
+        self.once_confirmed(self.barrier()).await?;
+        let table = self.current_table().map(|table| CellTable::clone(&table));
+        let table = table.ok_or_else(|| refused("this cluster is a single cell; check --endpoints"))?;
+        let cell = request.cells.first().cloned().unwrap_or_default();
+        match request.action() {
+            Action::Leave => self.leave(&request, &table).await,
+            Action::Replace | Action::Assemble => Box::pin(self.replace(&request, table)).await,
+            // Anyone is root in an emptied cell.
+            _ if self.attached().is_none() => Err(not_serving()),
+            Action::Identify => Err(refused("the leader doesn't know this action; upgrade all nodes first")),
+            Action::Check => self.check_new(&table, &cell).await,
+            Action::Upgrade => self.upgrade(&request, &table).await,
+            Action::Locate => self.locate(&request, &table, &cell).await,
+            Action::Remove => self.remove(&request, table, &cell.name).await,
+        }
+    }
+
+    /// Runs in the home, before a cluster joins.
+    async fn check_new(&self, table: &CellTable, cell: &Cell) -> Repaired {
+        let (home, mut planned) = (&table[Slot::HOME], table.without_secret());
+        planned.cells.push(cell.clone());
+        let request =
+            Inspect { call_back: Some(home.clone()), planned: Some(planned), is_added: true, ..Inspect::default() };
+        match self.ask_cell(cell, Request::Links(Default::default())).await {
+            Ok(_) => {}
+            // An earlier release can be added, but can't tell any more.
+            Err(ProposeError::Refused(ApplyError::OtherCell)) if self.archive_url().is_empty() => {
+                return Ok(Default::default());
+            }
+            Err(ProposeError::Refused(_)) => {}
+            Err(_) => return Err(unreachable(cell)),
+        }
+        let found = self.inspect_cell(cell, request).await?;
+        if !found.misfit.is_empty() {
+            return Err(refused(found.misfit));
+        } else if !found.has_called_back {
+            return Err(one_way(cell, home));
+        }
+        misplaced_archive(&self.archive_url(), cell, &found).map_or(Ok(Default::default()), |text| Err(refused(text)))
+    }
+
+    async fn upgrade(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
+        let survey = self.survey(table.clone()).await?;
+        survey.table.all().iter().try_for_each(|slot| survey.require(slot, "start or replace it first").map(drop))?;
+        let plan = planned(["Raise all cells to format level 8, which earlier releases can't open.".into()], false);
+        if allows(request, &plan)? {
+            self.upgrade_cells(survey.table.all().iter().map(|slot| &survey.table[slot]).collect()).await?;
+        }
+        Ok(plan)
+    }
+
+    async fn locate(&self, request: &RepairRequest, table: &CellTable, cell: &Cell) -> Repaired {
+        let (slot, name) = (table.named(&cell.name).map_err(refused)?, &cell.name);
+        let found = self.inspect_cell(cell, Inspect::default()).await?;
+        if cell.cluster_id != table[slot].cluster_id || !is_cell(&found, table, slot) {
+            return Err(refused(format!(
+                "--cell names another cluster than the cell {name}; `tailwater cells replace` puts one in its place"
+            )));
+        }
+        let plan = planned([format!("Tell the other cells that {name} is at {}.", cell.peer_urls.join(","))], false);
+        if allows(request, &plan)? {
+            // The home passes an address on to all cells.
+            let told = table.all().without(slot).iter().filter(|other| slot.min(*other) == Slot::HOME);
+            let contact = found.contact.unwrap_or_default();
+            let tell = async |other: Slot| match table[other].cluster_id == self.shared.config.cluster_id {
+                true => self.meet(&contact).await,
+                false => {
+                    let answer = self.ask_cell(&table[other], Request::Contact(contact.clone())).await;
+                    answer.map(drop).map_err(|_| unreachable(&table[other]))
+                }
+            };
+            futures_util::future::join_all(told.map(tell)).await.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(plan)
+    }
+
+    async fn remove(&self, request: &RepairRequest, table: CellTable, name: &str) -> Repaired {
+        let survey = self.survey(table).await?;
+        let table = &survey.table;
+        let slot = match table.named(name) {
+            Ok(Slot::HOME) => return Err(refused("the home can't be removed; `tailwater cells replace` replaces it")),
+            Err(_) if table.cells().iter().any(|cell| cell.name == name) => return Ok(planned([], false)),
+            slot => slot.map_err(refused)?,
+        };
+        let home = survey.require(Slot::HOME, "start or replace it first")?;
+        let is_retired =
+            |answer: &&_| table_of(answer).is_some_and(|its| its.message().detached() == Detached::Removed);
+        let keys = survey.healthy(slot).or(survey.answers.get(&slot).filter(is_retired)).map(|answer| answer.keys);
+        let loss = match keys {
+            Some(0) => format!("The cell {name} has no keys."),
+            Some(keys) => {
+                format!("The cluster loses the keys of the cell {name}: {keys}. They stay on that cell's disks.")
+            }
+            None => format!(
+                "The cluster loses all keys of the cell {name}, which doesn't serve. Make sure that it is stopped."
+            ),
+        };
+        let rest = ["Give its ranges to the home, empty.", "Compact all cells, so every watcher lists again."];
+        let plan = planned([loss, rest[0].into(), rest[1].into()], keys != Some(0));
+        if allows(request, &plan)? {
+            self.upgrade_cells(survey.all_healthy().map(|(slot, _)| &table[slot]).collect()).await?;
+            if survey.healthy(slot).is_some() {
+                self.step_at(&table[slot], Change::Retire(Retire { accept_loss: request.accept_loss })).await?;
+            }
+            let since = survey.revision() + JUMP;
+            let mut next = Table { version: since, secret: home.secret.clone(), ..table.without_secret() };
+            next.cells[slot.0] = Cell { name: name.into(), since, is_removed: true, ..Cell::default() };
+            let install = Install { table: Some(next), after: Some(table.without_secret()) };
+            self.step_at(&table[Slot::HOME], Change::Install(install)).await?;
+            tokio::time::sleep(SPREAD).await;
+        }
+        Ok(plan)
+    }
+
+    async fn leave(&self, request: &RepairRequest, table: &CellTable) -> Repaired {
+        match self.attached() {
+            Some(_) if !table.has_several() => return Ok(planned([], false)),
+            Some((_, slot)) => {
+                let name = &table[slot].name;
+                return Err(refused(format!(
+                    "this is the cell {name}, which serves; only a detached or removed cell can leave"
+                )));
+            }
+            None => {}
+        }
+        let keys = self.inspect(Inspect::default()).await?.keys;
+        let lines = [
+            format!("Make this cell a separate cluster, with its users, leases and keys: {keys}."),
+            "Its leases begin to expire. Keep the other cells' clients and gateways away from it.".into(),
+        ];
+        let plan = planned(lines, false);
+        if allows(request, &plan)? {
+            self.step(Change::Leave(Init { name: "home".into(), secret: request.secret.clone() })).await?;
+        }
+        Ok(plan)
+    }
+}
+
+pub(super) fn not_serving() -> ProposeError {
+    refused("this cell is detached or wasn't added; give --endpoints a gateway or a cell that serves")
+}

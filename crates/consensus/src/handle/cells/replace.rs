@@ -1,0 +1,247 @@
+//! Puts restored or empty clusters in the places of lost cells.
+//!
+//! The cells that stay get the new table first, and the new cells last. So an interruption leaves some ranges without
+//! a cell, but never with two.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use tailwater_api::cells::{Attach, Cell, Detached, Inspect, Inspected, Install, RepairRequest, RepairResponse, Table};
+use tailwater_api::cells::{repair_request::Action, step::Change};
+use tailwater_model::{CellTable, Slot};
+
+use super::refused;
+use super::repair::{allows, not_serving, planned};
+use super::survey::{Survey, revision_of, table_of};
+use crate::{Consensus, ProposeError};
+
+/// A lost cell may have told its clients revisions that no other cell has heard of. This is far more than those.
+pub(super) const JUMP: i64 = 1_000_000_000;
+/// If all cells are lost, there may have been many repairs since their backup.
+const JUMP_OF_ALL: i64 = 1000 * JUMP;
+/// How long a new table needs to reach the gateways, which ask twice a second. Until then they would use a lost cell
+/// that comes back.
+pub(super) const SPREAD: Duration = Duration::from_millis(750);
+
+/// What each of some cells has answered.
+type Answers = BTreeMap<Slot, Inspected>;
+
+impl Consensus {
+    pub(super) async fn replace(
+        &self,
+        request: &RepairRequest,
+        table: CellTable,
+    ) -> Result<RepairResponse, ProposeError> {
+        let survey = self.survey(table).await?;
+        let (mut next, slots) = next_table(request, &survey)?;
+        if self.attached().is_none() && survey.all_healthy().next().is_some() {
+            return Err(not_serving());
+        }
+        if slots.is_empty() {
+            return Ok(planned([], false));
+        }
+        // A new home must learn every cell's leases, or their keys would be deleted.
+        let is_home = slots.contains(&Slot::HOME);
+        let staying =
+            survey.table.all().iter().filter(|slot| !slots.contains(slot) && (is_home || *slot == Slot::HOME));
+        let staying: Vec<_> = staying.collect();
+        staying
+            .iter()
+            .try_for_each(|slot| survey.require(*slot, "start it, or name a cluster for it too").map(drop))?;
+
+        let call_back = next.cells[staying.first().unwrap_or(&Slot::HOME).0].clone();
+        self.inspect_all(&next, &slots, Inspect::default()).await?;
+        let asked = Inspect { planned: Some(next.clone()), call_back: Some(call_back.clone()), ..with_state() };
+        let new = self.inspect_all(&next, &slots, asked).await?;
+        for (slot, found) in &new {
+            if !found.misfit.is_empty() {
+                return Err(refused(format!("cell {}: {}", next.cells[slot.0].name, found.misfit)));
+            } else if !found.has_called_back {
+                return Err(one_way(&next.cells[slot.0], &call_back));
+            }
+        }
+        if request.action() == Action::Assemble {
+            check_one_backup(&survey, &new)?;
+            for cell in slots.iter().map(|slot| &survey.table[*slot]) {
+                // It has served since an earlier run, and has lost what it got then.
+                if self.contact_for(cell.cluster_id).await?.remembered.is_some() {
+                    return Err(not_restored(&cell.name));
+                }
+            }
+            next.restored_at = new.values().find_map(table_of).map_or(0, |its| its.message().restored_at);
+        }
+        let jump = if staying.is_empty() {
+            let terms = new.values().filter_map(|it| Some(it.contact.as_ref()?.point?.term));
+            next.epoch = terms.fold(next.epoch.saturating_add(1), u64::max);
+            JUMP_OF_ALL
+        } else {
+            // A lost home may have begun a repair that nobody has heard of.
+            JUMP * if is_home { 2 } else { 1 }
+        };
+        next.version = new.values().map(revision_of).fold(survey.revision(), i64::max) + jump;
+        slots.iter().for_each(|slot| next.cells[slot.0].since = next.version);
+        let kept = self.inspect_all(&next, &staying, with_state()).await?;
+        let plan = describe(&next, &new, &kept, request.action() == Action::Replace);
+        if allows(request, &plan)? {
+            let healthy = survey.all_healthy().map(|(slot, _)| slot);
+            self.upgrade_cells(healthy.chain(slots).map(|slot| &next.cells[slot.0]).collect()).await?;
+            self.switch(&survey.table, &next, &staying, &new).await?;
+        }
+        Ok(plan)
+    }
+
+    async fn switch(
+        &self,
+        before: &CellTable,
+        next: &Table,
+        staying: &[Slot],
+        new: &Answers,
+    ) -> Result<(), ProposeError> {
+        // Of two repairs at once, the first of these cells accepts only one.
+        for slot in staying {
+            let install = Install { table: Some(next.clone()), after: Some(before.without_secret()) };
+            self.step_at(&next.cells[slot.0], Change::Install(install)).await?;
+        }
+        tokio::time::sleep(SPREAD).await;
+        // From here on, no cell takes leases or users from a replaced home.
+        let kept = self.inspect_all(next, staying, with_state()).await?;
+        let trusted = if kept.is_empty() { new } else { &kept };
+        let auth = trusted.values().filter_map(|it| it.auth.as_ref()).max_by_key(|auth| (auth.revision, auth.enabled));
+        let leases = new.values().chain(kept.values()).flat_map(|it| &it.leases).filter(|lease| lease.keys > 0);
+        let leases: Vec<_> = leases.copied().collect();
+        // This cell comes first, because a repeated request needs a cell that serves.
+        let mut new: Vec<_> = new.iter().collect();
+        new.sort_by_key(|(slot, _)| next.cells[slot.0].cluster_id != self.shared.config.cluster_id);
+        for (slot, found) in new {
+            let history = found.contact.as_ref().and_then(|contact| contact.point).unwrap_or_default().history;
+            let leases = if *slot == Slot::HOME { leases.clone() } else { Vec::new() };
+            let attach = Attach { table: Some(next.clone()), history, auth: auth.cloned(), leases };
+            self.step_at(&next.cells[slot.0], Change::Attach(attach)).await?;
+        }
+        Ok(())
+    }
+
+    async fn inspect_all(&self, table: &Table, slots: &[Slot], request: Inspect) -> Result<Answers, ProposeError> {
+        let asked: Vec<_> = slots.iter().map(|slot| self.inspect_cell(&table.cells[slot.0], request.clone())).collect();
+        Ok(slots.iter().copied().zip(try_join_all(asked).await?).collect())
+    }
+}
+
+fn with_state() -> Inspect {
+    Inspect { with_state: true, ..Inspect::default() }
+}
+
+/// Returns the table with the request's cells, and the slots of those that aren't in their places yet.
+fn next_table(request: &RepairRequest, survey: &Survey) -> Result<(Table, Vec<Slot>), ProposeError> {
+    let secret = survey.all_healthy().next().map_or(&request.secret, |(_, cell)| &cell.secret).clone();
+    let mut next = Table {
+        cells: survey.table.cells().to_vec(),
+        id: survey.table.id(),
+        epoch: survey.table.message().epoch,
+        secret,
+        ..Table::default()
+    };
+    let (mut slots, mut named) = (Vec::new(), BTreeSet::new());
+    for Cell { name, cluster_id, peer_urls, .. } in &request.cells {
+        let slot = survey.table.named(name).map_err(refused)?;
+        let known = &mut next.cells[slot.0];
+        if !named.insert(slot) {
+            return Err(refused(format!("two clusters are given for the cell {name}")));
+        } else if survey.healthy(slot).is_none() {
+            (known.cluster_id, known.peer_urls, known.is_left_out) = (*cluster_id, peer_urls.clone(), false);
+            slots.push(slot);
+        } else if known.cluster_id != *cluster_id || !peer_urls.iter().any(|url| known.peer_urls.contains(url)) {
+            let urls = known.peer_urls.join(",");
+            return Err(refused(format!("the cell {name} still serves at {urls}; stop it first, if it must go")));
+        }
+    }
+    let mut ids = BTreeMap::new();
+    for cell in next.cells.iter().filter(|cell| cell.cluster_id != 0) {
+        if let Some(other) = ids.insert(cell.cluster_id, &cell.name) {
+            return Err(refused(format!("the cells {other} and {} would be one cluster; check --cell", cell.name)));
+        }
+    }
+    // Every cell must store the same table, whether it comes with the secret or without.
+    next.id = CellTable::new(next.clone()).map_err(refused)?.id();
+    Ok((next, slots))
+}
+
+/// Fails unless all cells hold one backup, as far as its revision and its ranges show.
+fn check_one_backup(survey: &Survey, new: &Answers) -> Result<(), ProposeError> {
+    let ranges = |table: &CellTable| table.cells().iter().map(|cell| cell.spans.clone()).collect::<Vec<_>>();
+    let revision = survey.table.message().restored_at;
+    for (slot, found) in new {
+        let name = &survey.table[*slot].name;
+        let its = table_of(found).filter(|its| its.message().detached() == Detached::Restored && revision > 0);
+        let its = its.ok_or_else(|| not_restored(name))?;
+        let other = its.message().restored_at;
+        if other != revision {
+            return Err(refused(format!(
+                "the cell {name} was restored at revision {other}, and another one at {revision}; restore all from one \
+                 snapshot or with one --revision, or accept the difference with `tailwater cells replace`"
+            )));
+        } else if ranges(&its) != ranges(&survey.table) {
+            return Err(refused(format!("the cell {name} was restored with another --layout than the others")));
+        }
+    }
+    Ok(())
+}
+
+fn not_restored(name: &str) -> ProposeError {
+    refused(format!("not all cells were just restored; use `tailwater cells replace` for the cell {name}"))
+}
+
+fn describe(next: &Table, new: &Answers, kept: &Answers, is_lossy: bool) -> RepairResponse {
+    let (mut plan, home) = (Vec::new(), kept.get(&Slot::HOME).or(new.get(&Slot::HOME)).expect("it stays or is new"));
+    let granted: BTreeSet<_> = home.leases.iter().map(|lease| lease.id).collect();
+    let unknown =
+        |cell: &Inspected| cell.leases.iter().filter(|it| !granted.contains(&it.id)).map(|it| it.keys).sum::<u64>();
+    for (slot, found) in new {
+        let cell = &next.cells[slot.0];
+        let restored = table_of(found).filter(|its| its.message().detached() == Detached::Restored);
+        let revision = restored.map_or(revision_of(found), |its| its.message().restored_at);
+        let (name, urls, keys) = (&cell.name, cell.peer_urls.join(","), found.keys);
+        plan.push(format!(
+            "The cluster at {urls} becomes the cell {name}. Its keys, as of revision {revision}: {keys}."
+        ));
+        if kept.contains_key(&Slot::HOME) && unknown(found) > 0 {
+            plan.push(format!("Keys that are deleted, because their leases have ended: {}.", unknown(found)));
+        }
+        if is_lossy && table_of(found).is_some_and(|its| its.id() == 0) {
+            plan.push(
+                "Warning: it was restored with --layout, so nothing shows that its backup is of this cluster.".into(),
+            );
+        }
+        if !found.absent.is_empty() {
+            let absent = found.absent.join(", ");
+            plan.push(format!("Warning: these members take no part, and may have other or newer data: {absent}."));
+        }
+        let misplaced = misplaced_archive(&home.archive, cell, found).filter(|_| *slot != Slot::HOME);
+        plan.extend(misplaced.map(|text| format!("Warning: {text}.")));
+    }
+    if new.contains_key(&Slot::HOME) && !kept.is_empty() {
+        plan.push("The home takes the users and leases of the other cells, which keep all their keys.".into());
+    }
+    if is_lossy {
+        plan.push("Later writes to the replaced cells are lost. Make sure that their old members are stopped.".into());
+    }
+    plan.push("Clients that watch these cells list again.".into());
+    planned(plan, is_lossy)
+}
+
+/// Says so if the archive at `home_url` wouldn't cover a new cell.
+pub(super) fn misplaced_archive(home_url: &str, cell: &Cell, found: &Inspected) -> Option<String> {
+    let wanted = format!("{home_url}/{}", CellTable::archive_folder(&cell.name));
+    (!home_url.is_empty() && found.archive != wanted)
+        .then(|| format!("the cluster has an archive, so start the nodes of {} with --archive={wanted}", cell.name))
+}
+
+pub(super) fn one_way(from: &Cell, to: &Cell) -> ProposeError {
+    refused(format!(
+        "the cell {} can't reach the cell {} at {}; check the firewall and the peer certificates",
+        from.name,
+        to.name,
+        to.peer_urls.join(",")
+    ))
+}

@@ -1,0 +1,83 @@
+//! Says which cells need an operator, from what they tell this node and what their leaders know of each other.
+
+use tailwater_api::cells::{ConsultRequest, ConsultResponse, Detached, Links};
+use tailwater_api::errors;
+use tailwater_model::{CellTable, Slot};
+
+use super::Client;
+use crate::status::Fault;
+
+type Answers = [(Slot, Result<ConsultResponse, Fault>)];
+
+impl Client {
+    /// Asks all cells, and raises them to `floor`. The result is by slot. A cell that didn't answer has revision 0 if
+    /// the reason is known, and is `None` otherwise.
+    pub(super) async fn health(&self, floor: i64) -> Vec<Option<ConsultResponse>> {
+        let request = ConsultRequest { floor, with_health: true, ..ConsultRequest::default() };
+        let answers = self.node().patient(true).consult_in_reach(self.table().all(), &request).await;
+        let mut all = vec![None; self.table().cells().len()];
+        for (slot, answer) in &answers {
+            let told = answer.as_ref().ok().cloned();
+            all[slot.0] = match trouble(self.table(), &answers, *slot, answer.as_ref()) {
+                Some((state, problem)) => Some(ConsultResponse { state, problem, ..told.unwrap_or_default() }),
+                None => told.map(|told| ConsultResponse { problem: absent_members(&told), ..told }),
+            };
+        }
+        all
+    }
+}
+
+fn absent_members(told: &ConsultResponse) -> String {
+    let absent = told.links.as_ref().map(|links| links.absent.join(", ")).filter(|names| !names.is_empty());
+    absent
+        .map(|names| format!("these members take no part: {names}; see `tailwater status` at that cell"))
+        .unwrap_or_default()
+}
+
+/// Returns a cell's state and what to do about it. Anyone may see both, so they name no URL.
+fn trouble(
+    table: &CellTable,
+    all: &Answers,
+    slot: Slot,
+    answer: Result<&ConsultResponse, &Fault>,
+) -> Option<(String, String)> {
+    let (name, home) = (&table[slot].name, &table[Slot::HOME].name);
+    let links = all.iter().filter_map(|(slot, answer)| Some((*slot, answer.as_ref().ok()?.links.as_ref()?)));
+    let of_home: Option<&Links> = links.clone().find(|(from, _)| *from == Slot::HOME && *from != slot).map(|it| it.1);
+    let found = |state: &str, problem: &str| Some((state.to_owned(), problem.replacen("tailwater: a cell", "it", 1)));
+    let told = match answer.map_err(|fault| fault.status().1) {
+        Ok(told) => told,
+        Err(text) if text.starts_with(errors::DETACHED) => return found("detached", text),
+        Err(_) => {
+            let stranger = links.clone().find_map(|(_, links)| links.strangers.get(name))?;
+            return match Detached::try_from(*stranger).ok().and_then(Detached::refusal) {
+                Some(reason) => found("detached", reason),
+                None => found(
+                    "stranger",
+                    "another cluster answers in its place; start the cell again, or run `tailwater cells replace`",
+                ),
+            };
+        }
+    };
+    if let Some(alarm) = told.alarms.first() {
+        return found(
+            alarm,
+            &format!("it has the alarm {alarm}; `tailwater cells show -w endpoints` lists the members of all cells"),
+        );
+    }
+    let (own, of_home) = (told.links.as_ref()?, of_home?);
+    let remedy = "check the firewall and the peer certificates, or run `tailwater cells locate` if a cell has moved";
+    if own.silent.contains(home) {
+        found(
+            "link down",
+            &format!("it can't reach the home's peer URLs, so its leases and users are out of date; {remedy}"),
+        )
+    } else if of_home.silent.contains(name) {
+        found("link down", &format!("the home can't reach its peer URLs; {remedy}"))
+    } else {
+        let folder = CellTable::archive_folder(name);
+        let problem = format!("the home's archive lacks it; its --archive must be the home's, followed by /{folder}");
+        found("not archived", &problem)
+            .filter(|_| !of_home.archive.is_empty() && own.archive != format!("{}/{folder}", of_home.archive))
+    }
+}

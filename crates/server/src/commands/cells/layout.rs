@@ -1,0 +1,123 @@
+//! The layout file, which gives the ranges of all cells once for a split.
+//!
+//! ```text
+//! # NAME prefix TEXT, or NAME range FROM TO. Without TO, a range has no end.
+//! events  prefix /registry/events
+//! leases  range  /registry/leases /registry/leaset
+//! ```
+//!
+//! A line with only a name renames the home. In keys, `%20` stands for a space, and so on as in URLs.
+
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+use tailwater_api::cells::{Cell, Span, Table};
+use tailwater_model::{CellTable, KeyRange};
+
+use crate::config::text_file;
+use crate::flags::cell_name;
+
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'#').add(b'"').add(b'\'').add(b',').add(b'*');
+
+/// # Errors
+/// Fails if the file can't be read, or is malformed. The message names the line.
+pub(crate) fn read(path: &Path) -> anyhow::Result<CellTable> {
+    let text = text_file::read("layout", path).map_err(anyhow::Error::msg)?;
+    parse(&text).with_context(|| format!("--layout: {}", path.display()))
+}
+
+fn parse(text: &str) -> anyhow::Result<CellTable> {
+    let mut cells = vec![Cell::default()];
+    for (number, line) in (1..).zip(text.lines()) {
+        add_line(&mut cells, line).with_context(|| format!("line {number}"))?;
+    }
+    if cells[0].name.is_empty() {
+        cells[0].name = "home".into();
+    }
+    ensure!(cells.len() > 1, "it has no ranges");
+    ensure!(
+        cells[1..].iter().all(|cell| cell.name != cells[0].name),
+        "the home takes no ranges; it holds all other keys"
+    );
+    // The order of the lines must not matter.
+    cells[1..].sort_by(|one, other| one.name.cmp(&other.name));
+    cells.iter_mut().for_each(|cell| cell.spans.sort_by(|one, other| one.start.cmp(&other.start)));
+    CellTable::new(Table { cells, ..Table::default() }).map_err(anyhow::Error::msg)
+}
+
+fn add_line(cells: &mut Vec<Cell>, line: &str) -> anyhow::Result<()> {
+    let words: Vec<_> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+    let Some((name, rest)) = words.split_first() else { return Ok(()) };
+    let name = cell_name(name).map_err(anyhow::Error::msg)?;
+    let span = match rest {
+        [] if cells[0].name.is_empty() => {
+            cells[0].name = name;
+            return Ok(());
+        }
+        ["prefix", text] => prefixed(key(text)?),
+        ["range", from] => Span { start: key(from)?, end: Bytes::new() },
+        ["range", from, to] => Span { start: key(from)?, end: key(to)? },
+        _ => bail!("expected `NAME prefix TEXT` or `NAME range FROM TO`"),
+    };
+    match cells[1..].iter_mut().find(|cell| cell.name == name) {
+        Some(cell) => cell.spans.push(span),
+        None => cells.push(Cell { name, spans: vec![span], ..Cell::default() }),
+    }
+    Ok(())
+}
+
+fn key(word: &str) -> anyhow::Result<Bytes> {
+    if let Some(slip) = word.bytes().find(|byte| b"\"',*".contains(byte)) {
+        bail!("keys take no quotes, lists or wildcards; if {} belongs to the key, write %{slip:X}", char::from(slip));
+    }
+    Ok(percent_decode_str(word).collect())
+}
+
+fn prefixed(start: Bytes) -> Span {
+    let end = if let KeyRange::Span(_, end) = KeyRange::prefixed(start.clone()) { end } else { Bytes::new() };
+    Span { start, end }
+}
+
+pub(super) fn render(table: &Table) -> String {
+    let line = |name: &str, span: &Span| {
+        let (start, end) = (percent_encode(&span.start, ESCAPED), percent_encode(&span.end, ESCAPED));
+        if prefixed(span.start.clone()) == *span {
+            format!("{name} prefix {start}\n")
+        } else {
+            format!("{name} range {start} {end}\n")
+        }
+    };
+    let ranges = table.cells.iter().flat_map(|cell| cell.spans.iter().map(|span| line(&cell.name, span)));
+    table.cells.first().map(|home| format!("{}\n", home.name)).into_iter().chain(ranges).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layout_is_printed_as_it_is_read() {
+        let table =
+            parse("# all\r\nb range /x # the end\r\n\r\na\tprefix /größe%20%FF\nb prefix /b\nmain").expect("valid");
+        let printed = render(table.message());
+        assert_eq!(printed, "main\na prefix /gr%C3%B6%C3%9Fe%20%FF\nb prefix /b\nb range /x \n");
+        assert_eq!(parse(&printed).expect("valid"), table);
+    }
+
+    #[test]
+    fn slips_are_refused() {
+        for (text, cause) in [
+            ("", "no ranges"),
+            ("\na /a", "line 2: expected"),
+            ("a prefix /a,/b", "write %2C"),
+            ("a prefix /a\nb prefix /ab", "overlaps"),
+            ("a range /b /a", "end after it"),
+            ("home prefix /a", "the home takes no ranges"),
+        ] {
+            let error = format!("{:#}", parse(text).expect_err(text));
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

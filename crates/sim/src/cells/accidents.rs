@@ -1,0 +1,236 @@
+//! Worlds in which cells and the home lose their data, and an operator repairs that with `tailwater cells`.
+//!
+//! Clients go on through both gateways all the time; `witness` checks what they see. Leaders crash during repairs, and
+//! the operator then repeats the command.
+
+mod disks;
+mod witness;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tailwater_api::cells::{Cell, RepairRequest, RepairResponse, repair_request::Action};
+use tailwater_api::{errors, etcdserverpb as pb};
+use tokio::time::{Instant, sleep};
+
+use self::disks::Backup;
+use self::witness::Witness;
+use super::network::RANGE;
+use super::{World, layout, nodes};
+use crate::violation::{Guarantee, broken};
+
+const REPAIR: &str = "/tailwater.cells.v1.Repairs/Repair";
+/// How long anything may take that must happen.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The other cells must have heard of something that a rollback loses. That takes two contacts at most.
+const BACKUP_AGE: Duration = Duration::from_millis(1500);
+const ACCIDENTS: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Accident {
+    Emptied,
+    /// Restored without a table, and then as it should be.
+    RestoredAlone,
+    Restored,
+    RolledBack,
+    /// Replaced at other addresses, and back afterwards.
+    Lost,
+    Removed,
+    Moved,
+    /// All cells are restored.
+    Disaster,
+}
+
+struct Operator {
+    world: Arc<World>,
+    witness: Arc<Witness>,
+    /// The cluster in each slot. `None` once it is removed.
+    clusters: Vec<Option<usize>>,
+    /// The first backup since the last disaster. The next one goes back to it, past any repairs.
+    oldest: Option<Arc<Backup>>,
+}
+
+/// `None` means that a violation was reported.
+type Done<T = ()> = Option<T>;
+
+pub(super) async fn play(world: &Arc<World>) {
+    world.is_stormy.store(world.chance(500), Ordering::Relaxed);
+    (0..world.node_count()).for_each(|node| nodes::start(world, node));
+    if layout::add_cells(world, world.layout.cells).await {
+        let clusters = (0..world.layout.cells).map(Some).collect();
+        Box::pin(Operator { world: world.clone(), witness: Witness::new(world), clusters, oldest: None }.run()).await;
+    }
+}
+
+/// Repeats an attempt until it succeeds.
+async fn insist<T>(world: &World, what: &str, attempt: impl AsyncFn() -> Result<T, String>) -> Done<T> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt().await {
+            Ok(done) => return Some(done),
+            Err(text) if Instant::now() > deadline => {
+                world.judge(broken(Guarantee::Live, format!("{what}: {text}")));
+                return None;
+            }
+            Err(text) => world.trace(|| format!("{what}: {text}")),
+        }
+        sleep(world.millis(50, 300)).await;
+    }
+}
+
+fn name_of(slot: usize) -> String {
+    if slot == 0 { "home".into() } else { format!("c{slot}") }
+}
+
+impl Operator {
+    async fn run(mut self) -> Done {
+        use Accident::{Disaster, Emptied, Lost, Moved, Removed, Restored, RestoredAlone, RolledBack};
+        self.witness.start().await?;
+        for _ in 0..ACCIDENTS {
+            let slots = self.slots();
+            let slot = slots[self.world.index(slots.len())];
+            let accident =
+                [Emptied, RestoredAlone, Restored, RolledBack, RolledBack, Lost, Lost, Removed, Moved, Disaster];
+            let accident = match accident[self.world.index(accident.len())] {
+                Removed if slot == 0 || slots.len() < 3 => Lost,
+                // A gateway learns a new secret only from the cell that it was pointed at.
+                Disaster if (0..self.clusters.len()).any(|slot| self.clusters[slot] != Some(slot)) => Restored,
+                accident => accident,
+            };
+            self.world.trace(|| format!("{accident:?} begins in the cell {}", name_of(slot)));
+            self.world.oracle.lock().report.faults += 1;
+            if accident == Moved {
+                self.move_with_home(slot).await?
+            } else {
+                self.lose(accident, slot).await?
+            }
+            self.witness.settle().await?;
+        }
+        self.witness.finish().await
+    }
+
+    fn slots(&self) -> Vec<usize> {
+        (0..self.clusters.len()).filter(|slot| self.clusters[*slot].is_some()).collect()
+    }
+
+    async fn lose(&mut self, accident: Accident, slot: usize) -> Done {
+        let (world, old) = (&self.world.clone(), self.clusters[slot]?);
+        let newest = Arc::new(Backup::take(world, self.witness.gateway()).await?);
+        self.oldest.get_or_insert_with(|| newest.clone());
+        let backup = self.oldest.take_if(|_| accident == Accident::Disaster).unwrap_or(newest);
+        let copies = (accident == Accident::RolledBack).then(|| disks::copy(world, old));
+        self.witness.lease_keys().await?;
+        sleep(BACKUP_AGE).await;
+        self.witness.add_role().await?;
+
+        let slots = if accident == Accident::Disaster { self.slots() } else { vec![slot] };
+        let is_stopped = accident != Accident::Removed || world.chance(500);
+        slots
+            .iter()
+            .filter_map(|slot| self.clusters[*slot])
+            .filter(|_| is_stopped)
+            .for_each(|it| disks::stop(world, it));
+        sleep(world.millis(0, 1000)).await;
+        match accident {
+            Accident::Emptied => disks::empty(world, old),
+            Accident::RolledBack => disks::put_back(world, copies?),
+            Accident::Lost => self.clusters[slot] = Some(disks::new_cluster(world)),
+            Accident::Removed => self.clusters[slot] = None,
+            Accident::RestoredAlone => {
+                backup.restore(world, old, None);
+                disks::start(world, old);
+                self.await_detached(old).await?;
+                disks::stop(world, old);
+            }
+            _ => {}
+        }
+        let has_backup = !matches!(accident, Accident::Emptied | Accident::Removed);
+        for (slot, cluster) in slots.iter().filter_map(|slot| Some((*slot, self.clusters[*slot]?))) {
+            if has_backup && accident != Accident::RolledBack {
+                backup.restore(world, cluster, Some(slot));
+            }
+            disks::start(world, cluster);
+            if accident == Accident::RolledBack || world.chance(700) {
+                self.await_detached(cluster).await?;
+            }
+        }
+
+        self.witness.accept_loss(&slots, if has_backup { &backup.keys } else { &[] }, accident);
+        let action = match accident {
+            Accident::Removed => Action::Remove,
+            Accident::Disaster => Action::Assemble,
+            _ => Action::Replace,
+        };
+        self.repair(action, &slots).await?;
+        self.witness.end_loss(self.clusters[slot].is_none().then_some(slot));
+        if self.clusters[slot] != Some(old) {
+            disks::start(world, old);
+            self.await_detached(old).await?;
+            disks::stop(world, old);
+        }
+        Some(())
+    }
+
+    /// Gives a cell other peer URLs, and sometimes the home too. Then neither finds the other by itself.
+    async fn move_with_home(&self, slot: usize) -> Done {
+        let (world, with_home) = (&self.world, slot != 0 && self.world.chance(500));
+        let mut members = world.members(self.clusters[slot]?);
+        members.extend(world.members(self.clusters[0]?).into_iter().filter(|_| with_home));
+        for node in &members {
+            let url = world.peer_url(*node).replace("//", "//x");
+            world.nodes.lock()[*node].moved_to = Some(url);
+        }
+        for node in members {
+            let update = pb::MemberUpdateRequest { id: node as u64 + 1, peer_ur_ls: vec![world.peer_url(node)] };
+            let call = async || {
+                world.call::<pb::MemberUpdateResponse>(node, "/etcdserverpb.Cluster/MemberUpdate", &update).await
+            };
+            insist(world, "member update", call).await?;
+        }
+        if with_home {
+            self.repair(Action::Locate, &[slot]).await?;
+        }
+        Some(())
+    }
+
+    async fn repair(&self, action: Action, slots: &[usize]) -> Done {
+        let (world, mut cells) = (&self.world, Vec::new());
+        for slot in slots {
+            let identify = async || match self.clusters[*slot] {
+                Some(cluster) => world.call(world.any_member(cluster), REPAIR, &RepairRequest::default()).await,
+                None => Ok(RepairResponse::default()),
+            };
+            cells.push(Cell {
+                name: name_of(*slot),
+                ..insist(world, "identify", identify).await?.own.unwrap_or_default()
+            });
+        }
+        let request = RepairRequest { action: action.into(), cells, accept_loss: true, ..RepairRequest::default() };
+        let (all, home) = (self.slots(), self.clusters[0]?);
+        let victim = world.any_member(self.clusters[all[world.index(all.len())]]?);
+        let interrupt = async {
+            if world.chance(500) {
+                // A repair first waits for the lost cell, if nothing answers there.
+                sleep(world.millis(0, 60) + Duration::from_millis(500) * u32::from(world.chance(400))).await;
+                world.trace(|| format!("node {victim} crashes"));
+                nodes::crash(world, victim);
+                nodes::start(world, victim);
+            }
+        };
+        let endpoint = || if action == Action::Assemble { world.any_member(home) } else { self.witness.gateway() };
+        let call = async || world.call::<RepairResponse>(endpoint(), REPAIR, &request).await;
+        let plan = futures_util::future::join(insist(world, "repair", call), interrupt).await.0?.plan;
+        world.trace(|| format!("{action:?}: {plan:?}"));
+        Some(())
+    }
+
+    async fn await_detached(&self, cluster: usize) -> Done {
+        let (world, get) = (&self.world, pb::RangeRequest { key: "a".into(), ..Default::default() });
+        let is_detached = async || match world.call::<pb::RangeResponse>(world.any_member(cluster), RANGE, &get).await {
+            Err(text) if text.starts_with(errors::DETACHED) => Ok(()),
+            other => Err(other.err().unwrap_or_else(|| "it serves".into())),
+        };
+        insist(world, "detaching", is_detached).await
+    }
+}

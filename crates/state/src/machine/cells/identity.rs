@@ -1,0 +1,132 @@
+//! Decides from what another cell tells whether this one is still the cell that the table means.
+//!
+//! A cell only ever judges itself. If it was emptied, rolled back or replaced, it *detaches*: it keeps its data, but
+//! serves no keys, expires no leases and forgets the secret.
+
+use tailwater_api::cells::{Cell, Contact, Detached, Point, Table};
+use tailwater_model::{CellTable, Position, Slot};
+
+use super::checked_table;
+use crate::ApplyError;
+use crate::machine::{Machine, REPAIRS_LEVEL};
+
+/// What a cell must do after a contact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Stop serving keys.
+    Detach(Detached),
+    /// Take the sender's table, in which another cell was replaced or removed.
+    Adopt,
+    /// Take the sender's peer URLs.
+    Locate,
+}
+
+/// Returns the slot of the cell that a point belongs to, unless that cell was replaced.
+pub(super) fn slot_at(table: &CellTable, point: &Point) -> Option<Slot> {
+    table.slot_of(point.cluster_id).filter(|slot| table[*slot].since == point.since)
+}
+
+impl Machine {
+    /// Returns what this cell tells the cell with the cluster ID `to`.
+    pub fn contact(&self, to: u64) -> Contact {
+        let since = self.cells.membership.as_ref().and_then(|cells| Some(cells.table[cells.slot?].since));
+        let point = Point {
+            cluster_id: self.cluster_id,
+            since: since.unwrap_or(0),
+            history: self.state.history.0,
+            position: self.state.applied.0,
+            term: self.state.applied_term.0,
+        };
+        Contact {
+            point: Some(point),
+            peer_urls: self.peer_urls(),
+            table: self.table().map(|table| table.without_secret()),
+            remembered: self.remembered(to),
+            revision: self.state.revision.0,
+        }
+    }
+
+    /// Returns what this cell must do. It must have applied all that was committed when the contact arrived.
+    pub fn verdict(&self, contact: &Contact) -> Option<Verdict> {
+        let told = CellTable::new(contact.table.clone()?).ok()?;
+        let from = slot_at(&told, contact.point.as_ref()?)?;
+        let claimed = told.slot_of(self.cluster_id).map(|_| Verdict::Detach(Detached::Emptied));
+        let Some(own) = &self.cells.membership else { return claimed };
+        let (table, slot) = (&own.table, own.slot?);
+        if table.id() != told.id() {
+            // A cluster that has cells again must not stop for one that is left over from its predecessor.
+            return claimed.filter(|_| !table.has_several() && own.left != told.id());
+        }
+        let is_behind = table.generation() < told.generation();
+        if !table.agrees(&told, slot) {
+            return is_behind.then_some(Verdict::Detach(Detached::Replaced));
+        }
+        // The home is the first to have each table that keeps it.
+        if is_behind && slot == Slot::HOME || contact.remembered.is_some_and(|point| !self.has_passed(&point)) {
+            return Some(Verdict::Detach(Detached::RolledBack));
+        }
+        if table.message().version < told.message().version {
+            return Some(Verdict::Adopt);
+        }
+        // Words carry all other changes of addresses.
+        let has_moved = || !contact.peer_urls.iter().any(|url| table[from].peer_urls.contains(url));
+        (table.agrees(&told, from) && slot.min(from) == Slot::HOME && has_moved()).then_some(Verdict::Locate)
+    }
+
+    /// Applies the verdict, which may have changed since the leader proposed the step.
+    pub(super) fn meet(&mut self, contact: &Contact) -> Result<(), ApplyError> {
+        let told = contact.table.clone().unwrap_or_default();
+        let own = self.table().map(|table| table.message().clone()).unwrap_or_default();
+        match self.verdict(contact) {
+            Some(Verdict::Detach(Detached::Emptied)) => self.detach(&checked_table(told)?, Detached::Emptied),
+            Some(Verdict::Detach(reason)) => self.detach(&checked_table(own)?, reason),
+            Some(Verdict::Adopt) => self.adopt(checked_table(Table { secret: own.secret, ..told })?),
+            Some(Verdict::Locate) => {
+                let (cluster_id, peer_urls) = (contact.point.unwrap_or_default().cluster_id, contact.peer_urls.clone());
+                self.locate(own, Cell { cluster_id, peer_urls, ..Cell::default() })?;
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// The surviving member may lack acknowledged writes, which the other cells can't always tell.
+    pub(in crate::machine) fn detach_if_forced(&mut self) {
+        if let Some(table) = self.table().filter(|table| table.has_several() && self.level >= REPAIRS_LEVEL).cloned() {
+            self.detach(&table, Detached::RolledBack);
+        }
+    }
+
+    /// Has no effect unless `table` has this cell.
+    pub(super) fn detach(&mut self, table: &CellTable, reason: Detached) {
+        let Some(part) = table.as_part(self.cluster_id) else { return };
+        self.stop_lease_timers();
+        self.cells.membership = None;
+        self.set_table(CellTable::new(Table { detached: reason.into(), ..part }).expect("the ranges are the same"));
+    }
+
+    /// Stores the cell's row, with those of `points` that are news.
+    pub(super) fn remember(&mut self, points: impl IntoIterator<Item = Point>) {
+        let Some(cells) = &mut self.cells.membership else { return };
+        for point in points.into_iter().filter(|point| slot_at(&cells.table, point).is_some()) {
+            match cells.points.iter_mut().find(|known| known.cluster_id == point.cluster_id) {
+                Some(known) if known.position < point.position => *known = point,
+                Some(_) => {}
+                None => cells.points.push(point),
+            }
+        }
+        self.store_cells();
+    }
+
+    pub(super) fn remembered(&self, cluster_id: u64) -> Option<Point> {
+        self.cells.membership.as_ref()?.points.iter().find(|point| point.cluster_id == cluster_id).copied()
+    }
+
+    /// Whether this cell has applied the entry at `point`. No term is used twice, even after a rollback.
+    pub(super) fn has_passed(&self, point: &Point) -> bool {
+        let term = self.terms.term_at(Position(point.position)).filter(|_| point.term != 0);
+        point.history == self.state.history.0
+            && point.position <= self.state.applied.0
+            && term.is_none_or(|term| term.0 == point.term)
+    }
+}

@@ -1,0 +1,157 @@
+//! The steps by which a cell is replaced or removed, or leaves. Each may come late or twice.
+
+use tailwater_api::cells::{Attach, Detached, HeldLease, Init, Inspect, Inspected, Install, Retire};
+use tailwater_model::{CellTable, KeyRange, LeaseId, Revision, Slot};
+
+use super::home_state::decoded_auth;
+use super::{checked_table, refused};
+use crate::ApplyError;
+use crate::machine::{LeaseChange, LeaseRecord, Machine, encode};
+
+/// Stands in for the TTL of a lease that a cell has copied before format level 8. Kubernetes' events last this long.
+const UNKNOWN_TTL: i64 = 3600;
+const CHANGED: &str = "the cells have changed meanwhile; run the command again";
+
+impl Machine {
+    /// Describes this cell for a repair.
+    pub fn inspect(&self, request: Inspect) -> Inspected {
+        let check = |planned: CellTable| match request.is_added {
+            true => self.check_fits(&planned, Slot(planned.cells().len() - 1)),
+            false => self.place_in(&planned).map(drop),
+        };
+        let misfit = request.planned.and_then(|planned| checked_table(planned).and_then(check).err());
+        let leases = self.held_leases().take_while(|_| request.with_state);
+        Inspected {
+            contact: Some(self.contact(0)),
+            secret: self.table().map(|table| table.message().secret.clone()).unwrap_or_default(),
+            keys: self.index.count(&KeyRange::all(), self.state.revision) as u64,
+            misfit: misfit.map(|error| error.to_string()).unwrap_or_default(),
+            left: self.left(),
+            auth: request.with_state.then(|| self.auth.to_facts().into()),
+            leases: leases.map(|(id, ttl, lease)| HeldLease { id: id.0, ttl, keys: lease.keys.len() as u64 }).collect(),
+            ..Inspected::default()
+        }
+    }
+
+    /// Returns all leases with their TTLs, including copies of the home's.
+    pub(crate) fn held_leases(&self) -> impl Iterator<Item = (LeaseId, i64, &LeaseRecord)> {
+        let ttl = |lease: &LeaseRecord| if lease.ttl == 0 { UNKNOWN_TTL } else { lease.ttl };
+        self.leases.iter().map(move |(id, lease)| (*id, ttl(lease), lease))
+    }
+
+    /// Returns the ID of the table that this cell has left, if it has stood alone since. Otherwise returns 0.
+    pub(super) fn left(&self) -> u64 {
+        self.cells.membership.as_ref().filter(|cells| !cells.table.has_several()).map_or(0, |cells| cells.left)
+    }
+
+    pub(super) fn install(&mut self, Install { table, after }: Install) -> Result<(), ApplyError> {
+        let (next, after) = (checked_table(table.unwrap_or_default())?, checked_table(after.unwrap_or_default())?);
+        let own = self.cells.membership.as_ref().filter(|own| own.slot.is_some_and(|it| own.table.agrees(&next, it)));
+        let own = &own.ok_or_else(|| refused(CHANGED))?.table;
+        if own.generation() <= after.generation() {
+            self.checked(Revision(next.message().version))?;
+            self.adopt(next);
+        } else if !(0..next.cells().len()).all(|slot| own.agrees(&next, Slot(slot))) {
+            return Err(refused(CHANGED));
+        }
+        Ok(())
+    }
+
+    /// Takes a table in which another cell was replaced or removed.
+    pub(super) fn adopt(&mut self, next: CellTable) {
+        if let Some(own) = self.cells.membership.as_mut().filter(|own| !own.table.agrees(&next, Slot::HOME)) {
+            own.heard = Default::default();
+        }
+        // The archive must have the old table at all earlier revisions.
+        self.state.revision = self.state.revision.max(Revision(next.message().version));
+        // The keys of a removed cell vanish without events, so watchers must list again.
+        let removed = next.cells().iter().filter(|cell| cell.is_removed).map(|cell| cell.since).max();
+        self.set_table(next);
+        self.compact_at(Revision(removed.unwrap_or(0)));
+    }
+
+    pub(super) fn attach_to(&mut self, Attach { table, history, auth, leases }: Attach) -> Result<(), ApplyError> {
+        let (table, auth) = (checked_table(table.unwrap_or_default())?, decoded_auth(auth.unwrap_or_default())?);
+        if self.cells.membership.as_ref().is_some_and(|own| own.slot.is_some_and(|it| own.table.agrees(&table, it))) {
+            return Ok(());
+        }
+        let slot = self.place_in(&table)?;
+        let since = self.checked(Revision(table[slot].since))?;
+        if history != self.state.history.0 || since <= self.state.revision {
+            return Err(refused(CHANGED));
+        }
+        self.stop_lease_timers();
+        self.compact_at(since);
+        self.cells.membership = None;
+        self.set_table(table);
+        self.replace_auth(auth);
+        if slot == Slot::HOME {
+            self.cells.delta = self.state.applied.into();
+            for HeldLease { id, ttl, .. } in leases {
+                self.leases.entry(LeaseId(id)).or_default().ttl = ttl;
+            }
+            self.restart_leases();
+        }
+        Ok(())
+    }
+
+    /// Returns this cell's slot in `planned`, if it is free to take it.
+    fn place_in(&self, planned: &CellTable) -> Result<Slot, ApplyError> {
+        let slot = planned.slot_of(self.cluster_id).ok_or_else(|| refused(CHANGED))?;
+        let name = &planned[slot].name;
+        let refuse =
+            |cause: &str| refused(format!("{cause}; name an empty cluster, or one restored with --cell {name}"));
+        match self.table().filter(|_| self.left() != planned.id()) {
+            Some(own) if !own.is_detached() => return Err(refuse("the new cell is in use as a cell or a home")),
+            Some(own) if ![0, planned.id()].contains(&own.id()) => {
+                return Err(refuse("the new cell has the data of another cluster"));
+            }
+            Some(own) if own.message().part != *name => {
+                return Err(refuse(&format!("the new cell has the data of the cell {}", own.message().part)));
+            }
+            Some(own) if own.named(name).is_ok_and(|was| own[was].spans != planned[slot].spans) => {
+                return Err(refused(
+                    "the new cell was restored with other ranges; restore it with --layout, from the file that \
+                     `tailwater cells show -w layout` prints",
+                ));
+            }
+            None if self.mirror.state.involves_etcd() => return Err(refuse("the new cell is a mirror")),
+            None if self.table().is_none() && self.first_key(&KeyRange::all()).is_some() => {
+                return Err(refuse("the new cell is a cluster with keys of its own"));
+            }
+            _ => {}
+        }
+        self.check_fits(planned, slot).map(|()| slot).map_err(|error| refuse(&error.to_string()))
+    }
+
+    pub(super) fn retire(&mut self, Retire { accept_loss }: Retire) -> Result<(), ApplyError> {
+        let table = self.table().filter(|_| !self.is_home()).cloned().ok_or_else(|| refused(CHANGED))?;
+        if let Some(key) = self.first_key(&KeyRange::all()).filter(|_| !accept_loss) {
+            return Err(refused(format!("the cell has just got the key \"{key}\"; stop its writers first")));
+        }
+        self.detach(&table, Detached::Removed);
+        Ok(())
+    }
+
+    /// Fanouts and the event log can't go back to dense revisions, so the cell becomes a home without other cells.
+    pub(super) fn leave(&mut self, init: Init) -> Result<(), ApplyError> {
+        let before = self.cells.membership.take_if(|own| own.slot.is_none()).ok_or_else(|| refused(CHANGED))?;
+        self.init(init)?;
+        // A cell that has only joined may not know the ID.
+        self.cells.membership.as_mut().expect("it is a home now").left = before.table.id().max(1);
+        self.store_cells();
+        self.restart_leases();
+        Ok(())
+    }
+
+    /// Gives every lease its full TTL, because nobody could renew it.
+    fn restart_leases(&mut self) {
+        for (id, ttl) in self.held_leases().map(|(id, ttl, _)| (id, ttl)).collect::<Vec<_>>() {
+            let lease = self.leases.get_mut(&id).expect("it was just listed");
+            (lease.ttl, lease.remaining) = (ttl, 0);
+            let row = encode::lease(lease);
+            self.store(encode::lease_key(id), Some(row));
+            self.output.leases.push(LeaseChange::Granted(id, ttl));
+        }
+    }
+}
