@@ -92,9 +92,11 @@ impl ReplicaCore {
             }
             MessageType::MsgTimeoutNow => None,
             MessageType::MsgHeartbeat => {
-                // The leader's commit index relies on acknowledged entries that may be lost. Only a matching append may
-                // advance ours.
-                message.commit = message.commit.min(self.committed());
+                // The leader's commit index relies on acknowledged entries that may be lost. It may advance ours only
+                // to an entry from this leader. Without that, recovery would last until the next write.
+                if !self.node.raft.raft_log.match_term(message.commit, message.term) {
+                    message.commit = message.commit.min(self.committed());
+                }
                 Some(message)
             }
             _ => Some(message),

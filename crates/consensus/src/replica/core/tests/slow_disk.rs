@@ -179,3 +179,23 @@ fn responses_do_not_pile_up_while_a_disk_hangs() {
     assert_eq!(slow.cell.leader(), Some(0));
     assert!(slow.writing[1].len() < 150, "{} appends wait", slow.writing[1].len());
 }
+
+/// A recovering member ignores a handover, and the leader takes no write while it tries one.
+#[test]
+fn a_member_that_hears_of_a_commit_only_by_heartbeats_ends_its_recovery() {
+    let mut slow = Slow::new();
+    slow.cell.nodes[0].propose(b"x");
+    let appends = slow.work(0);
+    appends.into_iter().for_each(|message| slow.cell.node(message.to).core.step(message));
+    slow.cell.nodes[2].core.begin_recovery(0);
+    for _ in 0..30 {
+        slow.cell.nodes.iter_mut().for_each(|node| node.core.tick());
+        for at in [1, 2, 0, 1, 2, 0] {
+            let messages =
+                slow.work(at).into_iter().filter(|it| it.msg_type() != raft::eraftpb::MessageType::MsgAppend);
+            messages.for_each(|message| slow.cell.node(message.to).core.step(message));
+        }
+    }
+    assert_eq!(slow.cell.nodes[2].core.missing(), None);
+    assert_eq!(slow.cell.nodes[2].applied, slow.cell.nodes[0].applied);
+}
