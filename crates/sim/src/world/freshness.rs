@@ -169,9 +169,18 @@ impl World {
             }),
             Place::Node(node) => {
                 let source = self.nodes[node].running.as_ref().and_then(|running| running.upstream);
-                source.is_some_and(|source| self.is_out_of_touch(source.place, leader))
+                source.is_some_and(|source| {
+                    self.is_out_of_touch(source.place, leader) || self.was_out_of_touch(source.place)
+                })
             }
         }
+    }
+
+    /// Whether a relay has just left a member without a leader. It passes that report on until it has another source.
+    fn was_out_of_touch(&self, place: Place) -> bool {
+        let Place::Node(relay) = place else { return false };
+        self.nodes[relay].running.as_ref().is_some_and(|it| it.upstream.is_none() && self.now - it.heard <= NEWS_MAX)
+            && self.vitals.get(&place).is_some_and(|vitals| vitals.freshness.report(self.clock.instant()).is_leaderless)
     }
 
     fn check_readiness(&mut self, place: Place, report: &FreshnessReport, leader: Option<&ConsensusStatus>) -> Checked {
