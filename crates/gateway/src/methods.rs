@@ -143,6 +143,7 @@ mod tests {
             "etcd/v3lock.proto",
             "grpc/health.proto",
             "tailwater/mirror.proto",
+            "tailwater/cell_repair.proto",
             "tailwater/cells.proto",
             "tailwater/tenants.proto",
         ] {
