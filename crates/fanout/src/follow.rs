@@ -203,8 +203,8 @@ impl Follower {
         let snapshot = ReadSnapshot { past: published.snapshot.past + 1, ..ReadSnapshot::clone(&published.snapshot) };
         self.lost = Some(snapshot.cursor.history);
         let lost = Published { snapshot: Arc::new(snapshot), keys: published.keys.clone(), serves: false };
-        self.hub.published.store(Arc::new(lost));
         self.reached.send_modify(|reached| reached.ready = false);
+        self.hub.published.store(Arc::new(lost));
         self.hub.awaited.store(0, Ordering::Relaxed);
         self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::HISTORY_UNAVAILABLE.into()));
         if let Some(ring) = self.hub.ring.swap(None) {

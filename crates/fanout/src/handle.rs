@@ -30,7 +30,8 @@ pub struct ReadSnapshot {
     /// Everything up to this cursor is visible.
     pub cursor: Cursor,
     /// Incremented whenever this fanout discards its state because the source's history is different or has diverged.
-    /// Positions and revisions are comparable only while this number stays the same.
+    /// Positions and revisions are comparable only while this number stays the same. Until the next state is loaded,
+    /// `cursor` is still that of the discarded one. Use [`Fanout::visible`] to get a matching position.
     pub past: u64,
     /// The oldest readable revision; 0 before the first compaction.
     pub compacted: Revision,
@@ -152,6 +153,14 @@ impl Fanout {
             &published.snapshot
         }
         arc_swap::access::Access::load(&self.hub.published.map(snapshot_of))
+    }
+
+    /// Returns [`ReadSnapshot::past`], and the position that is visible in it. Returns `None` while there is no state.
+    #[must_use]
+    #[inline]
+    pub fn visible(&self) -> Option<(u64, Position)> {
+        let published = self.hub.published.load();
+        published.serves.then(|| (published.snapshot.past, published.snapshot.cursor.position))
     }
 
     /// Whether `auth`, taken from [`ReadSnapshot::auth`], is still current. Cheaper than taking a snapshot.

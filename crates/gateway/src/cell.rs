@@ -194,7 +194,7 @@ impl Gateway {
         let snapshot = self.fanout().snapshot();
         // The cell may have detached meanwhile.
         self.check_cell(|_| Slots::default())?;
-        self.remember(&snapshot);
+        self.remember();
         Ok(ConsultResponse {
             revision: snapshot.cursor.revision.0,
             compacted: snapshot.compacted.0,

@@ -15,7 +15,7 @@ use tailwater_api::write::{Caller, command::Command};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, flow_of};
 use tailwater_consensus::{Answer, Applied, ApplyError, ProposeError, Reply, check_limits};
 use tailwater_eventlog::{EventLog, StoreHash};
-use tailwater_fanout::{Fanout, ReadSnapshot, SocketShare};
+use tailwater_fanout::{Fanout, SocketShare};
 use tailwater_model::{Cursor, ForwardingSecret, Position, Revision, Stage, Stages};
 use tokio::sync::watch;
 
@@ -290,9 +290,11 @@ impl Gateway {
         self.shared.answered.position(self.fanout().peek().past)
     }
 
-    /// Records that a response was served from this snapshot.
-    pub(crate) fn remember(&self, shown: &ReadSnapshot) {
-        self.shared.answered.shown(shown.past, shown.cursor.position);
+    /// Records that a response reflects the visible state, or an earlier one.
+    pub(crate) fn remember(&self) {
+        if let Some((past, position)) = self.fanout().visible() {
+            self.shared.answered.shown(past, position);
+        }
     }
 
     /// Waits until a read may be served. Every read must reflect all earlier responses from this gateway. A
@@ -376,8 +378,12 @@ impl Gateway {
     /// wait if that position belongs to another history or was discarded by a rollback.
     pub(crate) async fn reach_place(&self, place: Place) -> Result<(), Fault> {
         let here = self.fanout().peek().cursor;
-        if here.history != place.history || place.is_given_up(here) {
+        if here.history != place.history || place.is_given_up(here) || self.is_visible(place.position) {
             return Ok(());
+        }
+        if self.fanout().visible().is_none() {
+            // The next state may never reach this position, so the caller should ask another replica.
+            return Err(Fault::Stopped);
         }
         self.reach(place.position).await
     }
@@ -405,7 +411,7 @@ impl Gateway {
 
     /// Whether everything up to `position` is visible on this node.
     pub(crate) fn is_visible(&self, position: Position) -> bool {
-        self.shared.fanout.peek().cursor.position >= position
+        self.fanout().visible().map_or(Position(0), |(_, visible)| visible) >= position
     }
 
     /// Proposes a client's command and waits until it is applied. `request_bytes` is the size of the client's request.

@@ -84,8 +84,7 @@ impl Gateway {
         let answer = self.read(credentials, request, revision, 0).await?;
         self.recheck(&view, credentials, may)?;
         self.check_cell(owners)?;
-        // The snapshot that was read is no newer than the one that is visible now.
-        self.remember(&self.fanout().peek());
+        self.remember();
         let header = self.header(answer.header_revision);
         Ok(RangeMessage::new(header, answer, request.keys_only))
     }

@@ -73,7 +73,7 @@ impl Gateway {
         loop {
             attempts += 1;
             let snapshot = self.fanout().snapshot();
-            self.remember(&snapshot);
+            self.remember();
             let answer = self.read_txn_at(credentials, request, snapshot.cursor.revision, snapshot.compacted).await;
             let overtaken = self.fanout().snapshot().compacted > snapshot.cursor.revision;
             if answer.as_ref().is_err_and(|fault| *fault == Fault::Compacted) && overtaken && attempts < ATTEMPTS_MAX {

@@ -92,6 +92,7 @@ struct Members {
     log: EventLog,
     pasts: [Tail; 2],
     put_back: AtomicBool,
+    refuses_transfers: AtomicBool,
 }
 
 impl Members {
@@ -120,6 +121,9 @@ impl History for Members {
 
 impl Source for Members {
     fn transfer_begin(&self) -> Result<(Cursor, Vec<Fact>), SourceError> {
+        if self.refuses_transfers.load(Ordering::SeqCst) {
+            return Err(SourceError::Unavailable("not yet".into()));
+        }
         self.source().transfer_begin()
     }
 
@@ -146,7 +150,8 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_past() {
             Cursor { history: HistoryId(1), revision: Revision(1), position: Position(position), term: Term(term) };
         Tail::new(TailConfig { hot_bytes_max: 1 << 20 }, end, Vec::new())
     };
-    let members = Arc::new(Members { log, pasts: [tail(255, 5), tail(60, 7)], put_back: AtomicBool::new(false) });
+    let pasts = [tail(255, 5), tail(60, 7)];
+    let members = Arc::new(Members { log, pasts, put_back: false.into(), refuses_transfers: false.into() });
     let fanout = Fanout::start(FanoutConfig::default(), members.clone());
     fanout.ready().await;
     let confirmed = Arc::new(AtomicU64::new(255));
@@ -157,10 +162,21 @@ async fn reads_do_not_wait_for_positions_from_a_discarded_past() {
         config(),
         Box::new(String::new),
     );
-    gateway.remember(&fanout.snapshot());
+    gateway.remember();
     assert_eq!(gateway.settle(false).await, Ok(()));
+    let served = gateway.place();
+    members.refuses_transfers.store(true, Ordering::SeqCst);
     members.put_back.store(true, Ordering::SeqCst);
     confirmed.store(60, Ordering::SeqCst);
+    while fanout.snapshot().past == 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    // Calls go on between the two states.
+    gateway.remember();
+    assert_eq!(gateway.answered(), Position(0));
+    assert!(!gateway.is_visible(Position(60)), "the discarded state passes no barrier");
+    assert_eq!(gateway.reach_place(served).await, Err(Fault::Stopped));
+    members.refuses_transfers.store(false, Ordering::SeqCst);
     while fanout.snapshot().cursor.position != Position(60) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

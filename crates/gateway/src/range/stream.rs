@@ -50,8 +50,7 @@ impl Gateway {
             count_only: request.count_only,
         })?;
         self.check_cell(owners)?;
-        // The snapshot that the list started from is no newer than the current one.
-        self.remember(&self.fanout().snapshot());
+        self.remember();
         let guard = Guard { credentials: credentials.clone(), caller, range, view };
         Ok(RangeStreamCall { gateway: self.clone(), list, keys_only, guard, message: None, fault: None })
     }
