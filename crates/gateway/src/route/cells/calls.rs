@@ -380,7 +380,13 @@ impl Call<'_> {
             Some(Change::Join(_)) => self.send_to_own().await,
             Some(Change::Init(_) | Change::Add(_)) => {
                 self.client()?.refresh().await;
-                self.send(Slot::HOME).await
+                let answer = self.send(Slot::HOME).await;
+                if status(&answer).is_none() {
+                    // A cell ends its watch streams when it hears of a new table. That should be over by the answer.
+                    let hear = ConsultRequest { hear: true, ..Default::default() };
+                    self.client()?.node().consult_in_reach(self.others(), &hear).await;
+                }
+                answer
             }
             None => {
                 // A cell that has only joined may never reach its home, and can still be given another one.
