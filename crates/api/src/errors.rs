@@ -12,6 +12,12 @@ pub const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 /// The server is shutting down.
 pub const STOPPED: &str = "etcdserver: server stopped";
+/// The server knows no leader. The call had no effect.
+pub const NO_LEADER: &str = "etcdserver: no leader";
+/// A node answers on its peer URLs, but can't describe itself yet.
+pub const NO_DESCRIPTION: &str = "this node does not know yet what it is";
+/// How each line of a mirror's job begins that `tailwater move` wants confirmed.
+pub const WARNING_PREFIX: &str = "Warning: ";
 /// Auth is enabled, and the call names no user.
 pub const USER_EMPTY: &str = "etcdserver: user name is empty";
 /// Auth can't be enabled until the user `root` has the role `root`.
@@ -34,3 +40,7 @@ pub const HISTORY_UNAVAILABLE: &str = "etcdserver: watch history unavailable, re
 pub const OTHER_CELL: &str = "tailwater: the table of cells has changed, ask again";
 /// How each refusal of a detached cell begins. Only an operator can end that state.
 pub const DETACHED: &str = "tailwater: a cell is detached";
+/// How each of Tailwater's own messages begins.
+pub const OWN_PREFIX: &str = "tailwater: ";
+/// How each of etcd's messages begins.
+pub const ETCD_PREFIX: &str = "etcdserver: ";

@@ -20,6 +20,8 @@ pub mod compare;
 pub mod errors;
 mod extensions;
 pub mod grpc;
+#[doc(hidden)]
+pub mod origin;
 pub mod wire;
 
 pub use command_kind::CommandKind;

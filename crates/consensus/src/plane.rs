@@ -75,7 +75,7 @@ pub fn flow_of(command: &Command, connection: Flow) -> Flow {
     }
 }
 
-/// A request that only the leader can answer. All but `MoveLeader` are safe to repeat.
+/// A request that only the leader can answer. All but `MoveLeader` and a change of quotas are safe to repeat.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Asks for the position that a linearizable read must wait for, if the read arrived before this request.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tailwater_api::origin::lacks_service;
 use tailwater_api::peer::healing_client::HealingClient;
 use tailwater_api::peer::healing_server::{Healing, HealingServer};
 use tailwater_api::peer::{ClaimRequest, ClaimResponse, claim_response::Next};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::{DescribeFailed, LinkConfig, connect};
 
@@ -55,7 +56,7 @@ pub async fn send_claim(
     let asking = async {
         match HealingClient::new(channel).claim(claim).await {
             Ok(answer) => Ok(answer.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Ok(ClaimResponse {
+            Err(status) if lacks_service(&status) => Ok(ClaimResponse {
                 next: Next::GiveUp.into(),
                 reason: "the leader runs a release that doesn't replace members".into(),
             }),

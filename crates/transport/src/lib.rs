@@ -22,6 +22,8 @@ pub mod metrics;
 mod peer;
 mod port;
 #[cfg(test)]
+mod proxy_tests;
+#[cfg(test)]
 mod slow_link;
 mod standing;
 mod tail;

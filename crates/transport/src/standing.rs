@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_api::origin::lacks_service;
 use tailwater_api::peer as wire;
 use tailwater_api::peer::founding_client::FoundingClient;
 use tailwater_api::peer::founding_server::{Founding, FoundingServer};
 use tailwater_consensus::first_start::{Founder, Standing, State};
 use tailwater_model::MemberId;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::tail::explain;
 use crate::{DescribeFailed, LinkConfig, connect};
@@ -154,7 +155,7 @@ pub async fn ask_standing_as(
                 Some(standing) => Ok(Some(standing)),
                 None => Err(DescribeFailed::Refused("it is in a state that this version doesn't know".into())),
             },
-            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) if lacks_service(&status) => Ok(None),
             Err(status) => Err(DescribeFailed::Failed(status)),
         }
     };

@@ -98,7 +98,11 @@ impl Consensus {
             self.reach_level(QUOTAS_LEVEL, "quotas").await?;
             self.propose(Command::Quotas(request.clone().into())).await?;
             while self.read_machine(Machine::is_counting).await? {
-                self.propose(Command::Quotas(Box::default())).await?;
+                // `NoLeader` would tell the caller that the change had no effect, and may be sent again.
+                self.propose(Command::Quotas(Box::default())).await.map_err(|error| match error {
+                    ProposeError::NoLeader => ProposeError::LeaderChanged,
+                    error => error,
+                })?;
             }
         }
         let mut quotas = self.read_machine(Machine::quotas).await?;

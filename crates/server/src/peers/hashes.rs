@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_api::origin::is_unanswered;
 use tailwater_eventlog::StoreHash;
 use tailwater_gateway::{Code, Fault};
 use tailwater_model::Revision;
 use tailwater_transport::{Directory, HashFailed, LinkConfig, fetch_hash_kv};
 
-use crate::peers::in_turn;
+use crate::peers::{in_turn, snapshots};
 
 /// How long a member may take to read its whole store.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,6 +33,7 @@ pub(crate) fn fault(failed: HashFailed) -> Fault {
         HashFailed::Connect(_) | HashFailed::Silent => {
             Fault::Other(Code::Unavailable, format!("tailwater: no member gave its hash: {failed}"))
         }
+        HashFailed::Failed(status) if is_unanswered(&status) => snapshots::fault(&status),
         HashFailed::Failed(status) => Fault::Other(Code::Unknown, status.message().to_owned()),
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tailwater_api::origin::is_unanswered;
 use tailwater_eventlog::EventLog;
 use tailwater_gateway::{Code, Fault, SnapshotPieces, Snapshots};
 use tailwater_transport::{Directory, HashFailed, LinkConfig, SnapshotMessages, SnapshotOpener, fetch_snapshot};
@@ -83,11 +84,31 @@ pub(crate) fn status(fault: &Fault) -> Status {
     Status::new(tonic::Code::from_i32(code as i32), text)
 }
 
+/// Converts another node's error into the one that clients get.
 pub(crate) fn fault(status: &Status) -> Fault {
+    if is_unanswered(status) {
+        return Fault::Other(Code::Unavailable, format!("tailwater: a member didn't answer: {}", status.message()));
+    }
     let code = match status.code() {
         tonic::Code::Unavailable => Code::Unavailable,
         tonic::Code::ResourceExhausted => Code::ResourceExhausted,
         _ => Code::Unknown,
     };
     Fault::Other(code, status.message().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peers::hashes;
+
+    #[test]
+    fn a_proxys_answer_reaches_clients_as_this_nodes_own_error() {
+        let of_proxy = Status::unavailable("no healthy upstream");
+        let expected = (Code::Unavailable, "tailwater: a member didn't answer: no healthy upstream");
+        assert_eq!(fault(&of_proxy).status(), expected);
+        assert_eq!(hashes::fault(HashFailed::Failed(of_proxy)).status(), expected);
+        let of_member = Status::unavailable(tailwater_api::errors::STOPPED);
+        assert_eq!(fault(&of_member).status(), (Code::Unavailable, tailwater_api::errors::STOPPED));
+    }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::Mutex;
+use tailwater_api::origin::accepted;
 use tailwater_api::peer::peer_client::PeerClient;
 use tailwater_model::MemberId;
 use tokio::task::AbortHandle;
@@ -310,7 +311,7 @@ async fn session<'a>(
     let outgoing = lane.begin(link.inner.greeter.hello(link.to), config.batch_bytes_max);
     let mut client = PeerClient::new(channel).max_encoding_message_size(usize::MAX);
     let answer = tokio::time::timeout(config.ack_timeout.min(HELLO_TIMEOUT), client.exchange(outgoing)).await;
-    let mut acks = answer.map_err(|_| Broken::Silent)??.into_inner();
+    let mut acks = accepted(answer.map_err(|_| Broken::Silent)??)?;
     tracing::info!(to = %link.to, url, lane = kind.name(), "established the link to a peer");
     *is_up = Some(Up::new(link));
     // Don't share the urgent lane, so that requests can't delay heartbeats.

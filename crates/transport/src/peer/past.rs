@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tailwater_api::origin::lacks_service;
 use tailwater_api::peer;
 use tailwater_api::peer::comparison_client::ComparisonClient;
 use tailwater_api::peer::comparison_server::{Comparison, ComparisonServer};
@@ -32,7 +33,7 @@ pub(super) async fn ask(inner: &Inner, channel: Channel, to: MemberId) -> Result
     let question = peer::Past { hello: Some(inner.greeter.hello(to)), ..message(&sink.past()) };
     let answer = match ComparisonClient::new(channel).compare(question).await {
         Ok(answer) => answer.into_inner(),
-        Err(status) if status.code() == Code::Unimplemented => return Ok(true),
+        Err(status) if lacks_service(&status) => return Ok(true),
         Err(status) => return Err(status),
     };
     Ok(sink.compare(to, &past(&answer)?, answer.is_other))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tailwater_api::etcdserverpb as pb;
+use tailwater_api::origin::accepted;
 use tailwater_api::tail as wire;
 use tailwater_eventlog::StoreHash;
 use tailwater_model::Revision;
@@ -98,5 +99,5 @@ pub async fn fetch_snapshot(
     let channel = connect(url, link).await?;
     let request = wire::SnapshotRequest { protocol_version: PROTOCOL_VERSION, cluster_id };
     let begun = uplink::client(channel).snapshot(request).await;
-    Ok(begun.map_err(HashFailed::Failed)?.into_inner())
+    begun.and_then(accepted).map_err(HashFailed::Failed)
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prost::Message as _;
+use tailwater_api::errors::NO_DESCRIPTION;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_server::{Tail, TailServer};
@@ -421,7 +422,7 @@ impl Tail for TailService {
         let request = request.into_inner();
         self.check(request.protocol_version, request.cluster_id)?;
         let teller = self.inner.description.get();
-        let teller = teller.ok_or_else(|| Status::unavailable("this node does not know yet what it is"))?;
+        let teller = teller.ok_or_else(|| Status::unavailable(NO_DESCRIPTION))?;
         let description = ClusterReport { readers: self.inner.topology.reports(), ..teller() };
         Ok(Response::new(description.to_wire()))
     }

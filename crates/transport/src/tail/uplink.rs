@@ -1,13 +1,13 @@
 //! The connection to one of several sources, maintained by a background task.
 
 use std::collections::BTreeMap;
-use std::error::Error as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use tailwater_api::errors::NO_DESCRIPTION;
 use tailwater_api::tail as wire;
 use tailwater_api::tail::tail_client::TailClient;
 use tailwater_model::{KeyRange, MemberId, Scope};
@@ -203,9 +203,8 @@ impl Wishes {
                 (self.worth(&source), source.node.format_level)
             }
             // The source itself answered that it has no description yet. Its heartbeats will show how good it is.
-            Some(Err(status)) if status.code() == tonic::Code::Unavailable && status.source().is_none() => {
-                (Worth::Good, 0)
-            }
+            // The code alone proves nothing, because a proxy gives it for a dead source.
+            Some(Err(status)) if status.message() == NO_DESCRIPTION => (Worth::Good, 0),
             // The source may still be able to serve the tail, but it must not replace one that works.
             _ => (Worth::Last("it did not describe itself"), 0),
         }
@@ -377,19 +376,40 @@ impl Keeper {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proxy_tests::{DEAD_SERVER, Reply, serve};
 
-    #[tokio::test]
-    async fn a_hung_source_is_a_last_resort() {
-        let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let url = format!("http://{}", hung.local_addr().expect("it is bound"));
+    async fn judge(url: String, answer_max: Duration) -> (Worth, u32) {
         let channel = Channel::from_shared(url).expect("a URL").connect_lazy();
         let wishes = Wishes {
             reader_id: MemberId(1),
             cluster_id: 1,
             ranges: Vec::new(),
             core_age_max: Duration::MAX,
-            answer_max: Duration::from_millis(50),
+            answer_max,
         };
-        assert!(matches!(wishes.judge(client(channel), &Received::default()).await, (Worth::Last(_), 0)));
+        wishes.judge(client(channel), &Received::default()).await
+    }
+
+    #[tokio::test]
+    async fn a_hung_source_is_a_last_resort() {
+        let hung = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let url = format!("http://{}", hung.local_addr().expect("it is bound"));
+        assert!(matches!(judge(url, Duration::from_millis(50)).await, (Worth::Last(_), 0)));
+    }
+
+    /// A good source ends the search, so a reader would never get to the leader, which is only a spare.
+    #[tokio::test]
+    async fn a_dead_source_behind_a_proxy_is_a_last_resort() {
+        for reply in DEAD_SERVER {
+            let (worth, _) = judge(serve(reply).await, tailwater_testkit::PATIENCE).await;
+            assert!(matches!(worth, Worth::Last(_)), "{reply:?}: {worth:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_source_without_a_description_is_good() {
+        // Released nodes send this text.
+        let url = serve(Reply::Grpc(tonic::Code::Unavailable, "this node does not know yet what it is")).await;
+        assert_eq!(judge(url, tailwater_testkit::PATIENCE).await, (Worth::Good, 0));
     }
 }

@@ -1,7 +1,7 @@
 //! The stream to one leader. Tracks queued and sent requests, and the callers that are waiting for them.
 //!
 //! A request counts as *sent* once the stream has dequeued it. Until then it can be withdrawn without any effect.
-//! Nothing is dequeued before the leader has accepted the stream.
+//! Nothing is dequeued before the leader has accepted the stream. A proxy's error page doesn't count as that.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use futures_util::Stream;
 use metrics::counter;
 use parking_lot::Mutex;
+use tailwater_api::origin::accepted;
 use tailwater_api::peer::Hello;
 use tailwater_api::write::write_plane_client::WritePlaneClient;
 use tailwater_api::write::{WriteRequest, WriteRequests, WriteResponse, write_request, write_response};
@@ -361,7 +362,7 @@ async fn session(shared: &Arc<Shared>, way: Way, is_up: &mut bool) -> Result<Nev
         .max_decoding_message_size(usize::MAX);
     let hello_timeout = config.link.keepalive_interval + config.link.keepalive_timeout;
     let answer = tokio::time::timeout(hello_timeout, client.exchange(outgoing)).await;
-    let mut answers = answer.map_err(|_| Broken::Silent)??.into_inner();
+    let mut answers = accepted(answer.map_err(|_| Broken::Silent)??)?;
     *is_up = true;
     shared.open();
     loop {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
+use tailwater_api::tenants::leader_request::Request as TenantsRequest;
 use tailwater_api::write::{self as pb, command::Command, write_request, write_response};
 use tailwater_consensus::plane::{Plane, Proposal, Request, Response, reply};
 use tailwater_consensus::{Applied, ApplyError, ConsensusStatus, ProposeError, Reply};
@@ -91,6 +92,27 @@ struct Inner {
 enum Repeat {
     Never,
     Harmless,
+}
+
+impl Repeat {
+    fn of(request: &Request) -> Self {
+        match request {
+            Request::MoveLeader(_) => Self::Never,
+            Request::Tenants(request) => match &request.request {
+                // A second copy could undo a change that someone else has made in between.
+                Some(TenantsRequest::Quotas(quotas)) if quotas.change.is_some() => Self::Never,
+                _ => Self::Harmless,
+            },
+            // A job has an ID, and a repair plans its steps from the current state.
+            Request::Move(_) | Request::Cells(_) => Self::Harmless,
+            Request::Barrier
+            | Request::KeepAlive(_)
+            | Request::TimeToLive { .. }
+            | Request::CheckLease(..)
+            | Request::Leases
+            | Request::Journal(_) => Self::Harmless,
+        }
+    }
 }
 
 /// What to do after an attempt.
@@ -230,7 +252,7 @@ impl Inner {
     async fn ask_leader(&self, request: Request) -> Result<Response, ProposeError> {
         let question = Question {
             remote: &|| requests::encode_request(request.clone()),
-            repeat: if matches!(request, Request::MoveLeader(_)) { Repeat::Never } else { Repeat::Harmless },
+            repeat: Repeat::of(&request),
             local: &|replica| replica.ask_leader(request.clone()),
             flow: Flow::URGENT,
             stages: None,

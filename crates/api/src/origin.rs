@@ -1,0 +1,55 @@
+//! Tells a server's own answer from that of a proxy in front of it.
+//!
+//! A proxy answers in the place of a server that it can't reach or has lost: Envoy with UNAVAILABLE, nginx and HAProxy
+//! with an HTTP error and a web page. Such an answer says as little as a broken connection. The server may be dead, and
+//! it may have executed the call.
+
+use std::error::Error as _;
+
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Response, Status};
+
+use crate::errors::{ETCD_PREFIX, NO_DESCRIPTION, OWN_PREFIX};
+
+const CONTENT_TYPE: &str = "content-type";
+
+/// Whether the connection broke, or a proxy may have answered in the server's place. UNAVAILABLE counts as the server's
+/// answer only if its text shows that.
+#[must_use]
+pub fn is_unanswered(status: &Status) -> bool {
+    // Only an error that arose on our side has a source.
+    if status.source().is_some() {
+        return true;
+    }
+    // An error at the end of a stream comes without headers.
+    if status.metadata().contains_key(CONTENT_TYPE) && !is_grpc(status.metadata()) {
+        return true;
+    }
+    let text = status.message();
+    let is_servers_text = text.starts_with(OWN_PREFIX) || text.starts_with(ETCD_PREFIX) || text == NO_DESCRIPTION;
+    status.code() == Code::Unavailable && !is_servers_text
+}
+
+/// Whether the server itself says that it lacks a whole service. A proxy without a route also causes UNIMPLEMENTED:
+/// Envoy sends it without a text, and tonic derives it from HTTP 404.
+#[must_use]
+pub fn lacks_service(status: &Status) -> bool {
+    status.code() == Code::Unimplemented && is_grpc(status.metadata()) && !status.message().is_empty()
+}
+
+/// Returns the response stream if the server has accepted the call. tonic also returns a stream for an HTTP error, and
+/// fails only when that stream is read.
+///
+/// # Errors
+/// Fails with UNAVAILABLE if the response isn't gRPC.
+pub fn accepted<T>(response: Response<T>) -> Result<T, Status> {
+    if is_grpc(response.metadata()) {
+        Ok(response.into_inner())
+    } else {
+        Err(Status::unavailable("the answer isn't gRPC; a proxy may have lost the server"))
+    }
+}
+
+fn is_grpc(headers: &MetadataMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
