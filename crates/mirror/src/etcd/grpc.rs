@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use tailwater_api::channel::ChannelConfig;
 use tailwater_api::grpc::{Encoded, counted};
+use tailwater_api::origin::{accepted, is_unanswered};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_tls::{ClientTls, Protocol, Target};
 use tokio::sync::RwLock;
@@ -54,6 +55,8 @@ struct GrpcConnection {
     /// Locked during a login, so that calls share one.
     token: Arc<RwLock<Token>>,
     watched_bytes: Arc<AtomicU64>,
+    /// Set once a proxy has answered in the etcd's place. The socket stays open then, but the etcd may have restarted.
+    is_lost: Arc<AtomicBool>,
 }
 
 /// The error of every attempt to reopen a connection.
@@ -107,6 +110,7 @@ impl GrpcDialer {
             login: self.login,
             token: Arc::default(),
             watched_bytes: Arc::default(),
+            is_lost: Arc::default(),
         };
         connection.replace_token(None).await?;
         Ok(Arc::new(connection))
@@ -121,6 +125,9 @@ impl Dialer for GrpcDialer {
 
 impl GrpcConnection {
     async fn prepare<T>(&self, token: Token, message: T) -> Result<(Channel, Request<T>), CallError> {
+        if self.is_lost.load(Ordering::Relaxed) {
+            return Err(CallError::Unsent(Ended.to_string()));
+        }
         let ready = self.channel.clone().ready_oneshot().await;
         let channel = ready.map_err(|error| CallError::Unsent(root_cause(&error)))?;
         let mut request = Request::new(message);
@@ -134,7 +141,16 @@ impl GrpcConnection {
         let (channel, request) = self.prepare(token, request).await?;
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         let answer = grpc.unary(request, PathAndQuery::from_static(path), Encoded).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| call_error(&status))
+        answer.map(tonic::Response::into_inner).map_err(|status| self.failed(&status))
+    }
+
+    /// Converts the status of a failed call. A proxy's answer counts as a connection that broke after the call was sent.
+    fn failed(&self, status: &Status) -> CallError {
+        if status.source().is_none() && is_unanswered(status) {
+            self.is_lost.store(true, Ordering::Relaxed);
+            return CallError::Unanswered(status.message().to_owned());
+        }
+        call_error(status)
     }
 
     /// Logs in, unless another call has replaced the `refused` token already. Returns the current token.
@@ -207,8 +223,8 @@ impl Connection for GrpcConnection {
             let count = move |response: http::Response<Body>| response.map(|body| counted(body, bytes));
             let mut grpc = Grpc::new(channel.map_response(count)).max_decoding_message_size(usize::MAX);
             let answer = grpc.streaming(request, PathAndQuery::from_static(path), Encoded).await;
-            let responses = answer.map_err(|status| call_error(&status))?.into_inner();
-            Ok(responses.map_err(|status| call_error(&status)).boxed())
+            let responses = answer.and_then(accepted).map_err(|status| this.failed(&status))?;
+            Ok(responses.map_err(move |status| this.failed(&status)).boxed())
         })
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tailwater_api::errors;
+use tailwater_api::errors::{self, WARNING_PREFIX};
 use tokio::time::Instant;
 
 use super::{Failed, plan};
@@ -18,7 +18,7 @@ use crate::source::traffic::Written;
 
 /// Repeats the source's problems as warnings. A change of sides can make them permanent.
 pub(super) fn warn_of_problems(shared: &Shared) {
-    shared.problems_of(Side::Source).iter().for_each(|problem| shared.jobs.say(format!("Warning: {problem}")));
+    shared.problems_of(Side::Source).iter().for_each(|problem| shared.jobs.say(format!("{WARNING_PREFIX}{problem}")));
 }
 
 /// Adds what it finds to the job's report.
@@ -26,15 +26,17 @@ pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Faile
     warn_of_problems(shared);
     plan::catch_up(shared, session).await?;
     for prefix in shared.consensus.full_prefixes().await.iter().take(NAMED_MAX) {
-        shared.jobs.say(format!("Warning: the quota of {} is full. After the move it refuses writes.", quoted(prefix)));
+        shared
+            .jobs
+            .say(format!("{WARNING_PREFIX}the quota of {} is full. After the move it refuses writes.", quoted(prefix)));
     }
     let (keys, leases) = (written_keys(session).await?, renewed_leases(session).await?);
     let (say, window) = (|line| shared.jobs.say(line), session.traffic.lock().window().as_secs());
     if !keys.is_empty() {
-        say(format!("Warning: clients write directly to the etcd, most recently {}.", keys.join(", ")));
+        say(format!("{WARNING_PREFIX}clients write directly to the etcd, most recently {}.", keys.join(", ")));
     }
     if !leases.is_empty() {
-        say(format!("Warning: clients renew leases directly at the etcd: {}.", some_of(&leases)));
+        say(format!("{WARNING_PREFIX}clients renew leases directly at the etcd: {}.", some_of(&leases)));
     }
     if keys.is_empty() && leases.is_empty() {
         say(format!("No client was seen to write or to renew a lease directly at the etcd in the last {window} s."));
@@ -48,7 +50,7 @@ pub(super) async fn find(shared: &Shared, session: &Session) -> Result<(), Faile
         }
         0 => "The etcd has no watcher but this mirror.".into(),
         _ => format!(
-            "Warning: the etcd has other watchers than this mirror: {others}. After the move they get no events."
+            "{WARNING_PREFIX}the etcd has other watchers than this mirror: {others}. After the move they get no events."
         ),
     });
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tailwater_api::errors::WARNING_PREFIX;
 use tailwater_api::etcdserverpb as pb;
 use tailwater_api::mirror::{Empty, Standby, State, step::Change};
 use tokio::time::{Instant, sleep, timeout};
@@ -48,7 +49,9 @@ pub(super) async fn finish(shared: &Shared, state: &State) -> Result<(), Failed>
     };
     shared.jobs.say(match written.await {
         Ok(None) => "No client has written to the old etcd since the move.".into(),
-        Ok(Some(keys)) => format!("Warning: clients have written to the old etcd since the move, such as to {keys}."),
+        Ok(Some(keys)) => {
+            format!("{WARNING_PREFIX}clients have written to the old etcd since the move, such as to {keys}.")
+        }
         Err(trouble) => format!("The old etcd can't be asked whether it has taken writes since the move: {trouble}."),
     });
     clients::warn_of_problems(shared);
