@@ -16,7 +16,7 @@ use tailwater_api::cells::repair_request::Action;
 use tailwater_api::cells::{Add, Cell, Init, Join, SteerRequest, SteerResponse, Table, steer_request::Change};
 use tokio::time::{Instant, sleep};
 
-use super::endpoints::Endpoints;
+use super::endpoints::{AskError, Endpoints};
 use crate::flags::{AddFlags, CellsCommand, CellsFlags, ClusterFlags, refuse};
 use crate::status::{CellStatus, json};
 use crate::survey::render_cells;
@@ -159,7 +159,7 @@ async fn await_cells(
 
 async fn show(cluster: &mut Endpoints, form: &str) -> anyhow::Result<String> {
     let shown = match ask(cluster, None).await {
-        Err(error) if error.to_string().contains(tailwater_api::errors::DETACHED) => {
+        Err(error) if AskError::refusal(&error).is_some_and(|text| text.contains(tailwater_api::errors::DETACHED)) => {
             let Ok(own) = repair::own_cell(cluster).await else { return Err(error) };
             return Err(error.context(format!("asked a node of the cell {}", own.name)));
         }

@@ -1,17 +1,16 @@
-//! Calls to Tailwater's own methods, for commands whose calls are safe to repeat.
+//! Calls to Tailwater's own methods, for commands.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 use prost::Message;
+use tailwater_api::errors::{DETACHED, NO_LEADER, USER_EMPTY};
 use tailwater_mirror::{CallError, Connection, Dialer as _, GrpcDialer};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::flags::ConnectFlags;
 
-/// What an error says of a node that doesn't know a method.
-pub(super) const UNKNOWN_METHOD: &str = "is an etcd or an older Tailwater, or a peer URL";
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the cluster may be silent once it has answered. This covers elections and restarts.
@@ -28,6 +27,37 @@ pub(super) struct Endpoints {
     /// When the cluster last answered.
     heard: Option<Instant>,
     silence_max: Duration,
+}
+
+/// Why a call has failed for good.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AskError {
+    #[error("{url} is an etcd or an older Tailwater, or a peer URL; {remedy}")]
+    UnknownMethod { url: String, remedy: &'static str },
+    #[error("{url}: {USER_EMPTY}; auth is enabled, so add --user or --cert")]
+    NoUser { url: String },
+    #[error("{url}: {error}; the change may have been made or not")]
+    UnknownOutcome { url: String, error: CallError },
+    #[error("{url}: {error}")]
+    Failed { url: String, error: CallError },
+}
+
+/// Whether a call may reach the cluster more than once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repeat {
+    Never,
+    Harmless,
+}
+
+impl AskError {
+    /// Returns the message with which a server has refused the call, if `error` is such a refusal.
+    pub(super) fn refusal(error: &anyhow::Error) -> Option<&str> {
+        match error.downcast_ref::<Self>()? {
+            Self::NoUser { .. } => Some(USER_EMPTY),
+            Self::Failed { error: CallError::Status { text, .. }, .. } => Some(text),
+            Self::UnknownMethod { .. } | Self::UnknownOutcome { .. } | Self::Failed { .. } => None,
+        }
+    }
 }
 
 impl Endpoints {
@@ -59,6 +89,27 @@ impl Endpoints {
         path: &'static str,
         request: &impl Message,
     ) -> anyhow::Result<A> {
+        self.call(path, request, Repeat::Harmless).await
+    }
+
+    /// Like [`Endpoints::ask`], but repeats the call only on proof that it had no effect.
+    ///
+    /// # Errors
+    /// Also fails if the outcome is unknown.
+    pub(super) async fn ask_once<A: Message + Default>(
+        &mut self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> anyhow::Result<A> {
+        self.call(path, request, Repeat::Never).await
+    }
+
+    async fn call<A: Message + Default>(
+        &mut self,
+        path: &'static str,
+        request: &impl Message,
+        repeat: Repeat,
+    ) -> anyhow::Result<A> {
         for tries in 1.. {
             let error = match self.ask_first(path, request).await {
                 Ok(answer) => {
@@ -67,24 +118,28 @@ impl Endpoints {
                 }
                 Err(error) => error,
             };
-            let url = &self.urls[0];
-            match error {
-                CallError::Status { code, .. } if code == tonic::Code::Unimplemented as i32 => {
-                    bail!("{url} {UNKNOWN_METHOD}; {}", self.remedy)
+            let url = self.urls[0].clone();
+            let has_tried_all = tries >= self.urls.len();
+            // Without a connection, it was the login that failed.
+            let may_have_effect = self.connection.is_some() && !had_no_effect(&error);
+            match &error {
+                CallError::Status { code, .. } if *code == tonic::Code::Unimplemented as i32 => {
+                    bail!(AskError::UnknownMethod { url, remedy: self.remedy })
                 }
-                _ if error.to_string().ends_with(tailwater_api::errors::USER_EMPTY) => {
-                    bail!("{url}: {error}; auth is enabled, so add --user or --cert")
+                CallError::Status { text, .. } if text == USER_EMPTY => bail!(AskError::NoUser { url }),
+                CallError::Status { text, .. } if has_tried_all && text.contains(DETACHED) => {
+                    bail!(AskError::Failed { url, error })
                 }
-                _ if tries >= self.urls.len() && error.to_string().contains(tailwater_api::errors::DETACHED) => {
-                    bail!("{url}: {error}")
+                CallError::Status { code, .. } if *code != tonic::Code::Unavailable as i32 => {
+                    bail!(AskError::Failed { url, error })
                 }
-                CallError::Status { code, .. } if code != tonic::Code::Unavailable as i32 => bail!("{url}: {error}"),
+                _ if repeat == Repeat::Never && may_have_effect => bail!(AskError::UnknownOutcome { url, error }),
                 // The cluster is there, but has no leader.
                 CallError::Status { .. } => drop(self.heard.get_or_insert_with(Instant::now)),
                 CallError::Unsent(_) | CallError::Unanswered(_) => {}
             }
-            if self.heard.map_or(tries >= self.urls.len(), |heard| heard.elapsed() > self.silence_max) {
-                bail!("{url}: {error}");
+            if self.heard.map_or(has_tried_all, |heard| heard.elapsed() > self.silence_max) {
+                bail!(AskError::Failed { url, error });
             }
             self.connection = None;
             self.urls.rotate_left(1);
@@ -108,3 +163,14 @@ impl Endpoints {
         A::decode(answer).map_err(|error| CallError::Unanswered(error.to_string()))
     }
 }
+
+fn had_no_effect(error: &CallError) -> bool {
+    match error {
+        CallError::Unsent(_) => true,
+        CallError::Unanswered(_) => false,
+        CallError::Status { text, .. } => text == NO_LEADER || text.contains(DETACHED),
+    }
+}
+
+#[cfg(test)]
+mod tests;

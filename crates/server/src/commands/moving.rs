@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use tailwater_api::errors::{ETCD_PREFIX, WARNING_PREFIX};
 use tailwater_api::mirror::{Action, Job, MoveRequest, MoveResponse, Outcome, Phase};
 use tailwater_ctl::without_controls;
 use tailwater_transport::LinkConfig;
 use tokio::signal::ctrl_c;
 use tokio::time::{sleep, timeout};
 
-use super::endpoints::Endpoints;
+use super::endpoints::{AskError, Endpoints};
 use super::question;
 use crate::config::check_urls;
 use crate::flags::{ConnectFlags, refuse};
@@ -112,7 +113,8 @@ async fn steer(flags: &MoveFlags) -> anyhow::Result<ExitCode> {
     {
         print(&text);
         // Until it is ready, a mirror closes connections without a reason.
-        ensure!(error.to_string().contains("etcdserver: "), "the mirror isn't ready for this command");
+        let is_refused = AskError::refusal(error).is_some_and(|text| text.starts_with(ETCD_PREFIX));
+        ensure!(is_refused, "the mirror isn't ready for this command");
     }
     ended.map(|()| ExitCode::SUCCESS)
 }
@@ -153,7 +155,7 @@ impl Leader {
             && question::is_terminal()
         {
             let (_, found) = self.follow(Action::FindClients, &[], false).await?;
-            let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with("Warning: ")).collect();
+            let warnings: Vec<_> = found.lines.iter().filter(|line| line.starts_with(WARNING_PREFIX)).collect();
             warnings.iter().try_for_each(|line| question::show(&format!("{line}\n")))?;
             ensure!(warnings.is_empty() || question::confirm("Go on anyway?").await?, "cancelled; nothing was changed");
         }

@@ -13,7 +13,7 @@ use tailwater_api::tenants::{QuotasRequest, QuotasResponse};
 use tailwater_api::{errors, etcdserverpb as pb};
 use tailwater_model::{CellTable, KeyRange};
 
-use crate::commands::endpoints::{Endpoints, UNKNOWN_METHOD};
+use crate::commands::endpoints::{AskError, Endpoints};
 use crate::commands::tenants::QUOTAS;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -42,7 +42,7 @@ pub(super) fn is_new(table: &Table, new: &Cell, cluster_id: Option<u64>) -> anyh
 pub(super) async fn links_work(home: &mut Endpoints, cell: Cell) -> anyhow::Result<()> {
     let request = RepairRequest { action: Action::Check.into(), cells: vec![cell], ..RepairRequest::default() };
     match home.ask::<RepairResponse>(super::repair::REPAIR, &request).await {
-        Err(error) if !error.to_string().contains(UNKNOWN_METHOD) => Err(error),
+        Err(error) if !matches!(error.downcast_ref(), Some(AskError::UnknownMethod { .. })) => Err(error),
         _ => Ok(()),
     }
 }
@@ -120,10 +120,10 @@ async fn leases(cluster: &mut Endpoints) -> anyhow::Result<BTreeSet<i64>> {
 /// Returns a key's lease at a revision, or 0 if it had none. Returns `None` if the revision is outside of the history.
 async fn lease_at(cluster: &mut Endpoints, key: &Bytes, revision: i64) -> anyhow::Result<Option<i64>> {
     let request = pb::RangeRequest { key: key.clone(), revision, ..Default::default() };
-    let is_outside = |text: String| text.ends_with(errors::COMPACTED) || text.ends_with(errors::FUTURE_REVISION);
+    let is_outside = |text: &str| text.ends_with(errors::COMPACTED) || text.ends_with(errors::FUTURE_REVISION);
     match cluster.ask::<pb::RangeResponse>(RANGE, &request).await {
         Ok(found) => Ok(Some(found.kvs.first().map_or(0, |kv| kv.lease))),
-        Err(error) if is_outside(error.to_string()) => Ok(None),
+        Err(error) if AskError::refusal(&error).is_some_and(is_outside) => Ok(None),
         Err(error) => Err(error),
     }
 }

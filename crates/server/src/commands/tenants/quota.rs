@@ -95,7 +95,12 @@ pub(super) async fn run(command: &Command) -> anyhow::Result<()> {
         Command::List(common) => (None, common, "There are no quotas.\n"),
     };
     let mut cluster = common.connect()?;
-    let QuotasResponse { quotas } = cluster.ask(QUOTAS, &QuotasRequest { change }).await?;
+    let mut answer: QuotasResponse = cluster.ask(QUOTAS, &QuotasRequest { change: None }).await?;
+    // The list has found an endpoint that serves, which the change needs because it is sent only once.
+    if change.is_some() {
+        answer = cluster.ask_once(QUOTAS, &QuotasRequest { change }).await?;
+    }
+    let quotas = answer.quotas;
     let auth: AuthStatusResponse = cluster.ask("/etcdserverpb.Auth/AuthStatus", &AuthStatusRequest {}).await?;
     let rows = quotas.iter().flat_map(|status| rows(status, auth.enabled));
     let text =
