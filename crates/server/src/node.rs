@@ -13,4 +13,5 @@ pub(crate) mod member_front;
 mod member_readiness;
 mod memory;
 mod mirroring;
+mod remedy;
 mod trim;

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use tailwater_api::tail;
 use tailwater_api::write::{SetClusterVersion, command::Command};
 use tailwater_consensus::plane::{Plane, Proposal};
@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, Locked, kept, log_label, set_aside};
 use crate::node::host::{Ending, Host, bind_all, told_to_end};
 use crate::node::member_front::MemberFront;
-use crate::node::{archiving, member_readiness, mirroring};
+use crate::node::{archiving, member_readiness, mirroring, remedy};
 use crate::peers::corruption::CorruptionCheck;
 use crate::peers::logins;
 use crate::peers::member_plane::MemberPlane;
@@ -39,24 +39,6 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 /// Minimum size of a value that may be replaced in memory by a reference to the log. Replacing smaller values would
 /// save too little memory.
 const UNREAD_VALUE_BYTES_MIN: usize = 128;
-
-/// Explains why the write plane can't start, and suggests a fix if one is known.
-fn unstartable(error: &StartError) -> anyhow::Error {
-    with_remedy(&format!("cannot start the write plane: {error}"))
-}
-
-/// Adds the next step to a storage error. These errors are only available as text.
-fn with_remedy(text: &str) -> anyhow::Error {
-    let remedy = if text.contains("No space left on device") {
-        "; free some space or change --data-dir"
-    } else if ["Corruption", "corrupt at", "checksum", "is damaged"].iter().any(|word| text.contains(word)) {
-        "; keep these files. If the other members have a leader, start this one on an empty disk. Otherwise see \
-         \"Damaged files\" in docs/operating/runbook.md"
-    } else {
-        ""
-    };
-    anyhow!("{text}{remedy}")
-}
 
 /// Formats the other members as name=URL pairs.
 fn others(data_dir: &DataDir) -> String {
@@ -151,7 +133,7 @@ impl MemberNode {
             let _inside = host.control.enter();
             match Consensus::start(config.consensus(&data_dir), peer.transport()) {
                 Err(StartError::Removed) => return Ok(None),
-                started => started.map_err(|error| unstartable(&error))?,
+                started => started.map_err(|error| remedy::for_start(&error))?,
             }
         };
         // The replica gets no messages yet, so it hasn't voted or acknowledged anything.
@@ -174,7 +156,7 @@ impl MemberNode {
         let telling = tell_waiting(&host, &consensus, &peer, &others);
         let source = match source.wait() {
             Err(StartError::Removed) => return Ok(None),
-            source => source.map_err(|error| unstartable(&error))?,
+            source => source.map_err(|error| remedy::for_start(&error))?,
         };
         drop(telling);
         let mirroring = mirroring::start(config, &consensus, &mirror, &source)?;
@@ -287,7 +269,7 @@ impl MemberNode {
                 outcome = serving => outcome,
                 reason = self.consensus.stopped() => match reason {
                     Some(_) if self.consensus.has_left() => Ok(Ending::Removed),
-                    Some(reason) => Err(with_remedy(&format!("the write plane stopped: {reason}"))),
+                    Some(reason) => Err(remedy::for_stop(&reason)),
                     None => Ok(Ending::Own),
                 },
                 () = self.keep_cells() => bail!("routing to cells stopped unexpectedly"),
