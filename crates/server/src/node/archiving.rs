@@ -10,11 +10,17 @@ use tailwater_api::write::command::Command;
 use tailwater_archive::{Feed, Writer};
 use tailwater_consensus::plane::{Plane, Proposal, Request};
 use tailwater_model::Source;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use crate::config::Config;
 use crate::problems::Problems;
+
+/// Threads for the store's blocking calls: files and name lookups.
+const STORE_THREADS_MAX: usize = 4;
+/// Threads that read this node's state: one for segments and one for a base. They are separate, so that a store that
+/// hangs can't keep the writer from collecting changes before they are compacted.
+const READ_THREADS_MAX: usize = 2;
 
 /// Stops the writer when it is dropped.
 pub(super) struct Running {
@@ -36,8 +42,15 @@ pub(super) fn start(
             "the archive isn't encrypted, so anyone who can read it can read all values; see --archive-key-file"
         );
     }
-    let runtime = Builder::new_current_thread().thread_name("archive").enable_all().build()?;
-    let node = Node { write_plane, source, url: archiving.url.clone(), problems: config.problems.clone() };
+    let runtime = runtime_with(STORE_THREADS_MAX)?;
+    let reads = runtime_with(READ_THREADS_MAX)?;
+    let node = Node {
+        write_plane,
+        source,
+        reads: reads.handle().clone(),
+        url: archiving.url.clone(),
+        problems: config.problems.clone(),
+    };
     let (stop, stopped) = oneshot::channel();
     std::thread::Builder::new().name("archive".into()).spawn(move || {
         let writer = Writer::new(archiving.archive, Box::new(node), archiving.writer).with_interval(archiving.interval);
@@ -47,8 +60,17 @@ pub(super) fn start(
                 _ = stopped => {}
             }
         });
+        reads.shutdown_background();
     })?;
     Ok(Some(Running { _stop: stop }))
+}
+
+/// Returns a runtime with at most this many threads for blocking calls.
+///
+/// Without a limit, tokio adds a thread whenever a call finds none idle, and ends one only after 10 s without work. It
+/// wakes idle threads in turn, so the writer's steady calls would keep every thread that a burst has added.
+fn runtime_with(threads_max: usize) -> std::io::Result<Runtime> {
+    Builder::new_current_thread().thread_name("archive").max_blocking_threads(threads_max).enable_all().build()
 }
 
 /// Returns the time in Unix milliseconds.
@@ -59,6 +81,8 @@ pub(crate) fn now_ms() -> u64 {
 struct Node {
     write_plane: Arc<dyn Plane>,
     source: Arc<dyn Source>,
+    /// Runs the calls to `source`.
+    reads: Handle,
     url: String,
     problems: Problems,
 }
@@ -77,7 +101,7 @@ impl Feed for Node {
 
     async fn run(&self, call: Box<dyn FnOnce() + Send>) {
         // After a panic, the writer finds that the call has no result.
-        tokio::task::spawn_blocking(call).await.ok();
+        self.reads.spawn_blocking(call).await.ok();
     }
 
     async fn stop_writes(&self) -> Result<(), String> {
@@ -96,5 +120,25 @@ impl Feed for Node {
 
     fn show_problem(&self, problem: Option<String>) {
         self.problems.set("archive", "the archive has a problem", problem);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_burst_of_blocking_calls_shares_a_few_threads() {
+        let runtime = runtime_with(STORE_THREADS_MAX).expect("a runtime");
+        let call = || {
+            std::thread::sleep(Duration::from_millis(5));
+            std::thread::current().id()
+        };
+        let calls: Vec<_> = (0..32).map(|_| runtime.spawn_blocking(call)).collect();
+        let threads: HashSet<_> = calls.into_iter().map(|call| runtime.block_on(call).expect("no panic")).collect();
+        assert!(threads.len() <= STORE_THREADS_MAX, "{}", threads.len());
     }
 }
