@@ -39,6 +39,8 @@ pub const CATCH_UP_EVENTS_TOTAL: &str = "tailwater_fanout_catch_up_events_total"
 pub const CATCH_UP_BYTES_TOTAL: &str = "tailwater_fanout_catch_up_bytes_total";
 /// Gauge: bytes of the window, bookkeeping included.
 pub const WINDOW_BYTES: &str = "tailwater_fanout_window_bytes";
+/// Gauge: bytes of the recent frames that are kept for other fanouts and for the archive's writer.
+const RECENT_FRAMES_BYTES: &str = "tailwater_fanout_recent_frames_bytes";
 /// Gauge: bytes that streams hold for their clients.
 pub const STREAM_BYTES: &str = "tailwater_fanout_stream_bytes";
 /// Gauge: the limit for [`STREAM_BYTES`] (`--watch-memory-bytes`).
@@ -215,6 +217,7 @@ pub(crate) fn report(hub: &Hub) {
     gauge!(STREAM_BYTES).set(load.held_bytes as f64);
     gauge!(STREAM_BYTES_MAX).set(load.held_bytes_max as f64);
     set(SOCKET_BYTES, hub.memory.sockets.load(Ordering::Relaxed));
+    set(RECENT_FRAMES_BYTES, hub.ring.load().as_ref().map_or(0, |ring| ring.hot_bytes()));
     set(STREAMS_BEHIND, lag.streams);
     set(GROUPS, hub.registry.lock().groups());
     gauge!(LAG_REVISIONS).set(u32::try_from(load.lag_revisions).unwrap_or(u32::MAX));

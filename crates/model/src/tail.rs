@@ -187,6 +187,13 @@ impl Tail {
         self.shared.hot.lock().demand.bookmark()
     }
 
+    /// Bytes of the frames in memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hot_bytes(&self) -> usize {
+        self.shared.hot.lock().bytes
+    }
+
     /// The newest cursor.
     #[must_use]
     pub fn end(&self) -> Cursor {

@@ -106,6 +106,7 @@ const HELP: &[(&str, &str)] = &[
     ("tailwater_fanout_list_streams", "RangeStream lists in progress"),
     ("tailwater_fanout_lists_refused_total", "Lists rejected because of --list-memory-bytes"),
     ("tailwater_fanout_matches_total", "Matches between an event and a group of watchers"),
+    ("tailwater_fanout_recent_frames_bytes", "Bytes of recent frames kept for other fanouts and the archive"),
     ("tailwater_fanout_revision", "Latest revision published on this node"),
     (
         "tailwater_fanout_socket_bytes",

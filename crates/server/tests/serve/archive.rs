@@ -290,6 +290,24 @@ fn a_cluster_that_comes_back_after_its_restore_takes_no_writes_unless_it_is_kept
 }
 
 #[test]
+fn a_fanout_with_an_archive_shows_the_frames_that_it_keeps() {
+    const VALUE_BYTES: u16 = 10_000;
+    let (member, home) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let peer_url = member.arguments.iter().find_map(|flag| flag.strip_prefix("--listen-peer-urls=")).unwrap();
+    let upstream = format!("--upstream={peer_url}");
+    let archive = format!("--archive=file://{}", home.path().display());
+    let fanout = Server::start_bare(&["--roles=fanout,gateway", &upstream, &archive]);
+    for key in ["a", "b", "c"] {
+        ask(&member, &format!("put {key} {}", "v".repeat(VALUE_BYTES.into())));
+    }
+    let begun = Instant::now();
+    while fanout.find_metric("tailwater_fanout_recent_frames_bytes") < Some(3.0 * f64::from(VALUE_BYTES)) {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{}", fanout.log());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
 fn wrong_flags_are_named() {
     let home = tempfile::tempdir().unwrap();
     let key = home.path().join("key");
