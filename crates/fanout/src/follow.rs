@@ -202,7 +202,12 @@ impl Follower {
         }
         let snapshot = ReadSnapshot { past: published.snapshot.past + 1, ..ReadSnapshot::clone(&published.snapshot) };
         self.lost = Some(snapshot.cursor.history);
-        let lost = Published { snapshot: Arc::new(snapshot), keys: published.keys.clone(), serves: false };
+        let lost = Published {
+            snapshot: Arc::new(snapshot),
+            keys: published.keys.clone(),
+            highest_term: published.highest_term,
+            serves: false,
+        };
         self.reached.send_modify(|reached| reached.ready = false);
         self.hub.published.store(Arc::new(lost));
         self.hub.awaited.store(0, Ordering::Relaxed);
@@ -266,7 +271,11 @@ impl Follower {
     fn publish(&mut self) {
         let published = Arc::new(self.store.publish());
         let ownership = published.snapshot.ownership();
+        let compacted = published.snapshot.compacted;
         let before = self.hub.published.swap(published);
+        if before.snapshot.compacted != compacted {
+            self.hub.wakeups.compacted();
+        }
         if before.serves && before.snapshot.ownership() != ownership {
             self.hub.wakeups.end(StreamEnd::Status(UNAVAILABLE, text::OTHER_CELL.into()));
         }

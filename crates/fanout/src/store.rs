@@ -29,6 +29,8 @@ const PREFETCHED_EVENTS: usize = 64;
 pub(crate) struct Published {
     pub(crate) snapshot: Arc<ReadSnapshot>,
     pub(crate) keys: KeyTree,
+    /// The term for headers. The snapshot's own can fall, if the next source hasn't heard of an election yet.
+    pub(crate) highest_term: Term,
     /// Whether this state may be read. False before the first transfer ends, and while a different history is
     /// transferred.
     pub(crate) serves: bool,
@@ -45,6 +47,7 @@ impl Published {
 pub(crate) struct Store {
     keys: KeyTree,
     snapshot: ReadSnapshot,
+    highest_term: Term,
     /// The source's revision when the last row was read. The state is consistent once the tail has reached it.
     transferred: Revision,
     /// The highest position of this history that readers have seen. The store is not published until it reaches this
@@ -167,7 +170,10 @@ impl Store {
             Fact::Auth(auth) => snapshot.auth = Arc::new(auth.clone()),
             Fact::Alarms(alarms) => snapshot.alarms.clone_from(alarms),
             Fact::Members(members) => snapshot.members.clone_from(members),
-            Fact::Leader(leader, term) => (snapshot.leader, snapshot.term) = (*leader, *term),
+            Fact::Leader(leader, term) => {
+                (snapshot.leader, snapshot.term) = (*leader, *term);
+                self.highest_term = self.highest_term.max(*term);
+            }
             Fact::ClusterVersion(version) => snapshot.cluster_version.clone_from(version),
             Fact::Downgrade(target) => snapshot.downgrade.clone_from(target),
             Fact::Cells(table) => snapshot.cells = Some(table.clone()),
@@ -204,7 +210,12 @@ impl Store {
     }
 
     pub(crate) fn publish(&self) -> Published {
-        Published { snapshot: Arc::new(self.snapshot.clone()), keys: self.keys.clone(), serves: true }
+        Published {
+            snapshot: Arc::new(self.snapshot.clone()),
+            keys: self.keys.clone(),
+            highest_term: self.highest_term,
+            serves: true,
+        }
     }
 
     /// Shrinks the window to `bytes_max`, and removes deleted keys whose tombstone has left the window.

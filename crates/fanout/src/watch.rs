@@ -167,6 +167,24 @@ impl WatchControl {
         self.shared.delivery.lock().request_progress();
     }
 
+    /// Requests progress for a stream that is about to end. That of the whole stream may come late or never, because
+    /// one watcher is behind or starts in the future. The watchers with IDs up to `last_id` then get their own.
+    pub fn last_progress(&self, last_id: i64) {
+        self.shared.delivery.lock().request_last_progress(last_id);
+    }
+
+    /// Sends progress for the whole stream after each compaction, so that the reader always knows a revision at which
+    /// it can resume.
+    pub fn follow_compactions(&self) {
+        self.shared.hub.wakeups.follow_compactions(self.shared.inbox.stream());
+    }
+
+    /// Whether a running watcher has this ID and exactly this range.
+    #[must_use]
+    pub fn is_watching(&self, watch_id: i64, range: &KeyRange) -> bool {
+        self.shared.delivery.lock().is_watching(watch_id, range)
+    }
+
     /// Number of queued responses that the client hasn't read. The caller can apply back-pressure by not reading
     /// requests while this is large. Above 16,384 the stream ends with RESOURCE_EXHAUSTED.
     #[must_use]

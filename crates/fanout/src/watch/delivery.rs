@@ -11,7 +11,8 @@
 //!
 //! Ordering within a stream: responses follow the order of their requests; `created` precedes all events of its
 //! watcher; a partly sent message is finished before anything else; progress R comes after all events up to R and
-//! before any later event.
+//! before any later event. The header of a response with events names the last revision that it covers, so a client
+//! may resume there too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::store::Published;
 use crate::watch::encode::{HEAD_BYTES_MAX, Head, NodeIds};
 use crate::watch::group::{GroupKey, SharedGroup, Take, Taken};
 use crate::watch::inbox::{Inbox, Mail};
-use crate::{CreateWatch, StreamEnd};
+use crate::{CreateWatch, StreamEnd, WatchFilter};
 
 mod past;
 mod progress;
@@ -77,6 +78,8 @@ struct Watcher {
     sent: bool,
     /// Whether the watcher is in `Delivery::ready`.
     queued: bool,
+    /// Whether the watcher gets progress under its own ID as soon as it is up to date.
+    is_owed_progress: bool,
 }
 
 impl Watcher {
@@ -198,6 +201,12 @@ impl Delivery {
         self.watchers.len()
     }
 
+    /// Whether a running watcher has this ID and exactly this range.
+    pub(crate) fn is_watching(&self, watch_id: i64, range: &KeyRange) -> bool {
+        let asked = GroupKey::new(range, WatchFilter::default(), false);
+        self.watchers.get(watch_id).is_some_and(|watcher| watcher.group.key().range() == asked.view().range())
+    }
+
     fn add(&mut self, watch_id: i64, create: CreateWatch, published: &Published) {
         let key = GroupKey::new(&create.range, create.filter, create.prev_kv);
         let ((group, is_member), matched) = {
@@ -223,6 +232,7 @@ impl Delivery {
             fragment: create.fragment,
             sent: false,
             queued: true,
+            is_owed_progress: false,
         };
         self.hub.memory.watcher_added(watcher.state);
         self.watchers.insert(watch_id, watcher);
@@ -385,6 +395,9 @@ impl Delivery {
         if mail.tick && published.snapshot.ownership() == self.ownership {
             self.tick(&published);
         }
+        if mail.compacted {
+            self.request_progress();
+        }
         let chunk = self.hub.chunk_bytes();
         let mut out = BytesMut::new();
         for _ in 0..STEPS_MAX {
@@ -477,6 +490,11 @@ impl Delivery {
                 Step::Drained => {
                     let watcher = self.watchers.get_mut(watch_id).expect("a step that drains keeps the watcher");
                     watcher.queued = self.progress.hold(watch_id, watcher.next);
+                    if std::mem::take(&mut watcher.is_owed_progress) {
+                        let revision = before(watcher.next);
+                        self.progress.tell(revision);
+                        self.answers.push_back(answer_at(published, watch_id, revision));
+                    }
                 }
                 Step::Waits => self.ready.push_back(watch_id),
                 Step::Full => {
@@ -527,7 +545,7 @@ impl Delivery {
             Take::Taken(taken) => {
                 watcher.next = taken.last.next();
                 watcher.sent = true;
-                self.progress.tell(taken.last);
+                self.progress.tell(taken.covered);
                 self.set_state(watch_id, WatcherState::Live);
                 self.hub.flow.live(taken.events, self.hub.now().saturating_duration_since(taken.committed));
                 self.put_shared(watch_id, published, taken, out);
@@ -548,7 +566,7 @@ impl Delivery {
         let bytes = taken.bytes;
         // Reserve the full size up front, to avoid several allocations per response.
         out.reserve(HEAD_BYTES_MAX + if bytes <= COPY_BYTES_MAX { bytes } else { 0 });
-        answer(published, watch_id).put(out, self.ids, bytes);
+        answer_at(published, watch_id, taken.covered).put(out, self.ids, bytes);
         if bytes <= COPY_BYTES_MAX {
             self.slices.drain(..).for_each(|slice| out.extend_from_slice(&slice));
         } else {
@@ -575,7 +593,11 @@ impl Delivery {
 
 /// Builds a response head at the published revision.
 fn answer(published: &Published, watch_id: i64) -> Head {
-    Head { revision: published.revision(), term: published.snapshot.term, watch_id, ..Head::default() }
+    answer_at(published, watch_id, published.revision())
+}
+
+fn answer_at(published: &Published, watch_id: i64, revision: Revision) -> Head {
+    Head { revision, term: published.highest_term, watch_id, ..Head::default() }
 }
 
 /// Builds the cancel response for a compacted watcher. etcd sends it with revision 0 and no reason, and its client

@@ -84,6 +84,8 @@ pub(crate) struct Taken {
     pub(crate) events: usize,
     /// The last revision included.
     pub(crate) last: Revision,
+    /// No further event matches up to this revision, which is at least `last`.
+    pub(crate) covered: Revision,
     /// When the oldest included event was applied.
     pub(crate) committed: Instant,
 }
@@ -337,18 +339,19 @@ impl Recent {
             }
             let mark = chunk.marks[fitting - 1];
             slices.push(chunk.bytes.slice(start as usize..mark.end as usize));
-            taken = Some(Taken {
+            let so_far = taken.insert(Taken {
                 bytes: before + (mark.end - start) as usize,
                 events: taken.map_or(0, |taken| taken.events) + (mark.events - skipped) as usize,
                 last: mark.revision,
+                covered: mark.revision,
                 committed: taken.map_or(chunk.committed, |taken| taken.committed),
             });
-            if fitting < chunk.marks.len() {
-                break;
+            if fitting < upto {
+                return Take::Taken(*so_far);
             }
         }
         match (taken, dropped) {
-            (Some(taken), _) => Take::Taken(taken),
+            (Some(taken), _) => Take::Taken(Taken { covered: end, ..taken }),
             (None, Some(first)) if first <= to => Take::Missed(first),
             (None, _) => Take::Drained,
         }

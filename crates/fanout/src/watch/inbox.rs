@@ -15,6 +15,7 @@ struct State {
     /// IDs of ready watchers. May contain duplicates.
     ready: Vec<i64>,
     tick: bool,
+    compacted: bool,
     end: Option<StreamEnd>,
     waker: Option<Waker>,
     /// The stream's approximate oldest undelivered revision, or `None` if it is up to date.
@@ -46,6 +47,8 @@ pub(crate) struct Mail {
     pub(crate) ready: Vec<i64>,
     /// The progress interval has passed.
     pub(crate) tick: bool,
+    /// The compacted revision has risen.
+    pub(crate) compacted: bool,
     /// The stream must end.
     pub(crate) end: Option<StreamEnd>,
 }
@@ -98,6 +101,11 @@ impl Inbox {
         self.change(|state| state.tick = true);
     }
 
+    /// Signals that the compacted revision has risen.
+    pub(crate) fn compacted(&self) {
+        self.change(|state| state.compacted = true);
+    }
+
     /// Ends the stream. The first reason given wins.
     pub(crate) fn end(&self, end: StreamEnd) {
         self.change(|state| {
@@ -122,7 +130,12 @@ impl Inbox {
     /// Takes all pending notifications.
     pub(crate) fn take(&self) -> Mail {
         let mut state = self.state.lock();
-        Mail { ready: std::mem::take(&mut state.ready), tick: std::mem::take(&mut state.tick), end: state.end.clone() }
+        Mail {
+            ready: std::mem::take(&mut state.ready),
+            tick: std::mem::take(&mut state.tick),
+            compacted: std::mem::take(&mut state.compacted),
+            end: state.end.clone(),
+        }
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {

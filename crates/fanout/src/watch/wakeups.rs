@@ -21,6 +21,8 @@ struct Work {
     /// Groups to wake, without duplicates; see [`Group::mark`](crate::watch::group::Group::mark).
     groups: Vec<SharedGroup>,
     published: bool,
+    /// Whether the compacted revision has risen.
+    compacted: bool,
     /// If set, all streams must end with this status.
     end: Option<StreamEnd>,
     stopped: bool,
@@ -30,6 +32,8 @@ struct Stream {
     inbox: Arc<Inbox>,
     shared: Weak<Shared>,
     next_tick: Instant,
+    /// Whether the stream gets progress after each compaction.
+    follows_compactions: bool,
 }
 
 /// The delivery worker's state: work queued by the tail thread, and all open streams.
@@ -46,7 +50,7 @@ pub(crate) struct Wakeups {
 
 impl Wakeups {
     pub(crate) fn add_stream(&self, id: u64, inbox: Arc<Inbox>, shared: Weak<Shared>, next_tick: Instant) {
-        self.streams.lock().insert(id, Stream { inbox, shared, next_tick });
+        self.streams.lock().insert(id, Stream { inbox, shared, next_tick, follows_compactions: false });
         self.ticks.lock().insert((next_tick, id), ());
     }
 
@@ -54,6 +58,18 @@ impl Wakeups {
         if let Some(stream) = self.streams.lock().remove(&id) {
             self.ticks.lock().remove(&(stream.next_tick, id));
         }
+    }
+
+    pub(crate) fn follow_compactions(&self, id: u64) {
+        if let Some(stream) = self.streams.lock().get_mut(&id) {
+            stream.follows_compactions = true;
+        }
+    }
+
+    /// Queues wake-ups for the streams that follow compactions.
+    pub(crate) fn compacted(&self) {
+        self.work.lock().compacted = true;
+        self.changed.notify_one();
     }
 
     /// Returns the streams with undelivered events, each with its oldest undelivered revision.
@@ -133,6 +149,11 @@ impl Wakeups {
         for group in work.groups {
             group.wake(published);
         }
+        if work.compacted {
+            for stream in self.streams.lock().values().filter(|stream| stream.follows_compactions) {
+                stream.inbox.compacted();
+            }
+        }
         if let Some(end) = work.end {
             for stream in self.streams.lock().values() {
                 stream.inbox.end(end.clone());
@@ -147,6 +168,7 @@ impl Wakeups {
         Work {
             groups: std::mem::take(&mut work.groups),
             published: std::mem::take(&mut work.published),
+            compacted: std::mem::take(&mut work.compacted),
             end: work.end.take(),
             stopped: work.stopped,
         }
@@ -159,7 +181,7 @@ impl Wakeups {
         let bound = Instant::now() + Duration::from_millis(50);
         let until = next_tick.map_or(bound, |at| at.min(bound));
         let mut work = self.work.lock();
-        if work.groups.is_empty() && !work.published && work.end.is_none() && !work.stopped {
+        if work.groups.is_empty() && !work.published && !work.compacted && work.end.is_none() && !work.stopped {
             self.changed.wait_until(&mut work, until);
         }
     }

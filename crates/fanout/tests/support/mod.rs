@@ -346,6 +346,8 @@ pub struct Watching {
     /// initially the revision before the watcher's start.
     told: i64,
     pub compacted: bool,
+    /// Whether it may get progress that it hasn't asked for.
+    pub is_ending: bool,
 }
 
 /// A client that checks the responses of a watch stream. `poll` panics if a guarantee is broken.
@@ -468,6 +470,7 @@ impl Client {
                     progress: None,
                     told: start - 1,
                     compacted: false,
+                    is_ending: false,
                 };
                 assert!(self.watchers.insert(id, watching).is_none(), "id {id} was in use");
             }
@@ -528,7 +531,7 @@ impl Watching {
             return;
         }
         if response.events.is_empty() {
-            assert!(!self.fragment && self.create.progress_notify && self.create.start.0 <= header);
+            assert!(!self.fragment && (self.create.progress_notify || self.is_ending) && self.create.start.0 <= header);
             assert!(self.missing(state, header).is_none(), "bookmarkable: progress {header} overtook events");
             assert!(self.told <= header, "bookmarkable: progress {header} after revision {}", self.told);
             (self.progress, self.told) = (Some(header), header);
@@ -561,6 +564,7 @@ impl Watching {
         assert!(self.create.fragment || !response.fragment, "fragments that nobody asked for");
         if !response.fragment {
             assert!(self.missing(state, last).is_none(), "atomic: revision {last} was split");
+            assert!(self.missing(state, header).is_none(), "resumable: the header {header} is ahead of an event");
         }
     }
 

@@ -9,9 +9,8 @@
 
 use tailwater_model::Revision;
 
-use super::{Delivery, NO_WATCH, Watcher, answer};
+use super::{Delivery, NO_WATCH, Watcher, answer, answer_at};
 use crate::store::Published;
-use crate::watch::encode::Head;
 
 /// Watchers are held back immediately if the others are at most this many revisions behind.
 const HELD_REVISIONS_MAX: i64 = 1000;
@@ -134,6 +133,22 @@ impl Delivery {
         self.inbox.wake();
     }
 
+    /// Asks for progress of the whole stream. If one watcher would hold that up, the others get theirs one by one,
+    /// provided that their IDs are at most `last_id`.
+    pub(crate) fn request_last_progress(&mut self, last_id: i64) {
+        self.request_progress();
+        let published = self.hub.published.load().revision();
+        if self.may_tell_progress(published) && !self.watchers.values().any(|watcher| watcher.state.is_behind()) {
+            return;
+        }
+        for (watch_id, watcher) in self.watchers.range_from(i64::MIN).take_while(|(id, _)| *id <= last_id) {
+            if watcher.has_started(published) {
+                watcher.is_owed_progress = true;
+                self.inbox.ready(watch_id, published);
+            }
+        }
+    }
+
     /// As in etcd, no progress is sent if the stream has no watchers, or if any watcher's start is in the future.
     fn may_tell_progress(&self, revision: Revision) -> bool {
         !self.watchers.is_empty() && self.watchers.values().all(|watcher| watcher.has_started(revision))
@@ -163,7 +178,7 @@ impl Delivery {
                 self.progress.request = self.progress.later.take().map(Request::new);
                 if self.may_tell_progress(revision) {
                     self.progress.tell(revision);
-                    self.answers.push_back(Head { revision, ..answer(published, NO_WATCH) });
+                    self.answers.push_back(answer_at(published, NO_WATCH, revision));
                 }
             }
             // Release the held watchers, which are still marked as queued. They may be held again at the raised

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use tailwater_model::{HistoryError, HistoryEvent, HistoryPoint, Revision};
 
-use super::{Delivery, Step, UNAVAILABLE, Watcher, answer, first_of, text};
+use super::{Delivery, Step, UNAVAILABLE, Watcher, answer_at, before, first_of, text};
 use crate::StreamEnd;
 use crate::metrics;
 use crate::store::Published;
@@ -118,9 +118,9 @@ impl Delivery {
             return Ok(Step::Scanned);
         }
         watcher.sent = true;
-        self.progress.tell(piece.events[fitting - 1].event.revision());
+        self.progress.tell(before(next));
         self.hub.flow.caught_up(fitting, bytes);
-        answer(published, watch_id).put(out, self.ids, bytes);
+        answer_at(published, watch_id, before(next)).put(out, self.ids, bytes);
         for event in &piece.events[..fitting] {
             put_event_field(out, &event.event, event.prev.as_deref());
         }
@@ -196,7 +196,7 @@ impl Delivery {
             }
             Phase::Fragment(begun) if bytes > 0 || (*begun && done) => {
                 *begun = true;
-                let head = Head { fragment: !done, ..answer(published, message.watch_id) };
+                let head = Head { fragment: !done, ..answer_at(published, message.watch_id, message.revision) };
                 let mut out = BytesMut::new();
                 head.put(&mut out, self.ids, bytes);
                 self.hub.flow.caught_up(piece.events.len(), bytes);
@@ -221,7 +221,7 @@ impl Delivery {
             return Step::Scanned;
         }
         let mut head = BytesMut::new();
-        answer(published, message.watch_id).put(&mut head, self.ids, bytes);
+        answer_at(published, message.watch_id, message.revision).put(&mut head, self.ids, bytes);
         self.under_way.push_back(head.freeze());
         message.at = first_of(message.revision);
         message.phase = Phase::Produce(bytes);
